@@ -679,7 +679,7 @@ spec:
                         - message: >-
                             spec.maintenance.schedule.full.jitter is a duration such as 90s, 5m or 1h30m,
                             at most 24h
-                          rule: "!has(self.jitter) || self.jitter.matches('^([0-9]+(s|m|h))+$')"
+                          rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
                       quick:
                         description: "What is cheap. Absent: `H */6 * * *`."
                         nullable: true
@@ -703,7 +703,7 @@ spec:
                         - message: >-
                             spec.maintenance.schedule.quick.jitter is a duration such as 90s, 5m or 1h30m,
                             at most 24h
-                          rule: "!has(self.jitter) || self.jitter.matches('^([0-9]+(s|m|h))+$')"
+                          rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
                       timezone:
                         description: IANA time zone of both. Default UTC.
                         maxLength: 64

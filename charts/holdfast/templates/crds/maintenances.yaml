@@ -465,7 +465,7 @@ spec:
                     - message: "spec.schedule.full.cron needs five fields: minute hour day month weekday"
                       rule: self.cron.matches('^\\S+( +\\S+){4}$')
                     - message: spec.schedule.full.jitter is a duration such as 90s, 5m or 1h30m, at most 24h
-                      rule: "!has(self.jitter) || self.jitter.matches('^([0-9]+(s|m|h))+$')"
+                      rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
                   quick:
                     description: "What is cheap. Absent: `H */6 * * *`."
                     nullable: true
@@ -487,7 +487,7 @@ spec:
                     - message: "spec.schedule.quick.cron needs five fields: minute hour day month weekday"
                       rule: self.cron.matches('^\\S+( +\\S+){4}$')
                     - message: spec.schedule.quick.jitter is a duration such as 90s, 5m or 1h30m, at most 24h
-                      rule: "!has(self.jitter) || self.jitter.matches('^([0-9]+(s|m|h))+$')"
+                      rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
                   timezone:
                     description: IANA time zone of both. Default UTC.
                     maxLength: 64

@@ -790,7 +790,9 @@ spec:
                 nullable: true
                 type: string
               notRestored:
-                description: "What could not be set as the snapshot has it. Absent at the end: it is not known."
+                description: >-
+                  What could not be set as the snapshot has it. If a completed Restore lacks it,
+                  this could not be found out.
                 nullable: true
                 properties:
                   examples:

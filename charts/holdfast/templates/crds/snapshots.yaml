@@ -324,8 +324,8 @@ spec:
                     type: string
                   resultLostAt:
                     description: |-
-                      A Job left no result then: its snapshot may have another id in the repository than is recorded, until that is read
-                      again. Nothing is pruned in its favour until then.
+                      A Job that may have written failed then: its snapshot may have another id in the repository than is recorded, until
+                      that is read again. Nothing is pruned in its favour until then.
                     format: date-time
                     nullable: true
                     type: string

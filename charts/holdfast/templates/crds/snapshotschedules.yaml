@@ -180,7 +180,7 @@ spec:
                 - message: "spec.schedule.cron needs five fields: minute hour day month weekday"
                   rule: self.cron.matches('^\\S+( +\\S+){4}$')
                 - message: spec.schedule.jitter is a duration such as 90s, 5m or 1h30m, at most 24h
-                  rule: "!has(self.jitter) || self.jitter.matches('^([0-9]+(s|m|h))+$')"
+                  rule: "!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))"
             required:
             - schedule
             type: object

@@ -491,7 +491,7 @@ fn a_first_connection_that_takes_minutes_is_waited_for_and_never_declared_dead()
     );
     assert!(!reason.is_stalled());
     assert_eq!(
-        reason.phase(false),
+        super::decide::phase(reason, false),
         holdfast_api::repository::RepositoryPhase::Initializing
     );
     // What is slow is told from what is away.

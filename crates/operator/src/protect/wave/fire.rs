@@ -406,7 +406,7 @@ pub async fn missing(
     }
     if let Needs::Unmet(unmet) = needs::backend(ctx, place, place, repository).await? {
         let message = format!("{} Until then no delete Job is created.", unmet.message());
-        return Ok(Some((unmet.reason(), message)));
+        return Ok(Some((unmet.reason().as_str(), message)));
     }
     Ok(None)
 }
