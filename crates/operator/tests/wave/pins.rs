@@ -8,6 +8,7 @@ use holdfast_api::Repository;
 use holdfast_operator::protect::catalog::arrived;
 use holdfast_operator::protect::catalog::due::Request;
 use holdfast_operator::protect::snapshot;
+use holdfast_operator::protect::wave::is_deleting;
 use holdfast_operator::world::keys::ObjectKey;
 use holdfast_operator::world::views::RepositoryView;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -297,6 +298,28 @@ async fn a_listing_that_came_while_a_pin_job_was_at_work_ends_no_doubt() {
     story.pass().await;
     assert!(story.job().is_none(), "nobody was told of id-new");
     assert!(is_scan_due(&story), "the next one tells");
+}
+
+#[tokio::test]
+async fn a_prune_that_waits_for_what_a_pin_left_does_not_keep_that_pin_waiting() {
+    let story = Story::new(10);
+    live(&story, "a", wanted);
+    let path = started(&story, "a").await;
+    story.pruned("b", "id-a");
+    // The lane learns of the pin Job as it is about to fire, and records that it waits.
+    story.pass().await;
+    assert!(story.job().is_none());
+    assert!(is_deleting(&story.ctx, "id").await.unwrap());
+    story.end(&path, "", false);
+    story.run_pass("a").await;
+    story.pass().await;
+    assert!(story.job().is_none(), "id-a is in doubt");
+    assert!(!is_deleting(&story.ctx, "id").await.unwrap());
+    let path = again(&story, "a").await;
+    story.end(&path, &answer("a", "id-a", true, true), true);
+    story.run_pass("a").await;
+    story.pass().await;
+    assert!(story.job().is_some(), "the doubt has ended");
 }
 
 #[tokio::test]

@@ -200,6 +200,11 @@ pub async fn fire(
     let riders = justified::riders(ctx, key, &proof.observed, &proof.plan, &proof.batch.members);
     let unrecorded = justified::record(ctx, &riders.void).await?;
     if riders.members.is_empty() {
+        // No batch waits for its turn now. Pins and maintenance stand back for one that does, and a pin Job may be what
+        // ends the doubt.
+        if lock.waiting_since().is_some() {
+            lease::write(ctx, lock, Says::Waits(None), now).await?;
+        }
         // What was void is on record and out of the way; the others wait for a listing, whose end wakes the lane.
         let again = if unrecorded {
             super::REFUSED_AGAIN
