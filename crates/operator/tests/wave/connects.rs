@@ -1,7 +1,7 @@
 //! A repository object from its first connection on: what is recorded of it, and when it is listed.
 
 use crate::story::{JOBS, Story, repository_path};
-use axum::http::Method;
+use axum::http::{Method, StatusCode};
 use holdfast_operator::context::Endpoint;
 use holdfast_operator::protect::repository;
 use holdfast_operator::world::keys::RepositoryKey;
@@ -167,6 +167,17 @@ async fn a_refusal_stands_until_a_connection_is_made() {
             refused("while it waits for the next one");
         }
         due();
+        story
+            .server
+            .on_write(|write, _| (write.method == Method::POST).then_some(StatusCode::FORBIDDEN));
+        story.repository_pass().await;
+        story.server.on_write(|_, _| None);
+        for _ in 0..2 {
+            story.repository_pass().await;
+            let (_, reason, message) = story.condition(&story.nas(), "Ready");
+            assert_eq!(reason, "InvalidPassword", "after a Job that was not taken");
+            assert!(message.contains("does not take Job"), "{message}");
+        }
         story.connects().await;
     }
 }

@@ -98,20 +98,18 @@ pub async fn carry_out(ctx: &Context, facts: &Facts, step: Step, now: Timestamp)
             let failures = view.status.connection.as_ref().map_or(0, |c| c.failures) + 1;
             let inputs = facts.inputs.clone();
             let same = view.status.connection.as_ref().and_then(|c| c.inputs.as_ref()) == Some(&inputs);
-            // That it cannot be reached takes no refusal back: only a connection does.
-            let refused = decide::failed_reason(view);
-            let refuses = view.unique_id().is_some() && reason.is_not_reached() && !refused.is_not_reached();
+            let refusal = Said::standing_refusal(view, reason);
             let usable = view.unique_id().is_some()
                 && same
-                && !refuses
+                && refusal.is_none()
                 && reason.is_not_reached()
                 && core_health::is_usable(decide::probe(view), failures);
             let say = |reason, message: &str| Said {
                 reason,
                 message: message.to_owned(),
             };
-            let said = if refuses {
-                say(refused, &decide::last_message(view))
+            let said = if let Some(refusal) = refusal {
+                refusal
             } else if usable {
                 say(Reason::Connected, decide::CONNECTED)
             } else {
@@ -269,10 +267,17 @@ async fn connect(ctx: &Context, facts: &Facts, may_create: bool, now: Timestamp)
         Ok(created) => created,
         // A quota or a webhook: said where people look, and tried again.
         Err(error) if error.is_refusal() => {
-            let said = Said {
+            let mut said = Said {
                 reason: Reason::BootstrapJobFailed,
                 message: format!("The API server does not take Job {}/{name}: {error}", facts.place),
             };
+            if let Some(refusal) = Said::standing_refusal(&facts.view, said.reason) {
+                said.reason = refusal.reason;
+                said.message.insert_str(
+                    0,
+                    "The last connection was refused, and no new one can be tried. ",
+                );
+            }
             report::write(ctx, facts, &said, now, |_| {}).await?;
             return Ok(Next::After(Duration::from_secs(30)));
         }

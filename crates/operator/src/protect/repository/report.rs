@@ -1,11 +1,12 @@
 //! What a repository says about itself.
 
-use super::decide::{Reason, phase};
+use super::decide::{Reason, failed_reason, last_message, phase};
 use super::observe::Facts;
 use crate::context::{Context, Error};
 use crate::protect::maintenance::provided::Standing;
 use crate::runtime::{diff, write};
 use crate::world::keys::RepositoryKey;
+use crate::world::views::RepositoryView;
 use holdfast_api::repository::{RepositoryPhase, RepositoryStatus};
 use holdfast_api::{ClusterRepository, Repository, conditions};
 use holdfast_protocol::outcome::{Expiring, SOURCE_LIMIT};
@@ -19,6 +20,19 @@ pub struct Said {
     pub reason: Reason,
     /// The sentence.
     pub message: String,
+}
+
+impl Said {
+    /// The refusal that goes on being said when a connection fails for `reason`: that a repository cannot be reached takes no
+    /// refusal back, only a connection does.
+    pub fn standing_refusal(view: &RepositoryView, reason: Reason) -> Option<Self> {
+        let refused = failed_reason(view);
+        let stands = view.unique_id().is_some() && reason.is_not_reached() && !refused.is_not_reached();
+        stands.then(|| Self {
+            reason: refused,
+            message: last_message(view),
+        })
+    }
 }
 
 /// Writes the status if it changes.
