@@ -171,6 +171,26 @@ fn another_name_of_the_same_path_is_told_only_of_this_namespace_and_where_the_as
     assert!(other_names(&all, &any_path, &own).is_empty());
 }
 
+#[test]
+fn a_path_that_the_policy_can_say_no_more_is_told_and_another_claim_is_not() {
+    let whose = Whose {
+        namespace: Some("n".into()),
+        cluster: None,
+    };
+    let told = |paths: &[&str]| -> Vec<String> {
+        let all: Vec<_> = paths.iter().map(|path| candidate("i", path, 1, None)).collect();
+        other_names(&all, &wanted(0, None), &whose).into_iter().collect()
+    };
+    assert_eq!(
+        told(&["/data", "/pvc/n/a", "/pvc/b"]),
+        ["p@n:/data", "p@n:/pvc/n/a"]
+    );
+    assert!(
+        told(&["/data", "/pvc/a"]).is_empty(),
+        "it has been backed up since"
+    );
+}
+
 proptest! {
     #[test]
     fn what_is_chosen_fits_and_exactly_offset_others_are_newer(

@@ -85,7 +85,7 @@ pub struct Restored {
     pub files: u64,
     /// Their logical bytes.
     pub bytes: u64,
-    /// What could not be set; `None` when the engine cannot tell, as with [`Existing::Keep`].
+    /// What could not be set; `None` when the engine cannot tell. With [`Existing::Keep`] it may lack files.
     pub unset: Option<Vec<Unset>>,
 }
 

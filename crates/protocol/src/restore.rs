@@ -114,7 +114,8 @@ pub enum RestoreAnswer {
         /// Paths, when there is more than one and none was named; at most ten.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         paths: Vec<String>,
-        /// Names (`user@host`) that have snapshots of the path while the identity has none; at most
+        /// Names (`user@host`) that have snapshots of the path while the identity has none, and other paths that it may have
+        /// had (`user@host:path`); at most
         /// [`NAMES_LIMIT`], each cut to [`EXAMPLE_LENGTH`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         others: Vec<String>,

@@ -1,4 +1,4 @@
-//! Under which other names a namespace has snapshots of the path that is asked for.
+//! Under which other names a namespace has snapshots of what is asked for.
 
 use super::{Candidate, Wanted};
 use crate::identity::{namespace_of, recorded_namespace};
@@ -14,7 +14,8 @@ pub struct Whose {
 }
 
 /// The names, as `user@host`, under which the path has snapshots while the identity that is asked for has none: it may
-/// have been another one when they were taken. None where no path is asked for.
+/// have been another one when they were taken. So may the path: those of the identity itself that are no claim's are among
+/// them, as `user@host:path`. None where no path is asked for.
 #[must_use]
 pub fn other_names(candidates: &[Candidate], wanted: &Wanted, whose: &Whose) -> BTreeSet<String> {
     let of_path = || {
@@ -22,13 +23,25 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, whose: &Whose) -> 
         candidates.iter().filter(move |c| path == Some(&c.path))
     };
     let is_asked_for = |c: &Candidate| c.username == wanted.username && c.hostname == wanted.hostname;
-    if of_path().any(is_asked_for) {
+    if wanted.path.is_none() || of_path().any(is_asked_for) {
         return BTreeSet::new();
     }
+    let other_paths = candidates
+        .iter()
+        .filter(|c| is_asked_for(c) && !is_of_a_claim(&c.path))
+        .map(|c| format!("{}@{}:{}", c.username, c.hostname, c.path));
     of_path()
         .filter(|c| is_of(c, wanted, whose))
         .map(|c| format!("{}@{}", c.username, c.hostname))
+        .chain(other_paths)
         .collect()
+}
+
+/// Whether a policy here records a claim under this path. Policies may share a name, and the claim of one says nothing of
+/// another's.
+fn is_of_a_claim(path: &str) -> bool {
+    path.strip_prefix("/pvc/")
+        .is_some_and(|claim| !claim.contains('/'))
 }
 
 /// A host name that this cluster recorded says its namespace whatever the repository says now; another one as it says.

@@ -207,7 +207,7 @@ impl Reason {
             Self::OtherIdentity => (
                 "OtherIdentity",
                 Waits,
-                "The policy's name has no snapshots in the repository, and other names, which the message shows, have some of the same path: the name may have been another one when they were taken, so the target is not left empty. Ends when the policy says that name again, or with a new Restore that says a name (`source.identity`).",
+                "The policy's name has no snapshots of its claim, and other names, which the message shows, have some of the same path, or its own has some of a path that is no claim's: name or path may have been another one when they were taken, so the target is not left empty. Ends when the policy says that name again, or with a new Restore that says a name (`source.identity`).",
             ),
             Self::PrivilegedMoverNotPermitted => (
                 "PrivilegedMoverNotPermitted",

@@ -311,7 +311,8 @@ fn compare(
         }
         compare_attributes(&path, &node, &found, how, &mut tell);
     }
-    restored.unset = (how.existing != Existing::Keep).then_some(unset);
+    // Where files were not compared, finding nothing says nothing; what was found is so all the same.
+    restored.unset = (how.existing != Existing::Keep || !unset.is_empty()).then_some(unset);
     Ok(restored)
 }
 

@@ -197,6 +197,23 @@ fn what_could_not_be_set_is_named() {
 }
 
 #[test]
+fn what_could_not_be_set_fails_a_strict_restore_that_leaves_files_alone_too() {
+    if !is_root() {
+        return;
+    }
+    let bench = Bench::new();
+    chown(bench.path("source/sub"), Some(1000), Some(2000)).unwrap();
+    let taken = bench.back_up(0..1).remove(0);
+    fs::create_dir(bench.path("target")).unwrap();
+    let mut item = restored_item(&bench, &taken, Existing::Keep);
+    item.how.all_or_fail = true;
+    let document = bench.document(Operation::Restore { item });
+    let run = bench.finish(bench.command_without_chown(&document));
+    let failure = run.outcome().error.as_ref().expect("it fails");
+    assert!(failure.message.contains("sub: owner 1000:2000"), "{failure:?}");
+}
+
+#[test]
 fn an_absent_snapshot_and_another_source_are_not_restored() {
     let bench = Bench::new();
     let mut taken = bench.back_up(0..1).remove(0);

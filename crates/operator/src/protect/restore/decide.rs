@@ -252,11 +252,11 @@ fn other_cluster(facts: &Facts, asks: &Asks, found: &Found) -> Option<String> {
     ))
 }
 
-/// Nothing is there: wait, fail, or leave the target empty; `others` have snapshots of the same path.
+/// Nothing is there: wait, fail, or leave the target empty; `others` have snapshots that may be of it.
 fn none_there(facts: &Facts, what: &str, others: &[String], now: Timestamp) -> Step {
     let named = match others {
         [] => String::new(),
-        _ => format!("; of the same path there are snapshots of {}", others.join(", ")),
+        _ => format!("; there are snapshots of {}", others.join(", ")),
     };
     let what = format!("{what}{named}");
     let policy = facts.view.spec.policy.clone().unwrap_or_default();
@@ -292,7 +292,7 @@ fn none_there(facts: &Facts, what: &str, others: &[String], now: Timestamp) -> S
         Missing::OtherIdentity => Step::Retry(
             Reason::OtherIdentity,
             format!(
-                "{what}. The name that the policy says may have been another one then, so the target is not left empty. To restore one of these, make a new Restore that says its username, hostname and sourcePath in spec.source.identity; to go on without data, one that says the policy's own there, with spec.policy.onMissingSnapshot: Continue."
+                "{what}. The name or the path that the policy says may have been another one then, so the target is not left empty. To restore one of these, make a new Restore that says its username, hostname and sourcePath in spec.source.identity; to go on without data, one that says the policy's own there, with spec.policy.onMissingSnapshot: Continue."
             ),
             None,
         ),
@@ -535,7 +535,7 @@ pub(super) fn done_message(facts: &Facts) -> String {
     let lacks = match all {
         Some(0) => String::new(),
         Some(all) => format!(" {all} things could not be set; status.notRestored has them."),
-        None => " Whether every owner, mode and time could be set is not known; the mover's log says why."
+        None => " Whether every owner, mode and time could be set is not known: skipExisting is set, or the mover's log says why."
             .to_owned(),
     };
     format!(
