@@ -11,7 +11,7 @@ use holdfast_api::{conditions, names};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::movers::{Movers, Ran};
-use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, Scenario};
+use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, Scenario, suffix};
 use holdfast_e2e::{Look, objects, pods, until};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
@@ -79,13 +79,17 @@ async fn jobs_of(scenario: &Scenario, uid: &str) -> Result<Vec<Job>> {
     Ok(api.list(&of).await?.items)
 }
 
-/// Enough bytes, not to be deduplicated, that a backup of them takes a while.
-async fn more_data(scenario: &Scenario) -> Result<()> {
+/// Makes one more file of the source what `command` writes.
+async fn more_data(scenario: &Scenario, command: &str) -> Result<()> {
     let (ns, image) = (&scenario.namespace, &scenario.lab.tools_image);
-    // With what [`little`] gives, each engine reads this for a minute or so.
-    let megabytes = if objects::deletes_need_silence() { 50 } else { 200 };
-    let script = format!("head -c {megabytes}000000 /dev/urandom > /volumes/{DATA_CLAIM}/more");
-    let job = objects::shell_job(ns, "more", image, &[DATA_CLAIM.to_owned()], &script);
+    let script = format!("{command} > /volumes/{DATA_CLAIM}/more");
+    let job = objects::shell_job(
+        ns,
+        &format!("more-{}", suffix()),
+        image,
+        &[DATA_CLAIM.to_owned()],
+        &script,
+    );
     pods::run(&scenario.lab, job, Duration::from_secs(120)).await?;
     Ok(())
 }
@@ -114,11 +118,12 @@ async fn first_batch(watch: &Watch, limit: Duration) -> Result<()> {
 async fn backups_and_a_batch_take_turns() -> Result<()> {
     with("turns", None, async |scenario, watch| {
         let (_, doomed) = scenario.seeded("nightly", "Retain", 3).await?;
-        more_data(scenario).await?;
         let movers = Movers::start(&scenario.lab.client, &scenario.namespace).await?;
         if !objects::deletes_need_silence() {
             return nobody_waits(scenario, watch, &movers, &doomed).await;
         }
+        // With what `little` gives, this is read for a minute or so.
+        more_data(scenario, "head -c 50000000 /dev/urandom").await?;
         scenario.cpu_of_new_containers(Some(MORE_THAN_THERE_IS)).await?;
         let queued = wanted(scenario, "queued").await?;
         pod_of(scenario, &queued, "its pod to find no place", has_no_place).await?;
@@ -232,6 +237,8 @@ async fn nobody_waits(
     movers: &Movers,
     doomed: &[holdfast_e2e::seed::Member],
 ) -> Result<()> {
+    // A terabyte of nothing: however busy the machine is, the backup goes on until the file is cut.
+    more_data(scenario, "dd if=/dev/zero bs=1M seek=1048576 count=1").await?;
     long_backup(scenario).await?;
     scenario.cpu_of_new_containers(None).await?;
     scenario.delete_each(doomed).await?;
@@ -248,6 +255,7 @@ async fn nobody_waits(
     );
     assert_eq!(watch.all().len(), 1);
     assert_eq!(movers.backups_beside_deletions().len(), 1);
+    more_data(scenario, "true").await?;
     scenario.succeeded_within("long", SLOWLY).await?;
     assert_eq!(scenario.count().await?, 1);
     Ok(())
