@@ -42,6 +42,7 @@ fn exported() -> Exported {
     metrics.wave(RepositoryKind::Repository, "a", 1, 1);
     metrics.backup(BackupResult::Failed, "a", "b");
     metrics.restored(BackupResult::Failed, 1.0);
+    metrics.last_backup("a", "b", Some(jiff::Timestamp::UNIX_EPOCH));
     metrics.scheduled();
     metrics.probe_failed(RepositoryKind::Repository, "a", ProbeOutcome::Slow, 1, true);
     metrics.maintained(

@@ -69,6 +69,12 @@ impl ByRepository {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByPolicy {
+    namespace: String,
+    policy: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct Completed {
     result: BackupResult,
     namespace: String,
@@ -125,6 +131,7 @@ pub struct Metrics {
     pending: Family<ByRepository, Gauge>,
     held: Family<ByRepository, Gauge>,
     completed: Family<Completed, Counter>,
+    last_backup: Family<ByPolicy, Gauge>,
     restores: Family<ByResult, Histogram, fn() -> Histogram>,
     scheduled: Counter,
     probe_failures: Family<ByProbeOutcome, Counter>,
@@ -167,6 +174,7 @@ impl Metrics {
             pending: Family::default(),
             held: Family::default(),
             completed: Family::default(),
+            last_backup: Family::default(),
             restores: Family::new_with_constructor(restore_durations),
             scheduled: Counter::default(),
             probe_failures: Family::default(),
@@ -258,6 +266,11 @@ impl Metrics {
             "kopiur_snapshots_completed",
             "Backup runs that ended",
             self.completed.clone(),
+        );
+        r.register(
+            "kopiur_policy_last_backup_success_timestamp_seconds",
+            "When the last good backup of a policy ended",
+            self.last_backup.clone(),
         );
         r.register(
             "kopiur_restore_duration_seconds",
@@ -461,6 +474,19 @@ impl Metrics {
             .inc();
     }
 
+    /// When the last good backup of a policy ended; none: it had none, or is gone.
+    pub fn last_backup(&self, namespace: &str, policy: &str, at: Option<jiff::Timestamp>) {
+        let labels = ByPolicy {
+            namespace: namespace.to_owned(),
+            policy: policy.to_owned(),
+        };
+        if let Some(at) = at {
+            self.last_backup.get_or_create(&labels).set(at.as_second());
+        } else {
+            self.last_backup.remove(&labels);
+        }
+    }
+
     /// A restore ended, after so many seconds.
     pub fn restored(&self, result: BackupResult, seconds: f64) {
         self.restores.get_or_create(&ByResult { result }).observe(seconds);
@@ -482,6 +508,7 @@ impl Metrics {
         if !leads {
             self.pending.clear();
             self.held.clear();
+            self.last_backup.clear();
             self.backend_failures.clear();
             self.backend_away.clear();
             self.maintenance_reclaimed.clear();

@@ -1,7 +1,10 @@
 //! Figures and forms that the design names: what a Job looks like, when a failure is told, what a window counts.
 
+use crate::projection::policy_path;
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::Method;
+use holdfast_operator::protect::policy;
+use holdfast_operator::world::keys::ObjectKey;
 use serde_json::{Value, json};
 
 impl Story {
@@ -165,4 +168,31 @@ async fn a_sliding_window_is_as_long_as_it_says() {
         story.pass().await;
         assert_eq!(story.job().is_some(), goes, "{duration}");
     }
+}
+
+#[tokio::test]
+async fn when_a_policy_was_last_backed_up_is_told_as_long_as_it_is_there() {
+    let story = Story::new(10);
+    let told = async || {
+        // Its finalizer, its status, and the event of that.
+        for _ in 0..4 {
+            policy::pass(&story.ctx, &ObjectKey::new("backup", "p"))
+                .await
+                .unwrap();
+        }
+        let figure = r#"kopiur_policy_last_backup_success_timestamp_seconds{namespace="backup",policy="p"} "#;
+        let text = story.ctx.metrics.text();
+        text.lines()
+            .find_map(|line| line.strip_prefix(figure)?.parse::<i64>().ok())
+    };
+    story.run("a");
+    story.runs("a").await;
+    assert_eq!(told().await, None);
+    story.ends_well("a").await;
+    story.server.edit(&snapshot_path("a"), |s| {
+        s["status"]["timing"]["endTime"] = json!("2026-01-01T00:01:00Z")
+    });
+    assert_eq!(told().await, Some(1_767_225_660), "2026-01-01T00:01:00Z");
+    story.server.remove(&policy_path());
+    assert_eq!(told().await, None);
 }

@@ -42,7 +42,12 @@ use std::sync::Arc;
 /// # Errors
 /// [`Error`].
 pub async fn pass(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let Some(policy) = ctx.world.policy(key) else {
+    let policy = ctx.world.policy(key);
+    let last_backup = policy
+        .as_ref()
+        .and_then(|p| p.status.as_ref()?.last_successful_snapshot);
+    ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);
+    let Some(policy) = policy else {
         return Ok(Next::Settled);
     };
     if !ctx.world.is_synced() {

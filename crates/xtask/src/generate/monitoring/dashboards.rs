@@ -431,6 +431,17 @@ const PROTECT: &[Panel] = &[
         )],
     },
     Panel {
+        title: "Last good backup",
+        about: "How long ago it ended, for each policy that had one.",
+        look: Look::Table,
+        unit: "s",
+        width: 24,
+        queries: &[(
+            "time() - max by (namespace, policy) (kopiur_policy_last_backup_success_timestamp_seconds)",
+            "",
+        )],
+    },
+    Panel {
         title: "Snapshots let go",
         about: "By what became of the data, in an hour.",
         look: Look::Stack,
