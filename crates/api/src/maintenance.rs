@@ -1,6 +1,6 @@
 //! Maintenance: when a repository is maintained, and for whom.
 
-use crate::mover::MoverDefaults;
+use crate::mover::MoverSpec;
 use crate::shared::{NotYet, RepositoryRef};
 use crate::snapshot::FailurePolicy;
 use jiff::Timestamp;
@@ -47,7 +47,7 @@ pub struct MaintenanceSpec {
     pub failure_policy: Option<FailurePolicy>,
     /// How its movers are, beside what the repository says of all of its movers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mover: Option<MoverDefaults>,
+    pub mover: Option<MoverSpec>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<NotYet>,
@@ -110,6 +110,9 @@ pub struct CronSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timezone: Option<NotYet>,
 }
 
 /// For whom a repository is maintained.

@@ -41,9 +41,9 @@ pub struct MoverDefaults {
     /// Which nodes and which pods' company movers prefer or need, as in a pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<MoverAffinity>,
-    /// Not supported yet.
+    /// Whether the mover of a backup goes to the node on which its claim is in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source_colocation: Option<NotYet>,
+    pub source_colocation: Option<SourceColocation>,
     /// How long the Job of a backup or a restore stays after its end, for its log; never less than until its result was
     /// recorded. Default 3600. What works for the repository itself goes with its result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -60,6 +60,28 @@ pub struct MoverDefaults {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub pod_annotations: Option<BTreeMap<String, String>>,
+}
+
+/// Whether the mover of a backup goes to the node on which its claim is in use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct SourceColocation {
+    /// Auto, the default: it does, where the claim is ReadWriteOnce. Disabled: the scheduler alone places it.
+    #[serde(default)]
+    pub mode: ColocationMode,
+}
+
+/// When the mover of a backup goes to the node of its claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub enum ColocationMode {
+    /// Where one node at a time can have the volume, and a pod uses it.
+    #[default]
+    Auto,
+    /// Never.
+    Disabled,
+    /// Required, which this release has not, or written by a newer version.
+    #[serde(other)]
+    #[schemars(skip)]
+    Unknown,
 }
 
 /// What a mover keeps of the repository while it runs, so that it asks for nothing twice.

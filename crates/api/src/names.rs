@@ -48,6 +48,9 @@ pub const WRITTEN_AT: &str = "kopiur.home-operations.com/written-at";
 pub const LANE_WAITING_SINCE: &str = "kopiur.home-operations.com/lane-waiting-since";
 /// Annotation on a lane's Lease: when its last batch ended, RFC 3339 (`docs/design.md` 3.6).
 pub const LANE_BATCH_ENDED: &str = "kopiur.home-operations.com/lane-batch-ended";
+/// Annotation on the backup Job of a volume that one node at a time can have: the node that had it when the Job was made,
+/// or nothing.
+pub const SOURCE_NODE: &str = "kopiur.home-operations.com/source-node";
 /// Annotation on a backup Job: unique id of the physical repository it writes to.
 pub const WRITES_TO: &str = "kopiur.home-operations.com/writes-to";
 /// Annotation on a backup Job that is suspended because a batch needs the repository to itself: since when, RFC 3339. It

@@ -74,6 +74,9 @@ const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
 const PVC: &str = "use sources[].pvc";
 const ENGINE: &str = "remove the field, the engine chooses for itself";
 
+const PATH: &str = "remove the field: snapshots are recorded under /pvc/ and the name of the claim, and earlier ones of another path are restored by source.identity";
+const ZONE: &str = "set timezone beside quick and full, for both";
+const NO_SOURCE: &str = "remove the field: it places the movers of backups";
 const EPOCH: &str = "remove the field, and set minDuration";
 
 const ALWAYS: &str = "remove the field: movers run without privilege escalation, with a read-only root, and as root only by spec.mover.privilegedMode";
@@ -86,7 +89,6 @@ macro_rules! with_mover {
         &[
             $($row,)*
             no($at, "scratch", SCRATCH),
-            no($at, "sourceColocation", DROP),
             no($at, "throttle", DROP),
             typed(Shape::Boolean, concat!($at, ".securityContext"), "allowPrivilegeEscalation", ALWAYS),
             no(concat!($at, ".securityContext"), "appArmorProfile", DROP),
@@ -116,12 +118,15 @@ macro_rules! with_mover {
 /// Of a Repository.
 pub const REPOSITORY: &[Unsupported] = with_mover!(
     "spec.moverDefaults",
-    no(
+    typed(
+        Shape::String,
         "spec.catalog",
         "fallbackNamespace",
         "create the namespace that the hostname names, or add it to spec.allowedNamespaces",
     ),
-    no("spec.catalog", "foreignSnapshots", DROP),
+    typed(Shape::String, "spec.catalog", "foreignSnapshots", DROP),
+    typed(Shape::String, "spec.maintenance.schedule.quick", "timezone", ZONE),
+    typed(Shape::String, "spec.maintenance.schedule.full", "timezone", ZONE),
     no(
         "spec.maintenance",
         "mover",
@@ -208,8 +213,8 @@ pub const POLICY: &[Unsupported] = with_mover!(
     no("spec.sources[]", "pvcSelector", PVC),
     no("spec.sources[]", "nfs", PVC),
     no("spec.sources[]", "stream", PVC),
-    typed(Shape::String, "spec.sources[]", "sourcePathOverride", DROP),
-    typed(Shape::String, "spec.sources[]", "sourcePathStrategy", DROP),
+    typed(Shape::String, "spec.sources[]", "sourcePathOverride", PATH),
+    typed(Shape::String, "spec.sources[]", "sourcePathStrategy", PATH),
     typed(Shape::Boolean, "spec.sources[]", "acknowledgeLiveMutation", DROP),
     no(
         "spec.mover",
@@ -239,6 +244,20 @@ pub const SNAPSHOT: &[Unsupported] = &[
 /// Of a Maintenance.
 pub const MAINTENANCE: &[Unsupported] = with_mover!(
     "spec.mover",
+    typed(Shape::String, "spec.schedule.quick", "timezone", ZONE),
+    typed(Shape::String, "spec.schedule.full", "timezone", ZONE),
+    typed(
+        Shape::Boolean,
+        "spec.mover",
+        "privilegedMode",
+        "remove the field: maintenance reads nothing but the repository"
+    ),
+    no(
+        "spec.mover",
+        "inheritSecurityContextFrom",
+        "set spec.mover.securityContext"
+    ),
+    no("spec.mover", "sourceColocation", NO_SOURCE),
     typed(
         Shape::Integer,
         "spec.mover",
@@ -261,6 +280,7 @@ pub const MAINTENANCE: &[Unsupported] = with_mover!(
 /// Of a Restore.
 pub const RESTORE: &[Unsupported] = with_mover!(
     "spec.mover",
+    no("spec.mover", "sourceColocation", NO_SOURCE),
     no(
         "spec.mover",
         "inheritSecurityContextFrom",

@@ -160,6 +160,9 @@ async fn every_unsupported_field_is_refused_by_its_name() -> Result<()> {
             match field.parent {
                 "spec.source.fromPolicy" => good["spec"]["source"] = json!({ "fromPolicy": { "name": "p" } }),
                 "spec.target.pvc" => good["spec"]["target"] = json!({ "pvc": { "name": "c" } }),
+                parent if field.field == "timezone" => {
+                    good = with(&good, parent, json!({ "cron": "0 3 * * *" }))
+                }
                 parent if parent.starts_with("spec.repository") => {
                     good["spec"]["repository"] = json!({ "name": "r" });
                 }

@@ -125,6 +125,9 @@ spec:
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
                     - message: "spec.mover.cache.mode: Persistent is not supported by this release: remove it; with storageClassName the cache is on a volume of that class, which goes with its pod"
                       rule: "!has(self.mode) || self.mode != 'Persistent'"
+                  inheritSecurityContextFrom:
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -222,6 +225,8 @@ spec:
                       rule: >-
                         (!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) ||
                         self.supplementalGroups.all(g, g > 0))
+                  privilegedMode:
+                    type: boolean
                   resources:
                     description: What the container is given.
                     nullable: true
@@ -376,12 +381,16 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
+                - message: "spec.mover.privilegedMode is not supported by this release: remove the field: maintenance reads nothing but the repository"
+                  rule: "!has(self.privilegedMode)"
+                - message: "spec.mover.inheritSecurityContextFrom is not supported by this release: set spec.mover.securityContext"
+                  rule: "!has(self.inheritSecurityContextFrom)"
+                - message: "spec.mover.sourceColocation is not supported by this release: remove the field: it places the movers of backups"
+                  rule: "!has(self.sourceColocation)"
                 - message: "spec.mover.ttlSecondsAfterFinished is not supported by this release: remove the field: the Job of a run goes when its result was recorded"
                   rule: "!has(self.ttlSecondsAfterFinished)"
                 - message: "spec.mover.scratch is not supported by this release: remove the field: movers have an emptyDir for what they write beside"
                   rule: "!has(self.scratch)"
-                - message: "spec.mover.sourceColocation is not supported by this release: remove the field"
-                  rule: "!has(self.sourceColocation)"
                 - message: "spec.mover.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
                 - message: "spec.mover.podLabels has a key that the operator or the Job controller sets, or that takes from a pod's hardening: remove it"
@@ -458,10 +467,14 @@ spec:
                         maxLength: 32
                         nullable: true
                         type: string
+                      timezone:
+                        type: string
                     required:
                     - cron
                     type: object
                     x-kubernetes-validations:
+                    - message: "spec.schedule.full.timezone is not supported by this release: set timezone beside quick and full, for both"
+                      rule: "!has(self.timezone)"
                     - message: "spec.schedule.full.cron needs five fields: minute hour day month weekday"
                       rule: self.cron.matches('^\\S+( +\\S+){4}$')
                     - message: spec.schedule.full.jitter is a duration such as 90s, 5m or 1h30m, at most 24h
@@ -480,10 +493,14 @@ spec:
                         maxLength: 32
                         nullable: true
                         type: string
+                      timezone:
+                        type: string
                     required:
                     - cron
                     type: object
                     x-kubernetes-validations:
+                    - message: "spec.schedule.quick.timezone is not supported by this release: set timezone beside quick and full, for both"
+                      rule: "!has(self.timezone)"
                     - message: "spec.schedule.quick.cron needs five fields: minute hour day month weekday"
                       rule: self.cron.matches('^\\S+( +\\S+){4}$')
                     - message: spec.schedule.quick.jitter is a duration such as 90s, 5m or 1h30m, at most 24h

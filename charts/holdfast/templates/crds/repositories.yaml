@@ -267,11 +267,9 @@ spec:
                     nullable: true
                     type: string
                   fallbackNamespace:
-                    type: object
-                    x-kubernetes-preserve-unknown-fields: true
+                    type: string
                   foreignSnapshots:
-                    type: object
-                    x-kubernetes-preserve-unknown-fields: true
+                    type: string
                   periodicRefresh:
                     default: false
                     description: >-
@@ -593,10 +591,14 @@ spec:
                             maxLength: 32
                             nullable: true
                             type: string
+                          timezone:
+                            type: string
                         required:
                         - cron
                         type: object
                         x-kubernetes-validations:
+                        - message: "spec.maintenance.schedule.full.timezone is not supported by this release: set timezone beside quick and full, for both"
+                          rule: "!has(self.timezone)"
                         - message: "spec.maintenance.schedule.full.cron needs five fields: minute hour day month weekday"
                           rule: self.cron.matches('^\\S+( +\\S+){4}$')
                         - message: >-
@@ -617,10 +619,14 @@ spec:
                             maxLength: 32
                             nullable: true
                             type: string
+                          timezone:
+                            type: string
                         required:
                         - cron
                         type: object
                         x-kubernetes-validations:
+                        - message: "spec.maintenance.schedule.quick.timezone is not supported by this release: set timezone beside quick and full, for both"
+                          rule: "!has(self.timezone)"
                         - message: "spec.maintenance.schedule.quick.cron needs five fields: minute hour day month weekday"
                           rule: self.cron.matches('^\\S+( +\\S+){4}$')
                         - message: >-
@@ -905,8 +911,17 @@ spec:
                         (!has(self.runAsUser) || self.runAsUser > 0) && (!has(self.runAsGroup) ||
                         self.runAsGroup > 0)
                   sourceColocation:
+                    description: Whether the mover of a backup goes to the node on which its claim is in use.
+                    nullable: true
+                    properties:
+                      mode:
+                        default: Auto
+                        description: "Auto, the default: it does, where the claim is ReadWriteOnce. Disabled: the scheduler alone places it."
+                        enum:
+                        - Auto
+                        - Disabled
+                        type: string
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   throttle:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
@@ -963,8 +978,6 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.moverDefaults.scratch is not supported by this release: remove the field: movers have an emptyDir for what they write beside"
                   rule: "!has(self.scratch)"
-                - message: "spec.moverDefaults.sourceColocation is not supported by this release: remove the field"
-                  rule: "!has(self.sourceColocation)"
                 - message: "spec.moverDefaults.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
                 - message: "spec.moverDefaults.podLabels has a key that the operator or the Job controller sets, or that takes from a pod's hardening: remove it"

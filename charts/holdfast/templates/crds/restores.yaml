@@ -397,12 +397,12 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
+                - message: "spec.mover.sourceColocation is not supported by this release: remove the field: it places the movers of backups"
+                  rule: "!has(self.sourceColocation)"
                 - message: "spec.mover.inheritSecurityContextFrom is not supported by this release: set spec.mover.securityContext"
                   rule: "!has(self.inheritSecurityContextFrom)"
                 - message: "spec.mover.scratch is not supported by this release: remove the field: movers have an emptyDir for what they write beside"
                   rule: "!has(self.scratch)"
-                - message: "spec.mover.sourceColocation is not supported by this release: remove the field"
-                  rule: "!has(self.sourceColocation)"
                 - message: "spec.mover.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
                 - message: "spec.mover.securityContext: runAsUser and runAsGroup are above 0; 0 is for privilegedMode: true, to which the namespace has to agree"

@@ -459,8 +459,17 @@ spec:
                     - message: "spec.mover.securityContext.windowsOptions is not supported by this release: remove the field"
                       rule: "!has(self.windowsOptions)"
                   sourceColocation:
+                    description: Whether the mover of a backup goes to the node on which its claim is in use.
+                    nullable: true
+                    properties:
+                      mode:
+                        default: Auto
+                        description: "Auto, the default: it does, where the claim is ReadWriteOnce. Disabled: the scheduler alone places it."
+                        enum:
+                        - Auto
+                        - Disabled
+                        type: string
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   throttle:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
@@ -519,8 +528,6 @@ spec:
                   rule: "!has(self.inheritSecurityContextFrom)"
                 - message: "spec.mover.scratch is not supported by this release: remove the field: movers have an emptyDir for what they write beside"
                   rule: "!has(self.scratch)"
-                - message: "spec.mover.sourceColocation is not supported by this release: remove the field"
-                  rule: "!has(self.sourceColocation)"
                 - message: "spec.mover.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
                 - message: "spec.mover.securityContext: runAsUser and runAsGroup are above 0; 0 is for privilegedMode: true, to which the namespace has to agree"
@@ -652,9 +659,9 @@ spec:
                     rule: "!has(self.nfs)"
                   - message: "spec.sources[].stream is not supported by this release: use sources[].pvc"
                     rule: "!has(self.stream)"
-                  - message: "spec.sources[].sourcePathOverride is not supported by this release: remove the field"
+                  - message: "spec.sources[].sourcePathOverride is not supported by this release: remove the field: snapshots are recorded under /pvc/ and the name of the claim, and earlier ones of another path are restored by source.identity"
                     rule: "!has(self.sourcePathOverride)"
-                  - message: "spec.sources[].sourcePathStrategy is not supported by this release: remove the field"
+                  - message: "spec.sources[].sourcePathStrategy is not supported by this release: remove the field: snapshots are recorded under /pvc/ and the name of the claim, and earlier ones of another path are restored by source.identity"
                     rule: "!has(self.sourcePathStrategy)"
                   - message: "spec.sources[].acknowledgeLiveMutation is not supported by this release: remove the field"
                     rule: "!has(self.acknowledgeLiveMutation)"

@@ -5,9 +5,10 @@ use super::{Refusal, Refusals, failure_policy_into};
 use crate::maintenance::{
     CronSpec, MaintenanceSchedule, MaintenanceSpec, Ownership, RepositoryMaintenance, TakeoverPolicy,
 };
+use crate::mover::MoverSpec;
 use crate::repository::Engine;
 use crate::shared::{RepositoryKind, RepositoryRef, duration};
-use crate::unsupported;
+use crate::unsupported::{self, Unsupported};
 use jiff::SignedDuration;
 
 /// What a repository says of its maintenance.
@@ -27,7 +28,7 @@ pub(super) fn repository_maintenance_into(
     let table = unsupported::REPOSITORY;
     no.not_yet(table, "spec.maintenance.mover", mover.as_ref());
     if let Some(schedule) = schedule {
-        maintenance_schedule_into(no, "spec.maintenance.schedule", schedule);
+        maintenance_schedule_into(no, table, "spec.maintenance.schedule", schedule);
     }
     if let Some(policy) = takeover_policy {
         takeover_into(no, "spec.maintenance.takeoverPolicy", *policy);
@@ -52,16 +53,27 @@ fn takeover_into(no: &mut Refusals, at: &str, policy: TakeoverPolicy) {
     }
 }
 
-fn maintenance_schedule_into(no: &mut Refusals, at: &str, schedule: &MaintenanceSchedule) {
+fn maintenance_schedule_into(
+    no: &mut Refusals,
+    table: &[Unsupported],
+    at: &str,
+    schedule: &MaintenanceSchedule,
+) {
     let MaintenanceSchedule {
         quick,
         full,
         timezone: _,
     } = schedule;
     for (name, times) in [("quick", quick), ("full", full)] {
-        let Some(CronSpec { cron, jitter }) = times else {
+        let Some(CronSpec {
+            cron,
+            jitter,
+            timezone,
+        }) = times
+        else {
             continue;
         };
+        no.not_yet(table, &format!("{at}.{name}.timezone"), timezone.as_ref());
         if cron.split_whitespace().count() != 5 {
             no.say(format!(
                 "{at}.{name}.cron needs five fields: minute hour day month weekday"
@@ -93,15 +105,33 @@ pub fn maintenance(spec: &MaintenanceSpec) -> Vec<Refusal> {
         credential_projection,
     } = spec;
     let table = unsupported::MAINTENANCE;
-    if let Some(mover) = mover {
+    if let Some(MoverSpec {
+        own: mover,
+        privileged_mode,
+        inherit_security_context_from,
+    }) = mover
+    {
         mover_into(&mut no, table, "spec.mover", mover);
         let context = mover.security_context.clone().unwrap_or_default();
         let ids = [context.run_as_user, context.run_as_group];
         if ids.into_iter().flatten().any(|id| id <= 0) {
             no.say(crate::crd::rules::MAINTENANCE_IS_NOT_ROOTS);
         }
-        if mover.ttl_seconds_after_finished.is_some() {
-            no.not_supported(table, "spec.mover.ttlSecondsAfterFinished");
+        for (field, is_set) in [
+            (
+                "ttlSecondsAfterFinished",
+                mover.ttl_seconds_after_finished.is_some(),
+            ),
+            ("sourceColocation", mover.source_colocation.is_some()),
+            ("privilegedMode", privileged_mode.is_some()),
+            (
+                "inheritSecurityContextFrom",
+                inherit_security_context_from.is_some(),
+            ),
+        ] {
+            if is_set {
+                no.not_supported(table, &format!("spec.mover.{field}"));
+            }
         }
     }
     no.not_yet(table, "spec.credentialProjection", credential_projection.as_ref());
@@ -117,7 +147,7 @@ pub fn maintenance(spec: &MaintenanceSpec) -> Vec<Refusal> {
         }
     }
     if let Some(schedule) = schedule {
-        maintenance_schedule_into(&mut no, "spec.schedule", schedule);
+        maintenance_schedule_into(&mut no, table, "spec.schedule", schedule);
     }
     if let Some(Ownership {
         owner,

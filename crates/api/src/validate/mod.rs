@@ -258,6 +258,9 @@ mod tests {
             if row.parent.starts_with("spec.backend.s3") {
                 base["backend"] = json!({ "s3": { "bucket": "b", "auth": {} } });
             }
+            if row.field == "timezone" {
+                base = with(&base, row.parent, json!({ "cron": "0 3 * * *" }));
+            }
             let value = match row.shape {
                 Shape::Object => json!({ "x": 1 }),
                 Shape::Objects => json!([{ "x": 1 }]),

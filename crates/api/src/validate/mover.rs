@@ -2,8 +2,8 @@
 
 use super::{Refusals, is_size};
 use crate::mover::{
-    self, CacheMode, FsGroupChange, MoverAffinity, MoverCache, MoverDefaults, MoverPodSecurity,
-    MoverResources, MoverSecurity, MoverSpec,
+    self, CacheMode, ColocationMode, FsGroupChange, MoverAffinity, MoverCache, MoverDefaults,
+    MoverPodSecurity, MoverResources, MoverSecurity, MoverSpec,
 };
 use crate::unsupported::Unsupported;
 
@@ -45,12 +45,14 @@ pub(super) fn mover_into(no: &mut Refusals, table: &[Unsupported], at: &str, set
         pod_labels,
         pod_annotations,
     } = settings;
-    for (field, value) in [
-        ("scratch", scratch),
-        ("sourceColocation", source_colocation),
-        ("throttle", throttle),
-    ] {
+    for (field, value) in [("scratch", scratch), ("throttle", throttle)] {
         no.not_yet(table, &format!("{at}.{field}"), value.as_ref());
+    }
+    match source_colocation.unwrap_or_default().mode {
+        ColocationMode::Auto | ColocationMode::Disabled => {}
+        ColocationMode::Unknown => no.say(format!(
+            "{at}.sourceColocation.mode is Auto or Disabled in this release: use one of them"
+        )),
     }
     if ttl_seconds_after_finished.is_some_and(|seconds| seconds < 0) {
         no.say(format!("{at}.ttlSecondsAfterFinished must not be negative"));

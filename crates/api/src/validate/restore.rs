@@ -27,6 +27,9 @@ pub fn restore(spec: &RestoreSpec, own: Option<&str>) -> Vec<Refusal> {
     if let Some(ProjectionUse { enabled: _ }) = credential_projection {}
     if let Some(mover) = mover {
         mover_spec_into(&mut no, table, mover);
+        if mover.own.source_colocation.is_some() {
+            no.not_supported(table, "spec.mover.sourceColocation");
+        }
     }
     restore_source_into(&mut no, source, repository.as_ref(), own);
     restore_target_into(&mut no, target, own);

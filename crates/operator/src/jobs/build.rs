@@ -307,9 +307,11 @@ impl Mover {
         volumes.push(volume);
         mounts.push(mount);
         for (n, claim) in self.sources.iter().enumerate() {
-            volumes.push(
-                json!({ "name": format!("source-{n}"), "persistentVolumeClaim": { "claimName": claim } }),
-            );
+            // The volume too, and not only its mount: else the kubelet gives every file of it to the pod's fsGroup.
+            volumes.push(json!({
+                "name": format!("source-{n}"),
+                "persistentVolumeClaim": { "claimName": claim, "readOnly": true },
+            }));
             mounts.push(json!({
                 "name": format!("source-{n}"),
                 "mountPath": format!("{SOURCE_DIR}/{claim}"),

@@ -7,6 +7,7 @@
 
 pub mod build;
 pub mod cache;
+pub mod colocation;
 pub mod create;
 pub mod keep;
 pub mod needs;

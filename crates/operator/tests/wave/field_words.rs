@@ -215,7 +215,7 @@ async fn what_an_engine_cannot_do_is_refused_by_the_fields_name() {
         let policy = story.ctx.world.policy(&key).unwrap();
         let facts = holdfast_operator::protect::policy::observe(&story.ctx.world, &key, policy);
         let decided = holdfast_operator::protect::policy::decide(&facts, Timestamp::now());
-        assert_eq!((decided.ready, decided.reason), (false, "InvalidSpec"));
+        assert_eq!((decided.ready, decided.reason.as_str()), (false, "InvalidSpec"));
         assert!(
             decided.message.contains(&format!("spec.{field}")),
             "{}",

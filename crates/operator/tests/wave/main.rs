@@ -6,6 +6,7 @@ mod batches;
 mod cases;
 mod catalog;
 mod cluster_repository;
+mod colocation;
 mod conformance;
 mod connects;
 mod copies;

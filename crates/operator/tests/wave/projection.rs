@@ -129,6 +129,34 @@ async fn a_copy_is_there_while_its_job_is_and_holds_what_that_reads() {
 }
 
 #[tokio::test]
+async fn a_namespace_that_is_not_allowed_gets_neither_a_job_nor_a_copy() {
+    let tier = |operator| json!({ "matchExpressions": [{ "key": "tier", "operator": operator, "values": ["one"] }] });
+    for (allowed, runs) in [
+        (json!({ "all": true }), true),
+        (json!({ "list": ["backup"] }), true),
+        (json!({ "list": ["other"] }), false),
+        (json!({ "selector": { "matchLabels": { "tier": "one" } } }), true),
+        (json!({ "selector": { "matchLabels": { "tier": "two" } } }), false),
+        (json!({ "selector": tier("In") }), true),
+        (json!({ "selector": tier("NotIn") }), false),
+    ] {
+        let story = consenting();
+        story.server.edit("/api/v1/namespaces/backup", |n| {
+            n["metadata"]["labels"]["tier"] = json!("one")
+        });
+        story
+            .server
+            .edit(SHARED, |r| r["spec"]["allowedNamespaces"] = allowed.clone());
+        story.projecting("a");
+        story.runs("a").await;
+        assert_eq!(story.job_of("a").is_some(), runs, "{allowed}");
+        assert_eq!(story.copies().len(), usize::from(runs), "{allowed}");
+        let (_, reason, _) = story.condition(&story.server.get(&snapshot_path("a")).unwrap(), "Ready");
+        assert_eq!(reason, if runs { "Running" } else { "NamespaceNotAllowed" });
+    }
+}
+
+#[tokio::test]
 async fn without_each_of_the_three_consents_nothing_is_copied_and_the_refusal_says_which() {
     for (missing, word) in [
         (0, "Set spec.credentialProjection.allowed: true"),

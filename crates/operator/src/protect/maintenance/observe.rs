@@ -220,13 +220,14 @@ fn times(view: &Maintenance, effort: Effort) -> (CronSpec, Option<String>) {
     let own = own.unwrap_or_else(|| CronSpec {
         cron: default.to_owned(),
         jitter: None,
+        timezone: None,
     });
     (own, schedule.timezone)
 }
 
 /// What `status.<effort>.scheduledWith` says.
 pub fn scheduled_with(view: &Maintenance, effort: Effort) -> String {
-    let (CronSpec { cron, jitter }, timezone) = times(view, effort);
+    let (CronSpec { cron, jitter, .. }, timezone) = times(view, effort);
     let jitter = jitter.map(|j| format!(" jitter {j}")).unwrap_or_default();
     format!("{cron}{jitter} {}", timezone.as_deref().unwrap_or("UTC"))
 }
@@ -242,7 +243,7 @@ pub fn run_status(view: &Maintenance, effort: Effort) -> RunStatus {
 }
 
 fn track(view: &Maintenance, effort: Effort, uid: &str) -> Result<Track, String> {
-    let (CronSpec { cron, jitter }, timezone) = times(view, effort);
+    let (CronSpec { cron, jitter, .. }, timezone) = times(view, effort);
     let jitter = match jitter.as_deref() {
         None => SignedDuration::ZERO,
         Some(text) => shared::duration(text).ok_or_else(|| {

@@ -183,11 +183,12 @@ fn wanted(view: &RepositoryView) -> MaintenanceSpec {
             defaults.jitter.as_ref().map(|_| CronSpec {
                 cron: cron.to_owned(),
                 jitter: None,
+                timezone: None,
             })
         })?;
         Some(CronSpec {
             jitter: own.jitter.or_else(|| defaults.jitter.clone()),
-            cron: own.cron,
+            ..own
         })
     };
     let schedule = MaintenanceSchedule {

@@ -7,10 +7,10 @@ use super::{pins, result};
 use crate::context::{Context, Error};
 use crate::jobs::build::{Mover, Storage};
 use crate::jobs::create::{Created, create_job, remove_job};
-use crate::jobs::job_name;
 use crate::jobs::outcome::{JobFact, Read, refused_pod};
 use crate::jobs::privileged::{self, Task};
 use crate::jobs::projection::{self, Projection};
+use crate::jobs::{colocation, job_name};
 use crate::protect::policy;
 use crate::protect::wave::writers;
 use crate::runtime::queue::Next;
@@ -381,6 +381,7 @@ async fn start(ctx: &Context, view: &SnapshotView, run: &Possible, now: Timestam
             run.repository.unique_id().unwrap_or_default().to_owned(),
         )]),
     };
+    colocation::place(&ctx.client, &mut mover, &run.claim).await?;
     let copy = run.projects.then(|| {
         let (place, job) = (&mover.namespace, &mover.name);
         Projection::of(ctx, &run.repository, place, job, view.uid())
@@ -511,6 +512,18 @@ async fn running(ctx: &Context, view: &SnapshotView, job: &JobFact, now: Timesta
         .map(|t| now.duration_since(t.0));
     // A container that does not start is worth a word, but not for the seconds that every start takes.
     if was_held_back || age.is_some_and(|a| a > SignedDuration::from_secs(20)) {
+        let source = view
+            .status
+            .as_ref()
+            .and_then(|s| s.resolved.as_ref()?.sources.first());
+        if let Some(source) = source
+            && colocation::is_misplaced(&ctx.client, &job.job, &source.pvc).await?
+        {
+            tracing::info!(job = %job.job.key(), "its volume is not where it was; the Job is made again");
+            copies::withdraw(ctx, view).await?;
+            remove_job(ctx, &job.job, PropagationPolicy::Background).await?;
+            return Ok(Next::After(Duration::from_secs(2)));
+        }
         let refused = refused_pod(&ctx.client, job).await?;
         let (reason, message) = match &refused {
             Some(refused) => (BackupReason::JobRefused.as_str(), refused),
