@@ -17,5 +17,7 @@ spec:
   endpoints:
     - port: http
       path: /metrics
+      # Else `namespace` becomes the operator's, and alerts take all tenants for one.
+      honorLabels: true
       interval: {{ .Values.monitoring.serviceMonitor.interval }}
 {{- end }}

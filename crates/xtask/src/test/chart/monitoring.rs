@@ -111,7 +111,7 @@ fn scrapes_the_metrics_service(chart: &Chart) -> Result<()> {
     };
     let endpoint = &monitor["spec"]["endpoints"][0];
     ensure!(
-        endpoint["interval"] == "15s" && endpoint["path"] == "/metrics",
+        endpoint["interval"] == "15s" && endpoint["path"] == "/metrics" && endpoint["honorLabels"] == true,
         "it scrapes {endpoint}"
     );
     let labels = monitor["spec"]["selector"]["matchLabels"]
