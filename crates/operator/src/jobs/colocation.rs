@@ -1,8 +1,8 @@
-//! The mover of a backup goes where its volume is (`docs/design.md` section 7).
+//! A mover goes where its volume is (`docs/design.md` section 7).
 //!
 //! **Promises.** A volume that one node at a time can have is read on the node whose pod uses it: the scheduler does not
 //! know of that, and a mover elsewhere would wait for the volume until its deadline. What people say of nodes counts as well.
-//! Only a Job whose container has not started is ever called misplaced.
+//! Only a Job whose pod waits, and cannot get the volume where it waits, is ever called misplaced.
 //!
 //! **Assumes.** Movers end by themselves, so one never has to follow another.
 
@@ -11,7 +11,7 @@ use super::outcome;
 use crate::world::views::JobView;
 use holdfast_api::mover::{ColocationMode, MoverAffinity, MoverDefaults};
 use holdfast_api::names;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Toleration};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, Toleration};
 use kube::Client;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
@@ -58,8 +58,28 @@ pub async fn is_misplaced(client: &Client, job: &JobView, claim: &str) -> Result
     };
     let mut pods = outcome::pods(client, job).await?;
     pods.retain(|pod| phase(pod) != "Failed");
-    let waits = !pods.is_empty() && pods.iter().all(|pod| phase(pod) == "Pending");
-    Ok(waits && node != node_of(holder(client, &job.key().namespace, claim).await?))
+    let pod = match pods.as_slice() {
+        [pod] if phase(pod) == "Pending" => pod,
+        _ => return Ok(false),
+    };
+    let in_use = node_of(holder(client, &job.key().namespace, claim).await?);
+    // A Job made again has its whole deadline again: an application that merely comes and goes is no reason.
+    Ok(match pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) {
+        Some(given) => !in_use.is_empty() && in_use != *given,
+        None => !node.is_empty() && in_use != node,
+    })
+}
+
+/// Lets a mover onto the nodes that the pods waiting for `claim` may use: their volume is made on one of these.
+///
+/// # Errors
+/// When the pods of its namespace cannot be read.
+pub async fn admit(client: &Client, mover: &mut Mover, claim: &str) -> Result<(), kube::Error> {
+    let users = users(client, &mover.namespace, claim).await?;
+    if let Some(theirs) = users.into_iter().find_map(|spec| spec.tolerations) {
+        mover.settings.tolerations.get_or_insert_default().extend(theirs);
+    }
+    Ok(())
 }
 
 fn node_of(holder: Option<Holder>) -> String {
@@ -70,7 +90,8 @@ fn node_of(holder: Option<Holder>) -> String {
 fn is_of_one_node(claim: PersistentVolumeClaim) -> bool {
     let bound = claim.status.and_then(|status| status.access_modes);
     let modes = bound.or_else(|| claim.spec?.access_modes);
-    modes.is_some_and(|modes| modes == ["ReadWriteOnce"])
+    let has = |mode| modes.iter().flatten().any(|has| has == mode);
+    has("ReadWriteOnce") && !has("ReadWriteMany")
 }
 
 fn phase(pod: &Pod) -> &str {
@@ -79,6 +100,17 @@ fn phase(pod: &Pod) -> &str {
 }
 
 async fn holder(client: &Client, namespace: &str, claim: &str) -> Result<Option<Holder>, kube::Error> {
+    let users = users(client, namespace, claim).await?;
+    Ok(users.into_iter().find_map(|spec| {
+        Some(Holder {
+            node: spec.node_name?,
+            tolerations: spec.tolerations.unwrap_or_default(),
+        })
+    }))
+}
+
+/// The pods that use a claim or wait to, but for movers; those that run come first.
+async fn users(client: &Client, namespace: &str, claim: &str) -> Result<Vec<PodSpec>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
     let mut pods = api.list(&no_movers).await?.items;
@@ -87,17 +119,15 @@ async fn holder(client: &Client, namespace: &str, claim: &str) -> Result<Option<
     });
     // One that has not begun may itself be waiting for the volume, on another node.
     pods.sort_by_key(|pod| phase(pod) != "Running");
-    Ok(pods.into_iter().find_map(|pod| {
-        let spec = pod.spec?;
+    let uses = |spec: &PodSpec| {
         let mut claims = spec
-            .volumes?
-            .into_iter()
-            .filter_map(|v| v.persistent_volume_claim);
-        claims.any(|used| used.claim_name == claim).then_some(Holder {
-            node: spec.node_name?,
-            tolerations: spec.tolerations.unwrap_or_default(),
-        })
-    }))
+            .volumes
+            .iter()
+            .flatten()
+            .flat_map(|v| &v.persistent_volume_claim);
+        claims.any(|used| used.claim_name == claim)
+    };
+    Ok(pods.into_iter().filter_map(|pod| pod.spec).filter(uses).collect())
 }
 
 /// By affinity and not by `nodeName`: the scheduler waits for room on the node, the kubelet would fail the pod.

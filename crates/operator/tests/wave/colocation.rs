@@ -6,6 +6,7 @@ use crate::story::{JOBS, Story, repository_path};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
+const CLAIM: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
 const PODS: &str = "/api/v1/namespaces/backup/pods";
 
 fn pod(story: &Story, node: &str, phase: &str, claim: &str) {
@@ -22,10 +23,9 @@ fn pod(story: &Story, node: &str, phase: &str, claim: &str) {
 
 /// The claim has this mode, and is in use on the node `there`.
 fn in_use(story: &Story, mode: &str) {
-    let claim = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
     story
         .server
-        .edit(claim, |c| c["spec"]["accessModes"] = json!([mode]));
+        .edit(CLAIM, |c| c["spec"]["accessModes"] = json!([mode]));
     pod(story, "there", "Running", "data");
 }
 
@@ -101,13 +101,28 @@ async fn repositories_and_policies_may_leave_it_to_the_scheduler() {
 
 #[tokio::test]
 async fn a_job_follows_its_volume_until_it_has_begun() {
-    for (phase, volume, job) in [
-        ("Pending", "there", "there"),
-        ("Pending", "moved", "moved"),
-        ("Running", "moved", "there"),
-        ("Succeeded", "moved", "there"),
+    let (there, moved) = (Some("there"), Some("moved"));
+    // Where the volume was, the mover's phase and node, where the volume is, and where the Job is sent in the end.
+    for case @ (was, phase, node, volume, job) in [
+        (there, "Pending", None, there, there),
+        (there, "Pending", None, moved, moved),
+        (there, "Pending", None, None, None),
+        (there, "Pending", there, moved, moved),
+        (there, "Pending", there, None, there),
+        (None, "Pending", there, moved, moved),
+        (None, "Pending", there, there, None),
+        (None, "Pending", None, there, None),
+        (there, "Running", there, moved, there),
+        (there, "Succeeded", there, moved, there),
     ] {
         let story = wanted("ReadWriteOnce");
+        let goes_to = |node: Option<&str>| {
+            pod(&story, "there", "Succeeded", "data");
+            if let Some(node) = node {
+                pod(&story, node, "Running", "data");
+            }
+        };
+        goes_to(was);
         story.runs("a").await;
         let uid = || story.job_of("a").expect("a Job")["metadata"]["uid"].take();
         let first = uid();
@@ -116,14 +131,29 @@ async fn a_job_follows_its_volume_until_it_has_begun() {
                 "name": "a-x", "namespace": "backup", "labels": { "batch.kubernetes.io/controller-uid": first },
                 "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "a", "uid": first, "controller": true }],
             },
+            "spec": { "nodeName": node, "containers": [] },
             "status": { "phase": phase },
         });
         story.server.put(&format!("{PODS}/a-x"), own);
         let a_while_ago = Timestamp::now() - SignedDuration::from_secs(30);
         story.server.set_created(&format!("{JOBS}/a"), a_while_ago);
-        story.server.remove(&format!("{PODS}/there"));
-        pod(&story, volume, "Running", "data");
-        assert_eq!(mover(&story).await["affinity"], on(job), "{phase}");
-        assert_eq!(uid() == first, job == "there", "{phase}, {volume}");
+        goes_to(volume);
+        assert_eq!(
+            mover(&story).await["affinity"],
+            job.map_or(Value::Null, on),
+            "{case:?}"
+        );
+        assert_eq!(uid() == first, job == was, "{case:?}");
+    }
+}
+
+#[tokio::test]
+async fn what_the_bound_volume_can_do_counts() {
+    for (more, expected) in [("ReadOnlyMany", on("there")), ("ReadWriteMany", Value::Null)] {
+        let story = wanted("ReadWriteOnce");
+        story.server.edit(CLAIM, |c| {
+            c["status"]["accessModes"] = json!(["ReadWriteOnce", more])
+        });
+        assert_eq!(mover(&story).await["affinity"], expected, "{more}");
     }
 }

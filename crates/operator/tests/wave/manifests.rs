@@ -220,6 +220,15 @@ async fn a_claim_of_a_storage_class_is_filled_as_root_with_a_copy_of_the_credent
     claim["metadata"]["annotations"] = json!({ "volume.kubernetes.io/selected-node": "node-1" });
     let claims = "/api/v1/namespaces/apps/persistentvolumeclaims";
     story.server.put(&format!("{claims}/wiki"), claim);
+    let tolerations = json!([{ "key": "dedicated", "operator": "Exists" }]);
+    let volumes = json!([{ "name": "v", "persistentVolumeClaim": { "claimName": "wiki" } }]);
+    story.server.put(
+        "/api/v1/namespaces/apps/pods/wiki",
+        json!({
+            "metadata": { "name": "wiki", "namespace": "apps" },
+            "spec": { "containers": [], "tolerations": tolerations, "volumes": volumes },
+        }),
+    );
     let path = format!("{apps}/restores/wiki");
     story.server.put(&path, object);
     let passes = async || {
@@ -249,6 +258,7 @@ async fn a_claim_of_a_storage_class_is_filled_as_root_with_a_copy_of_the_credent
     let Some((_, job)) = writes else {
         panic!("no Job writes: {:?}", story.server.get(&path));
     };
+    assert_eq!(job["spec"]["template"]["spec"]["tolerations"], tolerations);
     insta::assert_snapshot!("14-restore-populator-and-pvc.job", reviewed(job));
     let filled = story
         .server

@@ -5,6 +5,7 @@ use super::decide::Step;
 use super::observe::{self, Facts, Target};
 use super::{copies, finish, job, report};
 use crate::context::{Context, Error};
+use crate::jobs::colocation;
 use crate::jobs::create::{Created, create_job};
 use crate::jobs::keep;
 use crate::jobs::outcome::{JobFact, Read, refused_pod};
@@ -272,6 +273,13 @@ async fn start(
             .await?;
             return Ok(Next::After(Duration::from_secs(10)));
         }
+    }
+    let asking = restore
+        .status
+        .as_ref()
+        .and_then(|s| s.target.as_ref()?.pvc_ref.as_ref());
+    if let Some(claim) = asking.filter(|_| facts.populates() && target.is_some()) {
+        colocation::admit(&ctx.client, &mut mover, &claim.name).await?;
     }
     let built = job::built(restore, &mover, target.as_deref())?;
     let (reason, message) = match create_job(ctx, &mover.namespace, built).await {

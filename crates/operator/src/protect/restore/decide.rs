@@ -534,6 +534,9 @@ pub(super) fn done_message(facts: &Facts) -> String {
         .map(|n| n.owners + n.modes + n.times + n.xattrs + n.special_files);
     let lacks = match all {
         Some(0) => String::new(),
+        Some(all) if facts.view.spec.options.as_ref().is_some_and(|o| o.skip_existing == Some(true)) => {
+            format!(" At least {all} things could not be set (status.notRestored): with skipExisting files are not compared.")
+        }
         Some(all) => format!(" {all} things could not be set; status.notRestored has them."),
         None => " Whether every owner, mode and time could be set is not known: skipExisting is set, or the mover's log says why."
             .to_owned(),
