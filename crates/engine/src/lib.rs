@@ -42,6 +42,9 @@ pub const TAG_PIN: &str = "holdfast-pin";
 /// Prefix of the tags that only Holdfast writes; a user's tag that begins with it is refused.
 pub const TAG_PREFIX: &str = "holdfast-";
 
+/// Folders that file systems and file servers make for themselves: a volume with no more than these is an empty one.
+pub const OF_A_FRESH_VOLUME: [&str; 4] = ["lost+found", ".snapshot", ".zfs", "@eaDir"];
+
 /// A password that shows itself to nobody: no `Display`, and `Debug` prints a placeholder.
 #[derive(Clone)]
 pub struct Password(String);

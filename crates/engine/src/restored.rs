@@ -133,10 +133,19 @@ pub(crate) fn whole_seconds(time: Timestamp) -> i64 {
     i64::try_from(seconds).unwrap_or(time.as_second())
 }
 
+/// Setuid, setgid and sticky, as Go and as POSIX have them.
+const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
+
 /// Permission bits as POSIX has them: both formats have those of Go.
 pub(crate) fn posix_mode(go: u32) -> u32 {
-    let bit = |from: u32, to: u32| if go & (1 << from) == 0 { 0 } else { to };
-    (go & 0o777) | bit(23, 0o4000) | bit(22, 0o2000) | bit(20, 0o1000)
+    let set = SPECIAL_BITS.iter().filter(|(bit, _)| go & bit != 0);
+    set.fold(go & 0o777, |mode, (_, bit)| mode | bit)
+}
+
+/// The reverse of [`posix_mode`].
+pub(crate) fn go_mode(posix: u32) -> u32 {
+    let set = SPECIAL_BITS.iter().filter(|(_, bit)| posix & bit != 0);
+    set.fold(posix & 0o777, |mode, (bit, _)| mode | bit)
 }
 
 #[cfg(test)]

@@ -97,6 +97,8 @@ fn work() -> ExitCode {
     {
         eprintln!("a TLS provider was installed already");
     }
+    // Backups run as their application's user, deletions as the repository's: what they share is the group.
+    rustix::process::umask(rustix::fs::Mode::WOTH);
     let places = Places::from_environment();
     let settled = privileged::become_whom_the_document_names(&places);
     holdfast_engine::bound_threads();

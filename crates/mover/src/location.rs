@@ -1,12 +1,13 @@
 //! Where the repository of a work document is.
 //!
-//! **Promises.** Keys are read from the mounted files and are in no text.
+//! **Promises.** Keys are read from the mounted files and are in no text. No Kopia repository is begun inside one
+//! that is at the top of the volume.
 
 use crate::run::failure;
-use holdfast_engine::{Bucket, Keys, Location, Password};
-use holdfast_protocol::BACKEND_CA;
+use holdfast_engine::{Bucket, Keys, Location, Password, kopia};
 use holdfast_protocol::outcome::{Failure, FailureClass};
-use holdfast_protocol::work::{BucketAccess, RepositoryAccess};
+use holdfast_protocol::work::{BucketAccess, EngineKind, RepositoryAccess};
+use holdfast_protocol::{BACKEND_CA, REPOSITORY_DIR};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
@@ -16,7 +17,7 @@ use std::path::{Path, PathBuf};
 /// A failed connection: keys or certificates that are not there or not text.
 pub(crate) fn of(access: &RepositoryAccess, backend: &Path) -> Result<Location, Failure> {
     let Some(bucket) = &access.bucket else {
-        return Ok(Location::Directory(PathBuf::from(&access.path)));
+        return Ok(Location::Directory(directory(access, Path::new(REPOSITORY_DIR))));
     };
     let BucketAccess {
         name,
@@ -48,6 +49,20 @@ pub(crate) fn of(access: &RepositoryAccess, backend: &Path) -> Result<Location, 
     }))
 }
 
+/// Manifests of other operators may mean by the path where the volume is mounted, with the repository at its top. A new one
+/// inside of that would hide all its snapshots, and restores would find nothing (`docs/backends.md`).
+fn directory(access: &RepositoryAccess, volume: &Path) -> PathBuf {
+    let named = Path::new(&access.path);
+    let is_at_the_top = match access.engine {
+        EngineKind::Kopia => {
+            let has_one = |folder: &Path| folder.join(kopia::FORMAT).try_exists().ok();
+            has_one(named) == Some(false) && has_one(volume) == Some(true)
+        }
+        EngineKind::Restic => false,
+    };
+    if is_at_the_top { volume } else { named }.to_owned()
+}
+
 fn refused(name: &str, why: &str) -> Failure {
     failure(
         FailureClass::BackendUnreachable,
@@ -75,7 +90,6 @@ fn read(directory: &Path, name: &str) -> Result<Option<String>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use holdfast_protocol::work::EngineKind;
 
     fn access() -> RepositoryAccess {
         RepositoryAccess {
@@ -96,6 +110,32 @@ mod tests {
             cache: None,
             kopia: None,
         }
+    }
+
+    #[test]
+    fn a_repository_at_the_top_of_the_volume_is_meant_unless_the_path_has_one() {
+        let volume = tempfile::tempdir().expect("a directory");
+        let (top, named) = (volume.path(), volume.path().join("repo"));
+        let of = |engine| {
+            let path = named.display().to_string();
+            directory(
+                &RepositoryAccess {
+                    engine,
+                    path,
+                    bucket: None,
+                    ..access()
+                },
+                top,
+            )
+        };
+        assert_eq!(of(EngineKind::Kopia), named);
+        std::fs::write(top.join(kopia::FORMAT), "").expect("written");
+        assert_eq!(of(EngineKind::Kopia), top);
+        assert_eq!(of(EngineKind::Restic), named);
+        std::fs::create_dir(&named).expect("made");
+        assert_eq!(of(EngineKind::Kopia), top);
+        std::fs::write(named.join(kopia::FORMAT), "").expect("written");
+        assert_eq!(of(EngineKind::Kopia), named);
     }
 
     #[test]

@@ -14,7 +14,8 @@ use crate::post::Poster;
 use crate::run::{Failed, failure, say};
 use holdfast_core::restore::{Candidate, Choice, Whose, choose, other_names};
 use holdfast_engine::{
-    Existing as There, Listing, Meter, Repository, RestoreOptions, Restored, SnapshotInfo, Unset, What,
+    Existing as There, Listing, Meter, OF_A_FRESH_VOLUME, Repository, RestoreOptions, Restored, SnapshotInfo,
+    Unset, What,
 };
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -35,8 +36,6 @@ const PACE: Duration = Duration::from_secs(5);
 const LINES: usize = 10_000;
 /// Paths that an ambiguous answer names.
 const PATHS: usize = 10;
-/// What a file system makes for itself, so that a volume with it is still an empty one.
-const OWN_FOLDER: &str = "lost+found";
 /// Begins the name of the file that says whose unfinished work is in the target.
 const MARKER: &str = ".holdfast-restore-";
 /// Begins the name of the file that every repository of Kopia has.
@@ -330,7 +329,10 @@ fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
             resumed: false,
         });
     }
-    if let Some(name) = names.iter().find(|name| *name != OWN_FOLDER) {
+    if let Some(name) = names
+        .iter()
+        .find(|name| OF_A_FRESH_VOLUME.iter().all(|own| name != own))
+    {
         let name = name.to_string_lossy();
         let message = format!(
             "the target holds files already, among them {name:?}, and nothing says what is to become of them. Nothing \
@@ -622,7 +624,9 @@ mod tests {
     fn a_target_with_files_is_refused_unless_it_is_our_own_unfinished_work() {
         let dir = tempfile::tempdir().unwrap();
         let item = item("a", None);
-        fs::create_dir(dir.path().join(OWN_FOLDER)).unwrap();
+        for own in OF_A_FRESH_VOLUME {
+            fs::create_dir(dir.path().join(own)).unwrap();
+        }
         let fresh = prepare(dir.path(), &item).ok().unwrap();
         assert!(!fresh.resumed, "nothing of ours is there to be replaced");
         let marker = fresh.marker.unwrap();

@@ -35,6 +35,7 @@ pub use command::PROGRAM_VARIABLE;
 use command::{Call, Ended, Session, View};
 pub use format::Format;
 use output::{Manifest, Row, Status};
+pub use place::FORMAT;
 use place::Place;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -209,6 +210,8 @@ impl Connection {
                 let mut path = OsString::from("--path=");
                 path.push(root);
                 arguments.extend(["filesystem".into(), path]);
+                // The program's own modes keep out the group, and so every mover of another user.
+                arguments.extend(["--file-mode=0660", "--dir-mode=0770"].map(Into::into));
             }
             Location::Bucket(bucket) => {
                 arguments.push("s3".into());

@@ -5,13 +5,13 @@
 //! "nothing is there" is said only after it was, and only an empty one, or what an interrupted creation left, is
 //! built over.
 
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, OF_A_FRESH_VOLUME};
 use std::fs;
 use std::io;
 use std::path::Path;
 
 /// The file that makes a directory a repository.
-const FORMAT: &str = "kopia.repository.f";
+pub const FORMAT: &str = "kopia.repository.f";
 
 /// Its folders, named by the first letter of what they hold.
 const DATA: [&str; 4] = ["p", "q", "x", "n"];
@@ -64,7 +64,10 @@ fn judge(root: &Path) -> io::Result<Place> {
             } else {
                 crooked = Some(name);
             }
-        } else if name != "lost+found" && !unfinished && !name.starts_with(&format!("{FORMAT}.tmp")) {
+        } else if !OF_A_FRESH_VOLUME.contains(&name.as_str())
+            && !unfinished
+            && !name.starts_with(&format!("{FORMAT}.tmp"))
+        {
             foreign = Some(name);
         }
     }
@@ -148,6 +151,7 @@ mod tests {
         assert_eq!(look(&root).unwrap(), Place::Absent);
         prepare(&root).unwrap();
         fs::create_dir(root.join("lost+found")).unwrap();
+        fs::create_dir(root.join("@eaDir")).unwrap();
         fs::write(root.join("kopia.blobcfg.f"), "x").unwrap();
         fs::write(root.join(".shards"), "x").unwrap();
         assert_eq!(look(&root).unwrap(), Place::Free);

@@ -4,6 +4,7 @@
 //! snapshot with a fault is never committed. Something that vanished while a live volume was being read is no
 //! fault: the snapshot is of a moment when it was gone.
 
+use rustic_core::repofile::Node;
 use rustic_core::{
     ErrorKind, LocalSource, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
 };
@@ -54,12 +55,15 @@ impl Faults {
 /// A local directory whose faults are noted.
 #[derive(Debug)]
 pub(super) struct WatchedSource {
+    /// The folder itself, which `inner` leaves out.
+    pub(super) top: Option<(PathBuf, Node)>,
     pub(super) inner: LocalSource,
     pub(super) faults: Arc<Faults>,
 }
 
 /// Its entries.
 pub(super) struct WatchedWalk {
+    top: Option<(PathBuf, Node)>,
     inner: <LocalSource as ReadSource>::Iter,
     faults: Arc<Faults>,
 }
@@ -102,6 +106,7 @@ impl ReadSource for WatchedSource {
 
     fn entries(&self) -> WatchedWalk {
         WatchedWalk {
+            top: self.top.clone(),
             inner: self.inner.entries(),
             faults: Arc::clone(&self.faults),
         }
@@ -112,6 +117,13 @@ impl Iterator for WatchedWalk {
     type Item = RusticResult<ReadSourceEntry<WatchedOpen>>;
 
     fn next(&mut self) -> Option<Self::Item> {
+        if let Some((path, node)) = self.top.take() {
+            return Some(Ok(ReadSourceEntry {
+                path,
+                node,
+                open: None,
+            }));
+        }
         Some(match self.inner.next()? {
             Ok(entry) => Ok(ReadSourceEntry {
                 open: entry.open.is_some().then(|| WatchedOpen {

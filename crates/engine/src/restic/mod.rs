@@ -16,6 +16,7 @@ mod place;
 mod restore;
 mod sparing;
 mod storage;
+mod top;
 
 use crate::{
     BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, How, Listing, Location, Maintainer, Meter,
@@ -269,7 +270,9 @@ impl Connection {
         let save = LocalSourceSaveOptions::default();
         let source = LocalSource::new(save, &excludes, &filter, &[&request.read_from])
             .map_err(|e| unreadable(convert::reason(&e)))?;
+        let top = top::read(request).map_err(|cause| unreadable(format!("{shown}: {cause}")))?;
         let source = WatchedSource {
+            top: top.map(|node| (request.read_from.clone(), node)),
             inner: source,
             faults: Arc::clone(&self.faults),
         };

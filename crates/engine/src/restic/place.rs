@@ -4,7 +4,7 @@
 //! left (empty folders, a key, an unfinished config) is told apart from a repository that lost its config and
 //! from foreign files, and only the first may be built over.
 
-use crate::{EngineError, ErrorClass};
+use crate::{EngineError, ErrorClass, OF_A_FRESH_VOLUME};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -12,8 +12,8 @@ use std::path::Path;
 /// Folders that hold something worth keeping once they hold any file.
 const PRECIOUS: [&str; 3] = ["data", "index", "snapshots"];
 
-/// Files and folders of an unfinished creation, and what file systems put into a fresh volume.
-const HARMLESS: [&str; 4] = ["keys", "locks", "config-tmp-", "lost+found"];
+/// Files and folders of an unfinished creation.
+const HARMLESS: [&str; 3] = ["keys", "locks", "config-tmp-"];
 
 /// What a directory holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(super) fn of_names<E>(
     for name in names {
         if PRECIOUS.contains(&name.as_str()) {
             precious |= holds(&name)?;
-        } else if !HARMLESS.contains(&name.as_str()) {
+        } else if !HARMLESS.contains(&name.as_str()) && !OF_A_FRESH_VOLUME.contains(&name.as_str()) {
             foreign = Some(name);
         }
     }
@@ -138,6 +138,7 @@ mod tests {
         assert_eq!(look(&root.join("absent")).unwrap(), Place::Free);
         assert_eq!(look(root).unwrap(), Place::Free);
         fs::create_dir(root.join("lost+found")).unwrap();
+        fs::create_dir(root.join("@eaDir")).unwrap();
         fs::create_dir_all(root.join("data/00")).unwrap();
         fs::create_dir_all(root.join("keys")).unwrap();
         fs::write(root.join("keys/stale"), "x").unwrap();

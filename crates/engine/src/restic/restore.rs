@@ -9,7 +9,7 @@
 
 use super::convert::{self, failed};
 use super::sparing::{Room, Sparing};
-use super::{Connection, panic_text};
+use super::{Connection, panic_text, top};
 use crate::restored::{Existing, Meter, RestoreOptions, Restored, Unset, What, posix_mode, whole_seconds};
 use crate::{EngineError, ErrorClass, Repository};
 use rustic_core::repofile::{Node, NodeType, SnapshotFile, SnapshotId};
@@ -167,6 +167,7 @@ impl Connection {
                 )
             })?
             .map_err(|e| failed(WHAT, &e))?;
+        top::set(&node, to, how);
         compare(nodes, to, how, single)
     }
 }

@@ -141,6 +141,18 @@ impl Bench {
         self.prepared(document, command)
     }
 
+    /// Runs it as this user of the group 2000.
+    pub fn run_as(&self, user: u32, operation: Operation) -> Run {
+        // By a relative name: the folders above the program may be closed to that user.
+        let program = Path::new(env!("CARGO_BIN_EXE_holdfast-mover"));
+        let mut command = Command::new("setpriv");
+        command
+            .current_dir(program.parent().unwrap())
+            .arg(format!("--reuid={user}"));
+        command.args(["--regid=2000", "--clear-groups", "./holdfast-mover"]);
+        self.finish(self.prepared(&self.document(operation), command))
+    }
+
     fn prepared(&self, document: &WorkDocument, mut command: Command) -> Command {
         fs::write(self.path("work.json"), serde_json::to_string(document).unwrap()).unwrap();
         let _ = fs::remove_file(self.path("termination"));
