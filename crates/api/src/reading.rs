@@ -9,12 +9,13 @@ use serde::{Deserialize, Serialize};
 
 /// What operating systems and storage devices leave at the top of a volume: left out where `ignoreRules` says nothing. Below
 /// that a name such as `.snapshot` may be an application's own.
-pub const IGNORED: [&str; 5] = [
+pub const IGNORED: [&str; 6] = [
     "/lost+found",
     "/System Volume Information",
     "/$RECYCLE.BIN",
     "/@eaDir",
     "/.snapshot",
+    "/.zfs",
 ];
 
 /// The algorithms of Kopia for new data. It knows `lz4` too, but no longer writes it.
@@ -59,7 +60,8 @@ pub struct Compression {
 #[serde(rename_all = "camelCase")]
 pub struct Files {
     /// Rules as in a `.gitignore`, without exceptions. Absent: `/lost+found`, `/System Volume Information`, `/$RECYCLE.BIN`,
-    /// `/@eaDir` and `/.snapshot`. A list replaces these; an empty one leaves out only what the repository does for everybody.
+    /// `/@eaDir`, `/.snapshot` and `/.zfs`. A list replaces these; an empty one leaves out only what the repository does for
+    /// everybody.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 100), inner(length(min = 1, max = 1024)))]
     pub ignore_rules: Option<Vec<String>>,

@@ -1,7 +1,7 @@
 //! Where the repository of a work document is.
 //!
-//! **Promises.** Keys are read from the mounted files and are in no text. No Kopia repository is begun inside one
-//! that is at the top of the volume.
+//! **Promises.** Keys are read from the mounted files and are in no text. A path that holds nothing does not hide a Kopia
+//! repository at the top of the volume.
 
 use crate::run::failure;
 use holdfast_engine::{Bucket, Keys, Location, Password, kopia};
@@ -55,8 +55,11 @@ fn directory(access: &RepositoryAccess, volume: &Path) -> PathBuf {
     let named = Path::new(&access.path);
     let is_at_the_top = match access.engine {
         EngineKind::Kopia => {
-            let has_one = |folder: &Path| folder.join(kopia::FORMAT).try_exists().ok();
-            has_one(named) == Some(false) && has_one(volume) == Some(true)
+            let holds_nothing = match std::fs::read_dir(named) {
+                Ok(mut entries) => entries.next().is_none(),
+                Err(cause) => cause.kind() == ErrorKind::NotFound,
+            };
+            holds_nothing && volume.join(kopia::FORMAT).exists()
         }
         EngineKind::Restic => false,
     };
@@ -113,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_at_the_top_of_the_volume_is_meant_unless_the_path_has_one() {
+    fn a_repository_at_the_top_of_the_volume_is_meant_unless_the_path_holds_anything() {
         let volume = tempfile::tempdir().expect("a directory");
         let (top, named) = (volume.path(), volume.path().join("repo"));
         let of = |engine| {
@@ -134,7 +137,7 @@ mod tests {
         assert_eq!(of(EngineKind::Restic), named);
         std::fs::create_dir(&named).expect("made");
         assert_eq!(of(EngineKind::Kopia), top);
-        std::fs::write(named.join(kopia::FORMAT), "").expect("written");
+        std::fs::write(named.join("q"), "").expect("written");
         assert_eq!(of(EngineKind::Kopia), named);
     }
 

@@ -36,6 +36,8 @@ const PACE: Duration = Duration::from_secs(5);
 const LINES: usize = 10_000;
 /// Paths that an ambiguous answer names.
 const PATHS: usize = 10;
+/// Where file servers show their own snapshots of a volume. On some, removing a folder there destroys one.
+const SERVER_SNAPSHOTS: [&str; 2] = [".snapshot", ".zfs"];
 /// Begins the name of the file that says whose unfinished work is in the target.
 const MARKER: &str = ".holdfast-restore-";
 /// Begins the name of the file that every repository of Kopia has.
@@ -322,6 +324,16 @@ fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
         let message = "the target holds a repository, which may be the only copy of backups. Nothing was written. \
                        Restore to another claim, or empty the volume if the repository is not needed";
         return Err(refused(Refused::TargetIsRepository, message.to_owned()));
+    }
+    let servers = SERVER_SNAPSHOTS
+        .iter()
+        .find(|own| names.iter().any(|name| name == *own));
+    if let Some(name) = servers.filter(|_| item.how.delete_others) {
+        let message = format!(
+            "the target shows its file server's snapshots in {name:?}, and spec.options.enableFileDeletion would delete \
+             them. Nothing was written. Hide that folder on the server, or make a Restore with overwriteFiles instead"
+        );
+        return Err(refused(Refused::TargetNotEmpty, message));
     }
     if !empty {
         return Ok(Prepared {

@@ -157,7 +157,8 @@ spec:
                   ignoreRules:
                     description: |-
                       Rules as in a `.gitignore`, without exceptions. Absent: `/lost+found`, `/System Volume Information`, `/$RECYCLE.BIN`,
-                      `/@eaDir` and `/.snapshot`. A list replaces these; an empty one leaves out only what the repository does for everybody.
+                      `/@eaDir`, `/.snapshot` and `/.zfs`. A list replaces these; an empty one leaves out only what the repository does for
+                      everybody.
                     items:
                       maxLength: 1024
                       minLength: 1

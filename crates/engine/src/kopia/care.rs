@@ -9,7 +9,7 @@
 
 use super::classify::{self, Doing};
 use super::command::{Call, Ended, View};
-use super::{Connection, output};
+use super::{Connection, output, place};
 use crate::{
     Depth, Effort, EngineError, ErrorClass, Existing, Maintainer, Meter, Reclaimed, Repository,
     RestoreOptions, Restored,
@@ -115,8 +115,8 @@ fn flags(how: &RestoreOptions) -> Vec<&'static str> {
 }
 
 /// A link below `root` that leads to a directory, or to what is not there: a directory may be by the time it is
-/// written through. An absent `root` has none.
-fn link_to_a_directory(root: &Path) -> Result<Option<PathBuf>, (PathBuf, io::Error)> {
+/// written through. An absent `root` has none. `but` is not searched.
+fn link_to_a_directory(root: &Path, but: Option<&Path>) -> Result<Option<PathBuf>, (PathBuf, io::Error)> {
     let at = |path: &Path| {
         let path = path.to_owned();
         move |cause| (path, cause)
@@ -130,7 +130,8 @@ fn link_to_a_directory(root: &Path) -> Result<Option<PathBuf>, (PathBuf, io::Err
         let path = entry.path();
         let kind = entry.file_type().map_err(at(&path))?;
         if kind.is_dir()
-            && let Some(found) = link_to_a_directory(&path)?
+            && but != Some(&path)
+            && let Some(found) = link_to_a_directory(&path, but)?
         {
             return Ok(Some(found));
         }
@@ -188,7 +189,10 @@ impl Connection {
         let links = if how.sparse {
             Ok(None)
         } else {
-            link_to_a_directory(&to)
+            // What cannot be entered is not written through. But it would end the program halfway through deleting.
+            let own = to.join("lost+found");
+            let is_spared = !how.delete_others && own.join(".").try_exists().is_err();
+            link_to_a_directory(&to, is_spared.then_some(&own))
         };
         let link = links.map_err(|(path, cause)| {
             EngineError::new(
@@ -247,9 +251,16 @@ impl Connection {
 
     pub(super) fn blob_bytes(&self) -> Result<u64, EngineError> {
         const WHAT: &str = "the repository's size cannot be read";
-        let call = Call::new(WHAT, View::Reading, ["blob", "stats", "--raw"]);
-        let ended = self.succeed(&call)?;
-        total(&String::from_utf8_lossy(&ended.stdout)).ok_or_else(|| not_as_expected(WHAT, "blob stats"))
+        let bytes = |part| {
+            let call = Call::new(
+                WHAT,
+                View::Reading,
+                ["blob", "stats", "--raw"].into_iter().chain(part),
+            );
+            let ended = self.succeed(&call)?;
+            total(&String::from_utf8_lossy(&ended.stdout)).ok_or_else(|| not_as_expected(WHAT, "blob stats"))
+        };
+        place::listings(&self.at).into_iter().map(bytes).sum()
     }
 
     fn info(&self, what: &str) -> Result<Info, EngineError> {
@@ -390,7 +401,7 @@ mod tests {
     fn a_link_to_a_directory_is_found_wherever_it_is() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir_all(dir.path().join("deep/er")).unwrap();
-        let find = |path: &Path| link_to_a_directory(path).unwrap();
+        let find = |path: &Path| link_to_a_directory(path, None).unwrap();
         std::os::unix::fs::symlink("er", dir.path().join("deep/link")).unwrap();
         assert!(find(dir.path()).unwrap().ends_with("deep/link"));
         fs::remove_dir(dir.path().join("deep/er")).unwrap();
@@ -399,7 +410,7 @@ mod tests {
         assert_eq!(find(dir.path()), None, "a file's name is replaced");
         assert_eq!(find(&dir.path().join("absent")), None);
         assert!(
-            link_to_a_directory(&dir.path().join("deep/er")).is_err(),
+            link_to_a_directory(&dir.path().join("deep/er"), None).is_err(),
             "not a directory"
         );
     }

@@ -5,7 +5,7 @@
 //! "nothing is there" is said only after it was, and only an empty one, or what an interrupted creation left, is
 //! built over.
 
-use crate::{EngineError, ErrorClass, OF_A_FRESH_VOLUME};
+use crate::{EngineError, ErrorClass, Location, OF_A_FRESH_VOLUME};
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -99,6 +99,27 @@ pub(super) fn there(root: &Path) -> Result<(), EngineError> {
         Place::Foreign(_) => "it holds only other files",
     };
     Err(EngineError::unreadable(root, &io::Error::other(gone)))
+}
+
+/// Arguments of the listings that together show all objects. One that asks for no beginning walks every folder, the volume's
+/// own too: it fails at a `lost+found` that is root's, and counts the copies in a `.snapshot`.
+pub(super) fn listings(at: &Location) -> Vec<Option<&'static str>> {
+    const KINDS: [&str; 8] = [
+        "--prefix=_",
+        "--prefix=kopia",
+        "--prefix=m",
+        "--prefix=n",
+        "--prefix=p",
+        "--prefix=q",
+        "--prefix=s",
+        "--prefix=x",
+    ];
+    match at {
+        Location::Directory(root) if OF_A_FRESH_VOLUME.iter().any(|own| root.join(own).exists()) => {
+            KINDS.map(Some).into()
+        }
+        Location::Directory(_) | Location::Bucket(_) => vec![None],
+    }
 }
 
 /// Clears the way for a creation, and makes the directory.

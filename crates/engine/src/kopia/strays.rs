@@ -10,7 +10,7 @@
 
 use super::command::{Call, View};
 use super::output::{self, Row, hexadecimal};
-use super::{Connection, care};
+use super::{Connection, care, place};
 use crate::{EngineError, ErrorClass};
 
 /// Kinds of objects that maintenance lists at most, each by the beginning of its name.
@@ -49,6 +49,11 @@ impl Connection {
     /// Refuses where maintenance would delete what the program did not write. Of the listing, which may have hundreds of
     /// thousands of rows, nothing else is kept.
     pub(super) fn prove_no_strays(&self, what: &str, at_once: u32) -> Result<(), EngineError> {
+        let mut listings = place::listings(&self.at).into_iter();
+        listings.try_for_each(|part| self.no_strays_in(part, what, at_once))
+    }
+
+    fn no_strays_in(&self, part: Option<&str>, what: &str, at_once: u32) -> Result<(), EngineError> {
         let matters = |line: &[u8]| {
             line == b"]"
                 || row(line).is_some_and(|row| {
@@ -56,7 +61,11 @@ impl Connection {
                         .map_or(true, |row| at_risk(&row.id, at_once) && !its_own(&row.id))
                 })
         };
-        let call = Call::new(what, View::Reading, ["blob", "list", "--json"]);
+        let call = Call::new(
+            what,
+            View::Reading,
+            ["blob", "list", "--json"].into_iter().chain(part),
+        );
         let ended = self.succeed(&call.keeping(&matters))?;
         let mut lines = ended.stdout.split(|byte| *byte == b'\n');
         if let Some(row) = lines.find_map(row) {

@@ -11,12 +11,13 @@ use super::convert::{self, failed};
 use super::sparing::{Room, Sparing};
 use super::{Connection, panic_text, top};
 use crate::restored::{Existing, Meter, RestoreOptions, Restored, Unset, What, posix_mode, whole_seconds};
-use crate::{EngineError, ErrorClass, Repository};
+use crate::{EngineError, ErrorClass, OF_A_FRESH_VOLUME, Repository};
 use rustic_core::repofile::{Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
     Credentials, LocalDestination, LsOptions, Progress, ProgressBars, ProgressType, RepositoryBackends,
     RepositoryOptions, RusticProgress, RusticResult,
 };
+use std::collections::HashSet;
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -167,6 +168,9 @@ impl Connection {
                 )
             })?
             .map_err(|e| failed(WHAT, &e))?;
+        if how.delete_others && !single {
+            nothing_else_is_left(nodes.clone(), to)?;
+        }
         top::set(&node, to, how);
         compare(nodes, to, how, single)
     }
@@ -253,6 +257,30 @@ fn what_is_in_the_way(
             && found.mode() & 0o200 != 0;
         if !same {
             remove(&path).map_err(|cause| not_writable(&path, &cause))?;
+        }
+    }
+    Ok(())
+}
+
+/// The library goes on where it cannot delete. A database that was rolled back would keep its newer logs.
+fn nothing_else_is_left(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
+    let mut known: HashSet<PathBuf> = OF_A_FRESH_VOLUME.map(PathBuf::from).into();
+    let mut folders = vec![PathBuf::new()];
+    for entry in nodes {
+        let (path, node) = entry.map_err(|e| failed(WHAT, &e))?;
+        folders.extend(node.is_dir().then(|| path.clone()));
+        known.insert(path);
+    }
+    for folder in folders {
+        let path = to.join(&folder);
+        for found in fs::read_dir(&path).map_err(|cause| not_writable(&path, &cause))? {
+            let found = found.map_err(|cause| not_writable(&path, &cause))?;
+            if !known.contains(&folder.join(found.file_name())) {
+                return Err(in_the_way(
+                    &found.path(),
+                    "is not in the snapshot and could not be deleted",
+                ));
+            }
         }
     }
     Ok(())

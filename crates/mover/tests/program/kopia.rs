@@ -1,7 +1,6 @@
 //! The built mover on Kopia repositories. Needs the program: `KOPIA_BIN`.
 
-use crate::operations::is_shared_by_a_group;
-use crate::restores::{names_what_it_could_not_set, sets_the_top_folder};
+use crate::restores::names_what_it_could_not_set;
 use crate::support::{Bench, PASSWORD, batch, member};
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult, TakenSnapshot};
 use holdfast_protocol::work::{BatchMember, CacheSizes, EngineKind, How, KopiaFormat, Operation};
@@ -11,7 +10,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// Whether there is a program; otherwise with the line that makes the test count as skipped.
-fn is_there() -> bool {
+pub fn is_there() -> bool {
     let named = std::env::var_os("KOPIA_BIN").is_some_and(|name| !name.is_empty());
     if !named {
         println!("skipped: no kopia");
@@ -315,18 +314,4 @@ fn failures_keep_their_class_and_the_password_stays_unseen() {
         OperationResult::None,
         "nothing is confirmed"
     );
-}
-
-#[test]
-fn users_of_one_group_share_a_repository() {
-    if is_there() {
-        is_shared_by_a_group(EngineKind::Kopia);
-    }
-}
-
-#[test]
-fn the_top_folder_gets_its_owner_and_mode_back() {
-    if let Some(bench) = bench() {
-        sets_the_top_folder(&bench);
-    }
 }

@@ -9,3 +9,4 @@ mod pins;
 mod privileged;
 mod restores;
 mod support;
+mod volumes;

@@ -1,13 +1,11 @@
 //! The built mover against real repositories: bootstrap, backup, delete batch.
 
-use crate::privileged::is_root;
 use crate::support::{Bench, PASSWORD, batch, member};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine as _, Password};
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
-use holdfast_protocol::work::{BatchMember, EngineKind, Operation, cut};
+use holdfast_protocol::work::{BatchMember, Operation, cut};
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 #[test]
@@ -373,34 +371,4 @@ fn an_outcome_that_cannot_be_written_is_a_failure() {
         .unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(!String::from_utf8_lossy(&output.stderr).contains(PASSWORD));
-}
-
-/// One user makes the repository, another backs up to it, and the first deletes that.
-pub fn is_shared_by_a_group(engine: EngineKind) {
-    if !is_root() {
-        return;
-    }
-    let mut bench = Bench::empty();
-    bench.engine = engine;
-    for folder in ["", "repository"] {
-        fs::set_permissions(bench.path(folder), fs::Permissions::from_mode(0o777)).unwrap();
-    }
-    let made = bench.run_as(1000, Operation::Bootstrap { create: true });
-    assert_eq!(made.code, Some(0), "{}", made.message);
-    bench.unique_id.clone_from(&made.outcome().unique_id);
-    let items = vec![bench.item("uid")];
-    let backup = bench.run_as(1050, Operation::Backup { items });
-    assert_eq!(backup.code, Some(0), "{}", backup.message);
-    let deletion = bench.run_as(1000, batch(vec![member(&backup.taken()[0])]));
-    assert_eq!(
-        (deletion.code, deletion.letters()),
-        (Some(0), "D"),
-        "{}",
-        deletion.message
-    );
-}
-
-#[test]
-fn users_of_one_group_share_a_repository() {
-    is_shared_by_a_group(EngineKind::Restic);
 }

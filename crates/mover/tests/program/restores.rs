@@ -6,7 +6,7 @@ use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{Existing, Found, How, NotSet, Refused, RestoreAnswer, RestoreItem, Wanted};
 use holdfast_protocol::work::Operation;
 use std::fs;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, chown};
 
 fn answer(run: &Run) -> &RestoreAnswer {
     match &run.outcome().result {
@@ -39,7 +39,7 @@ impl Bench {
     }
 }
 
-fn restored_item(bench: &Bench, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
+pub fn restored_item(bench: &Bench, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
     RestoreItem {
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),
@@ -235,24 +235,4 @@ fn an_absent_snapshot_and_another_source_are_not_restored() {
         "{}",
         absent.message
     );
-}
-
-/// A fresh volume is root's; the application has to be able to make files in it again.
-pub fn sets_the_top_folder(bench: &Bench) {
-    if !is_root() {
-        return;
-    }
-    chown(bench.path("source"), Some(1000), Some(2000)).unwrap();
-    fs::set_permissions(bench.path("source"), fs::Permissions::from_mode(0o2750)).unwrap();
-    let taken = bench.back_up(0..1).remove(0);
-    fs::create_dir(bench.path("target")).unwrap();
-    let run = bench.run(restoring(bench, &taken, Existing::Refuse));
-    assert_eq!(run.code, Some(0), "{}", run.message);
-    let top = fs::metadata(bench.path("target")).unwrap();
-    assert_eq!((top.uid(), top.gid(), top.mode() & 0o7777), (1000, 2000, 0o2750));
-}
-
-#[test]
-fn the_top_folder_gets_its_owner_and_mode_back() {
-    sets_the_top_folder(&Bench::new());
 }

@@ -6,6 +6,7 @@ use holdfast_protocol::work::{
 };
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
@@ -139,6 +140,31 @@ impl Bench {
         let mut command = Command::new("setpriv");
         command.args(["--bounding-set=-chown", env!("CARGO_BIN_EXE_holdfast-mover")]);
         self.prepared(document, command)
+    }
+
+    /// Makes a folder of root's with this mode.
+    pub fn folder(&self, name: &str, mode: u32) {
+        fs::create_dir_all(self.path(name)).unwrap();
+        fs::set_permissions(self.path(name), fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    /// With a repository that the user 1000 made, and a snapshot that the user 1050 took; none for others than root.
+    pub fn of_users(engine: EngineKind) -> Option<(Self, TakenSnapshot)> {
+        if !crate::privileged::is_root() {
+            return None;
+        }
+        let mut bench = Self::empty();
+        bench.engine = engine;
+        for folder in ["", "repository", "target"] {
+            bench.folder(folder, 0o777);
+        }
+        let made = bench.run_as(1000, Operation::Bootstrap { create: true });
+        assert_eq!(made.code, Some(0), "{}", made.message);
+        bench.unique_id.clone_from(&made.outcome().unique_id);
+        let items = vec![bench.item("uid")];
+        let backup = bench.run_as(1050, Operation::Backup { items });
+        assert_eq!(backup.code, Some(0), "{}", backup.message);
+        Some((bench, backup.taken().remove(0)))
     }
 
     /// Runs it as this user of the group 2000.

@@ -175,6 +175,7 @@ async fn a_source_is_read_and_stored_as_its_policy_says() {
         "/$RECYCLE.BIN",
         "/@eaDir",
         "/.snapshot",
+        "/.zfs",
     ];
     assert_eq!(told, json!({ "ignore": usual }));
     let policy = json!({
