@@ -159,6 +159,13 @@ fn using(running: &Running) -> Result<()> {
         &[],
         || std::fs::read_dir(&volumes).is_ok_and(|left| left.count() == 1),
     )?;
+    run(
+        "start the pod that `down` has to end",
+        &mut in_test(
+            running,
+            &["rollout", "status", "deployment/stays", "--timeout=90s"],
+        ),
+    )?;
     step.done("as they should");
     Ok(())
 }
