@@ -53,9 +53,12 @@ struct Entry {
 }
 
 #[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Summary {
     #[serde(default)]
     files: u64,
+    /// Of the newest thing in the folder: the time that the program gives it, whatever its own was.
+    max_time: Option<Timestamp>,
 }
 
 impl Entry {
@@ -69,8 +72,9 @@ impl Entry {
         if self.kind != "s" && mode != found.mode() & 0o7777 {
             lacks.push(What::Mode(mode));
         }
-        if self
-            .mtime
+        let newest = self.summ.as_ref().and_then(|summary| summary.max_time);
+        if newest
+            .or(self.mtime)
             .is_some_and(|time| whole_seconds(time) != found.mtime())
         {
             lacks.push(What::Time);
@@ -225,6 +229,28 @@ mod tests {
         assert_eq!(other.lacks(&found, &how), lacks);
         let how = RestoreOptions { owners: false, ..how };
         assert_eq!(other.lacks(&found, &how), lacks[1..], "nobody asked for owners");
+    }
+
+    #[test]
+    fn a_folder_is_to_have_the_time_of_the_newest_thing_in_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let found = fs::metadata(dir.path()).unwrap();
+        let (now, old) = (
+            Timestamp::from_second(found.mtime()).unwrap(),
+            Timestamp::UNIX_EPOCH,
+        );
+        for (own, newest, differs) in [(old, now, false), (now, old, true)] {
+            let text = format!(
+                r#"{{"name":"a","type":"d","mtime":"{own}","obj":"k","summ":{{"maxTime":"{newest}"}}}}"#
+            );
+            let entry: Entry = serde_json::from_str(&text).unwrap();
+            assert_eq!(
+                entry
+                    .lacks(&found, &RestoreOptions::default())
+                    .contains(&What::Time),
+                differs
+            );
+        }
     }
 
     #[test]
