@@ -18,5 +18,7 @@ ENTRYPOINT ["/usr/bin/holdfast-operator"]
 FROM gcr.io/distroless/cc-debian12:nonroot AS mover
 COPY --from=build /holdfast/target/release/holdfast-mover /usr/bin/holdfast-mover
 COPY --from=kopia /bin/kopia /usr/bin/kopia
+# Else the C library keeps the packs that each of a restore's twenty threads has freed: hundreds of MiB.
+ENV MALLOC_ARENA_MAX=2
 USER 65532:65532
 ENTRYPOINT ["/usr/bin/holdfast-mover"]

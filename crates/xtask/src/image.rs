@@ -100,7 +100,8 @@ pub fn build(folder: &Path, repository: &str, tag: Option<&str>, content: &Conte
             "Entrypoint": content.entrypoint,
             "User": format!("{USER}:{USER}"),
             "WorkingDir": "/",
-            "Env": ["PATH=/usr/bin:/bin"],
+            // The mover needs the second; the Dockerfile says why.
+            "Env": ["PATH=/usr/bin:/bin", "MALLOC_ARENA_MAX=2"],
         },
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
         "history": [{"created": "1970-01-01T00:00:00Z", "created_by": "cargo xtask"}],

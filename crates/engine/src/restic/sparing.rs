@@ -6,7 +6,7 @@
 //!
 //! **Assumes.** The library drops what it read when it has decoded it, and tells each byte that it has written. Bytes count
 //! as they are stored: what compresses well takes more, decoded, than is counted, and so does a target that takes nothing
-//! for longer than [`STILL`].
+//! for longer than [`STILL`]. What one thread frees another can use: the mover's image sets `MALLOC_ARENA_MAX` for that.
 
 use bytes::Bytes;
 use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
