@@ -36,18 +36,18 @@ pub const DELETE_UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id"
 /// Annotation on a batch Job: it deletes again what came back, members without Snapshot objects.
 pub const DELETE_REAPPEARED: &str = "kopiur.home-operations.com/delete-reappeared";
 /// Annotation on a lane's Lease: the batch Job it names, `<namespace>/<name>`.
-pub const LANE_JOB: &str = "kopiur.home-operations.com/lane-job";
+pub const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 /// Annotation on a lane's Lease while something in the lane is held: how far the hold goes, and the threshold of each
 /// repository object, gone ones included (JSON).
-pub const LANE_LATCH: &str = "kopiur.home-operations.com/lane-latch";
+pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/lane-latch";
 /// Annotation on a lane's Lease: when something of the lane was last let go that could not be remembered, RFC 3339.
-pub const LANE_KEPT_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
+pub const QUEUE_KEPT_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
 /// Annotation on the memory of a batch: when it was written, RFC 3339.
 pub const WRITTEN_AT: &str = "kopiur.home-operations.com/written-at";
 /// Annotation on a lane's Lease: since when a batch waits for writers, RFC 3339 (`docs/design.md` 3.6).
-pub const LANE_WAITING_SINCE: &str = "kopiur.home-operations.com/lane-waiting-since";
+pub const QUEUE_WAITING_SINCE: &str = "kopiur.home-operations.com/lane-waiting-since";
 /// Annotation on a lane's Lease: when its last batch ended, RFC 3339 (`docs/design.md` 3.6).
-pub const LANE_BATCH_ENDED: &str = "kopiur.home-operations.com/lane-batch-ended";
+pub const QUEUE_BATCH_ENDED: &str = "kopiur.home-operations.com/lane-batch-ended";
 /// Annotation on the backup Job of a volume that one node at a time can have: the node that had it when the Job was made,
 /// or nothing.
 pub const SOURCE_NODE: &str = "kopiur.home-operations.com/source-node";
@@ -179,7 +179,7 @@ pub const FOREIGN_LEASE: &str = "kopiur-leader";
 /// Name of the leader Lease.
 pub const LEADER_LEASE: &str = "holdfast-leader";
 /// Prefix of the lane Leases (`docs/design.md` 3.6).
-pub const LANE_LEASE_PREFIX: &str = "holdfast-lane-";
+pub const QUEUE_LEASE_PREFIX: &str = "holdfast-lane-";
 /// Prefix of the ConfigMaps that remember for a day what was deleted (`docs/design.md` 3.6).
 pub const BATCH_MEMORY_PREFIX: &str = "holdfast-batch-";
 /// Prefix of the ConfigMaps that name what came back (`docs/design.md` 3.6).

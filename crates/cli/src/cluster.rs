@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
-use holdfast_core::deletion::{Decision, Lane, Plan, RepositoryPlan, Settings, wave};
-use holdfast_operator::protect::wave::foresee::{self, Unread};
-use holdfast_operator::world::keys::LaneKey;
-use holdfast_operator::world::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::world::{Change, Kind, NamespaceView, Observed, World};
+use holdfast_core::deletion::{Decision, DeletionQueue, Plan, RepositoryPlan, Settings, wave};
+use holdfast_operator::cache::keys::QueueKey;
+use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
+use holdfast_operator::cache::{Change, Kind, NamespaceView, Observed, World};
+use holdfast_operator::controllers::deletion::foresee::{self, Unread};
 use jiff::{SignedDuration, Timestamp};
 
 /// See the module.
@@ -49,7 +49,7 @@ pub struct Cluster {
 /// A lane with what would be decided about it.
 pub struct Foreseen {
     /// The facts.
-    pub lane: Lane,
+    pub queue: DeletionQueue,
     /// The decision.
     pub plan: Plan,
 }
@@ -71,24 +71,24 @@ impl Cluster {
 
     /// What it would decide `at` a moment, having seen all that is deleted at `now`.
     fn decide(&self, now: Timestamp, at: Timestamp) -> Result<Vec<Foreseen>> {
-        let world = self.world(now)?;
+        let cache = self.cache(now)?;
         let settings = Settings {
             paused: self.paused.unwrap_or(false),
             default_threshold: names::DEFAULT_THRESHOLD,
             ..Settings::default()
         };
-        let keys: BTreeSet<LaneKey> = self
+        let keys: BTreeSet<QueueKey> = self
             .repositories
             .iter()
-            .map(|repository| world.lane_of(&repository.key))
-            .chain([LaneKey::Unresolved])
+            .map(|repository| cache.queue_of(&repository.key))
+            .chain([QueueKey::Unresolved])
             .collect();
         Ok(keys
             .into_iter()
             .map(|key| {
-                let lane = foresee::lane(&world, &self.home, &key, &self.unread);
-                let plan = wave(&lane, &settings, at);
-                Foreseen { lane, plan }
+                let queue = foresee::queue(&cache, &self.home, &key, &self.unread);
+                let plan = wave(&queue, &settings, at);
+                Foreseen { queue, plan }
             })
             .collect())
     }
@@ -107,13 +107,13 @@ impl Cluster {
     }
 
     /// The operator's picture of this cluster, complete.
-    pub fn world(&self, now: Timestamp) -> Result<Arc<World>> {
-        let world = World::new();
+    pub fn cache(&self, now: Timestamp) -> Result<Arc<World>> {
+        let cache = World::new();
         let set = |observed| {
-            world.apply(Change::Set(observed), now);
+            cache.apply(Change::Set(observed), now);
         };
         for kind in Kind::ALL {
-            world.apply(Change::ListBegins(kind), now);
+            cache.apply(Change::ListBegins(kind), now);
         }
         for (name, terminating) in &self.namespaces {
             let view = NamespaceView {
@@ -138,9 +138,9 @@ impl Cluster {
             set(Observed::Snapshot(Box::new(view_of(snapshot)?)));
         }
         for kind in Kind::ALL {
-            world.apply(Change::ListEnds(kind), now);
+            cache.apply(Change::ListEnds(kind), now);
         }
-        Ok(world)
+        Ok(cache)
     }
 
     /// Whether Snapshots that could not be read may belong to a lane. A namespaced Repository serves its own

@@ -3,7 +3,7 @@
 
 use holdfast_core::maintenance::lease::{Found, Lease, Takeover, lease};
 use holdfast_core::maintenance::{
-    Choice, Effort, Facts, Lane, Means, Plan, Reason, Repository, Request, Track, decide,
+    Choice, DeletionQueue, Effort, Facts, Means, Plan, Reason, Repository, Request, Track, decide,
 };
 use holdfast_core::schedule::Timetable;
 use jiff::{SignedDuration, Timestamp};
@@ -32,7 +32,7 @@ fn facts() -> Facts {
         request: None,
         repository: Repository::Usable,
         another: false,
-        lane: Lane::default(),
+        queue: DeletionQueue::default(),
         quick_frees: false,
     };
     facts.quick.pinned = Some(t("2026-11-30T01:00:00Z"));
@@ -53,7 +53,7 @@ fn run(effort: Effort, slot: &str) -> Option<Choice> {
 }
 
 /// Something that happens to a lane.
-type Change = fn(&mut Lane);
+type Change = fn(&mut DeletionQueue);
 
 #[test]
 fn a_new_one_runs_at_its_first_slots_and_not_before() {
@@ -135,7 +135,7 @@ fn what_frees_bytes_waits_while_deletions_are_in_doubt_and_the_rest_does_not() {
     let now = "2026-11-30T03:00:01Z";
     for (doubt, why) in doubts {
         let mut facts = facts();
-        doubt(&mut facts.lane);
+        doubt(&mut facts.queue);
         let plan = at(&facts, now);
         assert_eq!(plan.wait, Some(why));
         assert_eq!(plan.run, run(Effort::Quick, "2026-11-30T01:00:00Z"), "{why:?}");
@@ -153,7 +153,7 @@ fn what_frees_bytes_waits_while_deletions_are_in_doubt_and_the_rest_does_not() {
 #[test]
 fn the_look_before_the_day_is_over_delays_nothing_yet() {
     let mut facts = facts();
-    facts.lane.look_at = Some(t("2026-11-30T20:00:00Z"));
+    facts.queue.look_at = Some(t("2026-11-30T20:00:00Z"));
     let plan = at(&facts, "2026-11-30T03:00:01Z");
     assert_eq!(
         (plan.run.map(|r| r.effort), plan.wait),
@@ -169,7 +169,7 @@ fn never_beside_a_delete_job_nor_beside_another_run() {
     ];
     for (other, why) in others {
         let mut facts = facts();
-        other(&mut facts.lane);
+        other(&mut facts.queue);
         let plan = at(&facts, "2026-11-30T03:00:01Z");
         assert_eq!((plan.run, plan.wait), (None, Some(why)));
     }

@@ -1,7 +1,7 @@
 //! The systems around Account, stood in for: an S3 server and a backup driver in a namespace of their own.
 //!
 //! **Promises.** The archives are real objects of a real S3 server; the driver records Backups as the platform's
-//! drivers do (`crates/standin`). Both run restricted.
+//! drivers do (`crates/testkit`). Both run restricted.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::wait::{Look, until};
 use crate::{Lab, pods, scenario};
 
 /// The image with both programs that the local cluster's node has.
-pub const IMAGE: &str = "localhost/holdfast-standin:dev";
+pub const IMAGE: &str = "localhost/holdfast-testkit:dev";
 /// The image to use: of `HOLDFAST_E2E_STANDIN_IMAGE`, else [`IMAGE`].
 #[must_use]
 pub fn image() -> String {

@@ -1,5 +1,8 @@
 //! What every controller is handed.
 
+use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{Dirty, World};
 use crate::runtime::clock::Clock;
 use crate::runtime::events::{Events, Published};
 use crate::runtime::foreign::Foreign;
@@ -9,9 +12,6 @@ use crate::runtime::queue::Queue;
 use crate::runtime::results::Results;
 use crate::runtime::write::WriteError;
 use crate::settings::Settings;
-use crate::world::keys::{LaneKey, ObjectKey, RepositoryKey};
-use crate::world::views::{RepositoryView, SnapshotView};
-use crate::world::{Dirty, World};
 use holdfast_api::{Maintenance, SnapshotPolicy, names};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::EventType;
@@ -24,7 +24,7 @@ pub struct Context {
     /// Client with the operator's rights.
     pub client: kube::Client,
     /// What is observed.
-    pub world: Arc<World>,
+    pub cache: Arc<World>,
     /// What the operator was told.
     pub settings: Settings,
     /// What time it is.
@@ -172,15 +172,15 @@ pub struct Gates {
 
 impl Gates {
     /// The gate at which delete batches and maintenance of one physical repository meet, whatever the engine. Taken before
-    /// [`Gates::lane`], never after it.
+    /// [`Gates::queue`], never after it.
     #[must_use]
     pub fn maintenance(&self, unique_id: &str) -> Arc<tokio::sync::Mutex<()>> {
-        self.lane(&format!("maintenance of {unique_id}"))
+        self.queue(&format!("maintenance of {unique_id}"))
     }
 
     /// The gate of the physical repository of this unique id: batches and writers, where the engine minds.
     #[must_use]
-    pub fn lane(&self, unique_id: &str) -> Arc<tokio::sync::Mutex<()>> {
+    pub fn queue(&self, unique_id: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut lanes = self.lanes.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(lanes.entry(unique_id.to_owned()).or_default())
     }
@@ -201,7 +201,7 @@ pub struct Queues {
     /// Maintenances.
     pub maintenances: Arc<Queue<ObjectKey>>,
     /// Lanes.
-    pub lanes: Arc<Queue<LaneKey>>,
+    pub lanes: Arc<Queue<QueueKey>>,
 }
 
 impl Queues {
@@ -230,7 +230,7 @@ impl Queues {
                 Dirty::Snapshot(key) => self.snapshots.add(key),
                 Dirty::Restore(key) => self.restores.add(key),
                 Dirty::Maintenance(key) => self.maintenances.add_after(key, Duration::from_millis(200)),
-                Dirty::Lane(key) => self.lanes.add_after(key, Duration::from_millis(200)),
+                Dirty::DeletionQueue(key) => self.lanes.add_after(key, Duration::from_millis(200)),
             }
         }
     }

@@ -2,11 +2,12 @@
 
 use anyhow::Context as _;
 use clap::Parser;
-use holdfast_operator::account::gate::{self, Gate};
-use holdfast_operator::account::settings::AccountSettings;
-use holdfast_operator::account::{self, Account};
+use holdfast_operator::cache::World;
 use holdfast_operator::context::{Context, Endpoint, Gates, Queues};
-use holdfast_operator::protect;
+use holdfast_operator::controllers;
+use holdfast_operator::quota::gate::{self, Gate};
+use holdfast_operator::quota::settings::AccountSettings;
+use holdfast_operator::quota::{self, Account};
 use holdfast_operator::runtime::certs::{self, Certs, KubeCerts};
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::endpoints::{self, Here};
@@ -19,7 +20,6 @@ use holdfast_operator::runtime::results::Results;
 use holdfast_operator::runtime::review::{KubeReviewer, Reviews};
 use holdfast_operator::runtime::{server, shutdown, watch};
 use holdfast_operator::settings::{LogFormat, Settings};
-use holdfast_operator::world::World;
 use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Service};
 use kube::core::PartialObjectMeta;
 use kube::runtime::events::EventType;
@@ -56,12 +56,12 @@ async fn main() -> anyhow::Result<()> {
     // Ends after the workers have: what they had begun must not arrive after the next leader's first look.
     let abdicate = CancellationToken::new();
     let leadership = Leadership::standby();
-    let world = World::new();
+    let cache = World::new();
     let identity = leader::identity(&settings.pod_name);
     let reviews = Reviews::new(Arc::new(KubeReviewer::new(client.clone())));
     let ctx = Arc::new(Context {
         client: client.clone(),
-        world: Arc::clone(&world),
+        cache: Arc::clone(&cache),
         clock: Clock::system(),
         leadership: leadership.clone(),
         events: Events::new(client.clone(), &settings.pod_name),
@@ -116,16 +116,16 @@ async fn main() -> anyhow::Result<()> {
     let sink: watch::Sink = Arc::new(move |dirty| sink_ctx.queues.add(dirty));
     let mut watches = watch::start(
         &client,
-        &world,
+        &cache,
         &sink,
         ctx.settings.streaming_lists,
         &ctx.clock,
         &ctx.foreign,
     );
-    let mut workers = protect::start(&ctx, &end);
+    let mut workers = controllers::start(&ctx, &end);
     if let Some(account) = &account {
         // Its workers end with the others; the set is kept until they have.
-        let mut of_account = account::start(account, &end);
+        let mut of_account = quota::start(account, &end);
         workers.spawn(async move { while of_account.join_next().await.is_some() {} });
     }
     let broken = tokio::select! {
@@ -163,7 +163,7 @@ async fn tell_of_foreign(ctx: Arc<Context>) {
     while answer.changed().await.is_ok() {
         answer.borrow_and_update();
         let Some(why) = ctx.foreign.alive() else {
-            ctx.queues.add(ctx.world.everything());
+            ctx.queues.add(ctx.cache.everything());
             continue;
         };
         if ctx.leadership.is_leader() {
@@ -259,13 +259,13 @@ fn serve(ctx: &Arc<Context>, gate: Option<&Arc<Gate>>, end: &CancellationToken) 
         end.clone(),
     ));
     let (ready, is_ready) = tokio::sync::watch::channel(false);
-    let world = Arc::clone(&ctx.world);
+    let cache = Arc::clone(&ctx.cache);
     tokio::spawn(async move {
-        while !world.is_synced() {
+        while !cache.is_synced() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         tracing::info!(
-            snapshots = world.snapshot_count(),
+            snapshots = cache.snapshot_count(),
             "the cluster's objects are read"
         );
         ready.send_replace(true);

@@ -49,7 +49,7 @@ pub struct Settings {
     pub log_format: LogFormat,
     /// Backup storage quota.
     #[command(flatten)]
-    pub quota: crate::account::settings::QuotaArgs,
+    pub quota: crate::quota::settings::QuotaArgs,
     /// Where it listens.
     #[command(flatten)]
     pub server: crate::runtime::server::ServerArgs,

@@ -2,8 +2,8 @@
 
 use holdfast_api::ledger::{BackupStoreStatus, convert};
 use holdfast_core::quota::publish::{Published, WarningReason, WriteReason};
-use holdfast_operator::account::enumerate::reason::StoreReason;
-use holdfast_operator::account::metrics::Limits;
+use holdfast_operator::quota::enumerate::reason::StoreReason;
+use holdfast_operator::quota::metrics::Limits;
 use holdfast_operator::runtime::metrics::{
     BackupResult, BatchOutcome, DeletionOutcome, ErrorClass, Kind, MaintenanceMode, MaintenanceResult,
     MemberOutcome, Metrics, ProbeOutcome, RepositoryKind,

@@ -109,9 +109,9 @@ pub fn build_images_as(workspace: &Path, prefix: &str, how: &[&str]) -> Result<I
     Ok(Images { operator, mover })
 }
 
-/// Builds what stands in for the systems around Account in tests and in the demo: `<prefix>/holdfast-standin:dev`.
+/// Builds what stands in for the systems around Account in tests and in the demo: `<prefix>/holdfast-testkit:dev`.
 pub fn build_standin(workspace: &Path, prefix: &str) -> Result<Image> {
-    const PACKAGE: &str = "holdfast-standin";
+    const PACKAGE: &str = "holdfast-testkit";
     let step = Step::start("building the standins");
     let programs = build_programs(workspace, &step, &[PACKAGE], &[])?;
     let program = programs.first().context("there is a program")?;

@@ -6,8 +6,11 @@
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser as _;
 use holdfast_api::{Repository, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_operator::cache::keys::QueueKey;
+use holdfast_operator::cache::views::{RepositoryView, SnapshotView};
+use holdfast_operator::cache::{Change, Kind, NamespaceView, Observed, World};
 use holdfast_operator::context::{Context, Gates, Queues};
-use holdfast_operator::protect::wave;
+use holdfast_operator::controllers::deletion;
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::events::Events;
 use holdfast_operator::runtime::foreign::Foreign;
@@ -16,9 +19,6 @@ use holdfast_operator::runtime::metrics::Metrics;
 use holdfast_operator::runtime::results::Results;
 use holdfast_operator::runtime::review::{KubeReviewer, Reviews};
 use holdfast_operator::settings::Settings;
-use holdfast_operator::world::keys::LaneKey;
-use holdfast_operator::world::views::{RepositoryView, SnapshotView};
-use holdfast_operator::world::{Change, Kind, NamespaceView, Observed, World};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -56,13 +56,13 @@ async fn main() -> Result<()> {
 
 fn measure(size: usize) -> Result<Value> {
     let ctx = context()?;
-    fill(&ctx.world, size)?;
+    fill(&ctx.cache, size)?;
     ensure!(
-        ctx.world.snapshot_count() == size,
+        ctx.cache.snapshot_count() == size,
         "the world has {} Snapshots",
-        ctx.world.snapshot_count()
+        ctx.cache.snapshot_count()
     );
-    let lane = LaneKey::Physical(UNIQUE_ID.to_owned());
+    let queue = QueueKey::Physical(UNIQUE_ID.to_owned());
     let (live, deleting): (Vec<_>, Vec<_>) = (0..WAVE)
         .map(|n| Ok((snapshot(n * SCHEDULES, false)?, snapshot(n * SCHEDULES, true)?)))
         .collect::<Result<Vec<_>>>()?
@@ -73,19 +73,19 @@ fn measure(size: usize) -> Result<Value> {
         for view in &deleting {
             let change = Change::Set(Observed::Snapshot(Box::new(view.clone())));
             let started = Instant::now();
-            let dirty = ctx.world.apply(change, Timestamp::now());
+            let dirty = ctx.cache.apply(change, Timestamp::now());
             events.push(started.elapsed());
             ensure!(!dirty.is_empty(), "a deletion makes nothing dirty");
         }
         for _ in 0..DECISIONS {
             let started = Instant::now();
-            let plan = wave::preview(&ctx, &lane, Timestamp::now());
+            let plan = deletion::preview(&ctx, &queue, Timestamp::now());
             decisions.push(started.elapsed());
             let held = plan.decisions.iter().filter(|d| d.verdict.is_held()).count();
             ensure!(held == WAVE, "{held} of {WAVE} are held");
         }
         for view in &live {
-            ctx.world.apply(
+            ctx.cache.apply(
                 Change::Set(Observed::Snapshot(Box::new(view.clone()))),
                 Timestamp::now(),
             );
@@ -120,7 +120,7 @@ fn context() -> Result<Arc<Context>> {
         events: Events::new(client.clone(), "bench"),
         client,
         clock: Clock::system(),
-        world: World::new(),
+        cache: World::new(),
         settings: Settings::parse_from(["bench"]),
         results: Results::new(reviews, leadership.clone()),
         leadership,
@@ -135,25 +135,25 @@ fn context() -> Result<Arc<Context>> {
 }
 
 /// A synced world of one repository and `size` Snapshots.
-fn fill(world: &World, size: usize) -> Result<()> {
+fn fill(cache: &World, size: usize) -> Result<()> {
     let now = Timestamp::now();
     for kind in Kind::ALL {
-        world.apply(Change::ListBegins(kind), now);
+        cache.apply(Change::ListBegins(kind), now);
         match kind {
-            Kind::Repository => set(world, repository()?),
+            Kind::Repository => set(cache, repository()?),
             Kind::Policy => {
                 for n in 0..SCHEDULES {
-                    set(world, policy(n)?);
+                    set(cache, policy(n)?);
                 }
             }
             Kind::Schedule => {
                 for n in 0..SCHEDULES {
-                    set(world, schedule(n)?);
+                    set(cache, schedule(n)?);
                 }
             }
             Kind::Snapshot => {
                 for n in 0..size {
-                    set(world, Observed::Snapshot(Box::new(snapshot(n, false)?)));
+                    set(cache, Observed::Snapshot(Box::new(snapshot(n, false)?)));
                 }
             }
             Kind::Namespace => {
@@ -161,18 +161,18 @@ fn fill(world: &World, size: usize) -> Result<()> {
                     terminating: false,
                     labels: BTreeMap::new(),
                 };
-                set(world, Observed::Namespace(NAMESPACE.to_owned(), view));
+                set(cache, Observed::Namespace(NAMESPACE.to_owned(), view));
             }
             Kind::ClusterRepository | Kind::Restore | Kind::Maintenance | Kind::Job => {}
         }
-        world.apply(Change::ListEnds(kind), now);
+        cache.apply(Change::ListEnds(kind), now);
     }
-    ensure!(world.is_synced(), "the world is not synced");
+    ensure!(cache.is_synced(), "the world is not synced");
     Ok(())
 }
 
-fn set(world: &World, object: Observed) {
-    world.apply(Change::Set(object), Timestamp::now());
+fn set(cache: &World, object: Observed) {
+    cache.apply(Change::Set(object), Timestamp::now());
 }
 
 fn repository() -> Result<Observed> {

@@ -81,7 +81,7 @@ pub fn forecast(mut cluster: Cluster, target: &Target, now: Timestamp) -> Result
     let after = after(&mut cluster, target, now)?;
     let mut told = Told::new(&cluster, &after, now)?;
     for foreseen in after.cluster.foresee(now)? {
-        told.lane(&after.cluster, &foreseen);
+        told.queue(&after.cluster, &foreseen);
     }
     let (mut repositories, unguarded) = told.parts();
     repositories.retain(|part| !(part.asked.is_empty() && part.already.is_empty()));
@@ -157,9 +157,9 @@ impl<'a> Told<'a> {
         })
     }
 
-    fn lane(&mut self, cluster: &Cluster, foreseen: &Foreseen) {
+    fn queue(&mut self, cluster: &Cluster, foreseen: &Foreseen) {
         let members: HashMap<&str, _> = foreseen
-            .lane
+            .queue
             .members
             .iter()
             .map(|member| (member.uid.as_str(), member))

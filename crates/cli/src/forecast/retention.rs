@@ -14,8 +14,8 @@ use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::Retention;
 use holdfast_core::retention::Why;
-use holdfast_operator::protect::policy::{completed, decide, observe};
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::policy::{completed, decide, observe};
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -166,8 +166,8 @@ pub fn forecast(
     edited: Option<Retention>,
     now: Timestamp,
 ) -> Result<Forecast> {
-    let world = cluster.world(now)?;
-    let policy = world.policy(key).with_context(|| {
+    let cache = cluster.cache(now)?;
+    let policy = cache.policy(key).with_context(|| {
         format!(
             "there is no SnapshotPolicy {} in namespace {}: list them with kubectl -n {} get snapshotpolicies",
             key.name, key.namespace, key.namespace
@@ -177,7 +177,7 @@ pub fn forecast(
         Some(retention) => Arc::new(edit(&policy, retention)),
         None => policy,
     };
-    let facts = observe(&world, key, policy);
+    let facts = observe(&cache, key, policy);
     let decision = decide(&facts, now);
     let sizes: BTreeMap<&str, i64> = cluster
         .snapshots

@@ -3,8 +3,8 @@
 use super::*;
 use crate::cluster::Cluster;
 use holdfast_api::{ClusterRepository, Repository, SnapshotPolicy, SnapshotSchedule, names};
-use holdfast_operator::world::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::world::views::RepositoryView;
+use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
+use holdfast_operator::cache::views::RepositoryView;
 use serde_json::{Value, json};
 
 const NOW: &str = "2026-01-02T03:04:05Z";

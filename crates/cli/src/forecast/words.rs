@@ -7,7 +7,7 @@ use holdfast_core::deletion::messages::describe;
 use holdfast_core::deletion::{
     Decision, DeleteReason, MemberFacts, RepositoryKey, RepositoryPlan, Verdict, Wait,
 };
-use holdfast_operator::protect::wave::foresee::WORDS;
+use holdfast_operator::controllers::deletion::foresee::WORDS;
 use serde::Serialize;
 
 use crate::waves::without_commands;

@@ -68,7 +68,7 @@ pub fn explain(mut cluster: Cluster, snapshot: &Snapshot, now: Timestamp) -> Res
     for foreseen in cluster.foresee(now)? {
         let partly = cluster.sees_part_of_any(&foreseen);
         let decision = foreseen.plan.decision(view.uid());
-        let member = foreseen.lane.members.iter().find(|m| m.uid == view.uid());
+        let member = foreseen.queue.members.iter().find(|m| m.uid == view.uid());
         if let (Some(decision), Some(member)) = (decision, member) {
             let plan = foreseen.plan_of(decision);
             let judged = Judged::of(decision, member, plan, partly);
@@ -292,7 +292,7 @@ pub fn json(snapshot: &Snapshot, explained: &Explained) -> Result<String> {
 mod tests {
     use super::*;
     use crate::forecast::tests::{cluster, nightly, now, snapshot};
-    use holdfast_operator::world::keys::ObjectKey;
+    use holdfast_operator::cache::keys::ObjectKey;
 
     fn text(cluster: Cluster, name: &str) -> String {
         let found = cluster

@@ -41,10 +41,10 @@ pub fn not_certain(member: &MemberFacts) -> Option<Wait> {
 
 /// Why nothing of the whole lane fires, or nothing of this repository object.
 #[must_use]
-pub fn stopped(lane: &[&RepositoryFacts], own: &RepositoryFacts, settings: &Settings) -> Option<Wait> {
-    if lane.iter().any(|repository| !repository.connected) {
+pub fn stopped(queue: &[&RepositoryFacts], own: &RepositoryFacts, settings: &Settings) -> Option<Wait> {
+    if queue.iter().any(|repository| !repository.connected) {
         Some(Wait::RepositoryNotConnected)
-    } else if lane.iter().any(|repository| repository.suspend) || own.suspend {
+    } else if queue.iter().any(|repository| repository.suspend) || own.suspend {
         Some(Wait::RepositorySuspended)
     } else if settings.paused {
         Some(Wait::DeletionsPaused)

@@ -13,7 +13,7 @@ use std::fmt;
 /// (`docs/design.md` 3.1). A lane without any repository object holds members that resolve to none: they can
 /// only be released, orphaned or wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Lane {
+pub struct DeletionQueue {
     /// The repository objects with this physical unique id. An object whose id is unknown is a lane of its own.
     pub repositories: Vec<RepositoryFacts>,
     /// Every Snapshot that is being deleted, still carries our finalizer, and belongs here.
@@ -24,7 +24,7 @@ pub struct Lane {
     /// The batch Job of this lane that is not yet reaped, if any.
     pub live: Option<LiveBatch>,
     /// What the lane itself remembers of a hold, beside its repository objects.
-    pub latch: Option<LaneLatch>,
+    pub latch: Option<QueueLatch>,
     /// External deletions that batches of the last day fired without an acknowledgement, each at most once. Only read
     /// when an object of the lane has a [`SlidingWindow`].
     pub fired: Vec<Fired>,
@@ -47,7 +47,7 @@ pub struct Lane {
 /// A lane's own memory while something in it is latched (`docs/design.md` 3.4): a repository object that is deleted
 /// takes neither the latch nor its threshold with it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct LaneLatch {
+pub struct QueueLatch {
     /// The newest deletion time judged held on any object of the lane, gone ones included.
     pub held_through: Option<Timestamp>,
     /// The threshold of each object of the lane, gone ones included.

@@ -23,7 +23,7 @@ pub struct Context {
     /// Of the repository object the member belongs to; Unknown when there is none in the lane.
     pub on_namespace_delete: OnNamespaceDelete,
     /// The repository object the member belongs to is one of the lane's.
-    pub in_lane: bool,
+    pub in_queue: bool,
     /// The member is latched ([`super::breaker::is_latched`]).
     pub latched: bool,
 }
@@ -217,7 +217,7 @@ fn shared_or_unknown(member: &MemberFacts, context: &Context) -> Option<(Verdict
             Resolution::Gone => Verdict::Orphan(OrphanReason::RepositoryUnknown),
             Resolution::Unreadable => Verdict::Wait(Wait::RepositoryUnreadable),
             Resolution::Resolved(key)
-                if !context.in_lane || member.pin.as_ref().is_some_and(|pin| pin != key) =>
+                if !context.in_queue || member.pin.as_ref().is_some_and(|pin| pin != key) =>
             {
                 Verdict::Wait(Wait::RepositoryMismatch)
             }

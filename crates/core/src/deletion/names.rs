@@ -50,7 +50,7 @@ pub fn repository_label(repository: &RepositoryKey) -> String {
 
 /// `holdfast-lane-<hash>`: the Lease that is the lock of one physical repository (`docs/design.md` 3.6).
 #[must_use]
-pub fn lane_lease_name(engine: &str, unique_id: &str) -> String {
+pub fn queue_lease_name(engine: &str, unique_id: &str) -> String {
     format!("holdfast-lane-{}", short_hash([engine, unique_id].into_iter(), 8))
 }
 

@@ -11,7 +11,7 @@
 //! 4. forget the lane's own latch, clear those of the repositories, write the repositories' conditions.
 
 use super::breaker::{Reached, is_at};
-use super::facts::{LaneLatch, RecordedAcknowledgement, RepositoryKey};
+use super::facts::{QueueLatch, RecordedAcknowledgement, RepositoryKey};
 use super::verdict::{DeleteReason, Rule, Verdict, Wait, Withdraw};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -24,7 +24,7 @@ pub struct Plan {
     /// One for each repository object of the lane, in the order of their keys.
     pub repositories: Vec<RepositoryPlan>,
     /// What to do with the lane's own memory of a hold.
-    pub latch: LaneLatchChange,
+    pub latch: QueueLatchChange,
     /// The batch to fire now.
     pub fire: Option<Batch>,
     /// The live batch must be withdrawn (Foreground deletion, until no pod is left) for this reason.
@@ -64,7 +64,7 @@ impl Plan {
     pub fn is_settled(&self) -> bool {
         self.fire.is_none()
             && self.withdraw.is_none()
-            && self.latch == LaneLatchChange::Keep
+            && self.latch == QueueLatchChange::Keep
             && self.repositories.iter().all(RepositoryPlan::is_settled)
             && self
                 .decisions
@@ -195,11 +195,11 @@ pub enum AcknowledgementChange {
 
 /// What to do with the lane's own memory of a hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum LaneLatchChange {
+pub enum QueueLatchChange {
     /// It is right as it is.
     Keep,
     /// Write this one, before the first member is marked.
-    Write(LaneLatch),
+    Write(QueueLatch),
     /// No latched member is pending: remove it, last.
     Forget,
 }

@@ -7,12 +7,12 @@
 
 use super::ack::Acknowledgement;
 use super::breaker::Breaker;
-use super::facts::{HeldCondition, LaneLatch, MemberFacts, RepositoryFacts};
+use super::facts::{HeldCondition, MemberFacts, QueueLatch, RepositoryFacts};
 use super::plan::{
-    AcknowledgementChange, Decision, HeldChange, Hold, LaneLatchChange, LatchChange, Plan, RepositoryPlan,
+    AcknowledgementChange, Decision, HeldChange, Hold, LatchChange, Plan, QueueLatchChange, RepositoryPlan,
 };
 use super::verdict::{Rule, Verdict, Wait};
-use super::wave::{Judged, LaneFacts};
+use super::wave::{Judged, QueueFacts};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub(super) fn undecided(
         repository: None,
         pinned: member.pin.is_some(),
         verdict: Verdict::Wait(wait),
-        rule: Rule::Lane,
+        rule: Rule::DeletionQueue,
         not_yet: Some(wait),
         held_change: HeldChange::Keep,
     };
@@ -45,14 +45,14 @@ pub(super) fn undecided(
     Plan {
         decisions: members.iter().map(decide).collect(),
         repositories: repositories.iter().map(plan).collect(),
-        latch: LaneLatchChange::Keep,
+        latch: QueueLatchChange::Keep,
         fire: None,
         withdraw: None,
         wake_at: Some(wake_at),
     }
 }
 
-impl LaneFacts<'_> {
+impl QueueFacts<'_> {
     /// One plan for each repository object.
     pub(super) fn repository_plans(
         &self,
@@ -116,30 +116,30 @@ impl LaneFacts<'_> {
     }
 
     /// What the lane itself has to remember beside the objects it may lose.
-    pub(super) fn lane_latch(
+    pub(super) fn queue_latch(
         &self,
         plans: &[RepositoryPlan],
         latch_needed: bool,
-        known: Option<&LaneLatch>,
-    ) -> LaneLatchChange {
+        known: Option<&QueueLatch>,
+    ) -> QueueLatchChange {
         if !latch_needed && plans.iter().all(|plan| plan.hold.is_none()) {
             return match known {
-                Some(_) => LaneLatchChange::Forget,
-                None => LaneLatchChange::Keep,
+                Some(_) => QueueLatchChange::Forget,
+                None => QueueLatchChange::Keep,
             };
         }
         let raised = plans.iter().filter_map(|plan| match plan.held_through {
             LatchChange::Raise(through) => Some(through),
             LatchChange::Keep | LatchChange::Clear => None,
         });
-        let wanted = LaneLatch {
+        let wanted = QueueLatch {
             held_through: raised.chain(self.held_through).max(),
             thresholds: self.thresholds.clone(),
         };
         if known == Some(&wanted) {
-            LaneLatchChange::Keep
+            QueueLatchChange::Keep
         } else {
-            LaneLatchChange::Write(wanted)
+            QueueLatchChange::Write(wanted)
         }
     }
 }

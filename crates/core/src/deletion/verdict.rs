@@ -308,7 +308,7 @@ impl Wait {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rule {
     /// Before all: another manager is alive, or the caches are cold.
-    Lane,
+    DeletionQueue,
     /// Before rule 1: a container may have started.
     InFlight,
     /// Rule 1.
@@ -336,7 +336,7 @@ impl Rule {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Self::Lane => "Lane",
+            Self::DeletionQueue => "Lane",
             Self::InFlight => "InFlight",
             Self::Skip => "SkipAnnotation",
             Self::ApiGoingAway => "APIGoingAway",
@@ -354,7 +354,7 @@ impl Rule {
     #[must_use]
     pub fn number(self) -> u8 {
         match self {
-            Self::Lane | Self::InFlight => 0,
+            Self::DeletionQueue | Self::InFlight => 0,
             Self::Skip => 1,
             Self::ApiGoingAway => 2,
             Self::NothingRecorded => 3,

@@ -10,7 +10,8 @@ use super::ack::{self, Acknowledgement};
 use super::batch::{self, Candidate, after};
 use super::breaker::{self, Breaker};
 use super::facts::{
-    Cache, Lane, LiveBatch, MemberFacts, OnNamespaceDelete, RepositoryFacts, RepositoryKey, Resolution,
+    Cache, DeletionQueue, LiveBatch, MemberFacts, OnNamespaceDelete, RepositoryFacts, RepositoryKey,
+    Resolution,
 };
 use super::guard::{self, Context, Guarded};
 use super::plan::{Batch, Plan};
@@ -24,10 +25,10 @@ use std::collections::{BTreeMap, HashSet};
 
 /// Decides what becomes of every member of a lane, and whether a batch fires.
 #[must_use]
-pub fn wave(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let repositories = sorted_repositories(lane);
-    let members = sorted_members(&lane.members);
-    if lane.foreign_manager {
+pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let repositories = sorted_repositories(queue);
+    let members = sorted_members(&queue.members);
+    if queue.foreign_manager {
         return undecided(
             &members,
             &repositories,
@@ -35,7 +36,7 @@ pub fn wave(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
             after(now, settings.recheck),
         );
     }
-    match lane.cache {
+    match queue.cache {
         Cache::Cold => {
             return undecided(
                 &members,
@@ -47,14 +48,14 @@ pub fn wave(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
         Cache::Synced => {}
     }
 
-    let facts = LaneFacts::new(lane, repositories, settings);
+    let facts = QueueFacts::new(queue, repositories, settings);
     let mut judged: Vec<Judged<'_>> = members.into_iter().map(|member| facts.guard(member)).collect();
     let acknowledgements = facts.acknowledgements(&judged, now);
-    let breaker = facts.count(&mut judged, &acknowledgements, lane, now);
+    let breaker = facts.count(&mut judged, &acknowledgements, queue, now);
     for member in &mut judged {
         member.meet(breaker);
     }
-    share_blocks(&mut judged, &lane.unplaced);
+    share_blocks(&mut judged, &queue.unplaced);
     let mut wakes = Wakes::new(now, after(now, settings.recheck));
     let withdraw = facts.live_batch(&mut judged, now, &mut wakes);
     let fire = facts.board(&mut judged, now);
@@ -64,7 +65,7 @@ pub fn wave(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
     }
     let latch_needed = judged.iter().any(|m| m.latched && m.could_be_destructive);
     let plans = facts.repository_plans(&judged, acknowledgements, breaker, latch_needed, now);
-    let latch = facts.lane_latch(&plans, latch_needed, lane.latch.as_ref());
+    let latch = facts.queue_latch(&plans, latch_needed, queue.latch.as_ref());
     Plan {
         decisions: judged
             .into_iter()
@@ -86,15 +87,15 @@ fn sorted_members(members: &[MemberFacts]) -> Vec<&MemberFacts> {
     sorted
 }
 
-fn sorted_repositories(lane: &Lane) -> Vec<&RepositoryFacts> {
-    let mut sorted: Vec<&RepositoryFacts> = lane.repositories.iter().collect();
+fn sorted_repositories(queue: &DeletionQueue) -> Vec<&RepositoryFacts> {
+    let mut sorted: Vec<&RepositoryFacts> = queue.repositories.iter().collect();
     sorted.sort_by(|a, b| a.key.cmp(&b.key));
     sorted.dedup_by(|a, b| a.key == b.key);
     sorted
 }
 
 /// The lane, and what is the same for all members.
-pub(super) struct LaneFacts<'a> {
+pub(super) struct QueueFacts<'a> {
     pub(super) repositories: Vec<&'a RepositoryFacts>,
     pub(super) live: Option<&'a LiveBatch>,
     pub(super) live_members: HashSet<&'a str>,
@@ -124,9 +125,9 @@ pub(super) struct Judged<'a> {
     pub(super) not_yet: Option<Wait>,
 }
 
-impl<'a> LaneFacts<'a> {
-    fn new(lane: &'a Lane, repositories: Vec<&'a RepositoryFacts>, settings: &'a Settings) -> Self {
-        let mut thresholds = lane
+impl<'a> QueueFacts<'a> {
+    fn new(queue: &'a DeletionQueue, repositories: Vec<&'a RepositoryFacts>, settings: &'a Settings) -> Self {
+        let mut thresholds = queue
             .latch
             .as_ref()
             .map(|latch| latch.thresholds.clone())
@@ -139,23 +140,23 @@ impl<'a> LaneFacts<'a> {
             held_through: repositories
                 .iter()
                 .map(|repository| repository.held_through)
-                .chain(lane.latch.as_ref().map(|latch| latch.held_through))
+                .chain(queue.latch.as_ref().map(|latch| latch.held_through))
                 .flatten()
                 .max(),
             thresholds,
             repositories,
-            live: lane.live.as_ref(),
-            live_members: lane
+            live: queue.live.as_ref(),
+            live_members: queue
                 .live
                 .iter()
                 .flat_map(|live| live.members.iter().map(String::as_str))
                 .collect(),
-            api_going_away: lane.api_going_away,
-            job_cap_reached: settings.max_jobs != 0 && lane.live_jobs_in_cluster >= settings.max_jobs,
-            most_members: lane.most_members,
-            writers: lane.writers.as_ref(),
-            maintenance: lane.maintenance,
-            threshold: breaker::strictest_threshold(&lane.repositories, settings),
+            api_going_away: queue.api_going_away,
+            job_cap_reached: settings.max_jobs != 0 && queue.live_jobs_in_cluster >= settings.max_jobs,
+            most_members: queue.most_members,
+            writers: queue.writers.as_ref(),
+            maintenance: queue.maintenance,
+            threshold: breaker::strictest_threshold(&queue.repositories, settings),
             settings,
         }
     }
@@ -166,7 +167,7 @@ impl<'a> LaneFacts<'a> {
             on_namespace_delete: repository.map_or(OnNamespaceDelete::Unknown, |index| {
                 self.repositories[index].on_namespace_delete
             }),
-            in_lane: repository.is_some(),
+            in_queue: repository.is_some(),
             latched: breaker::is_latched(member, self.held_through),
         }
     }
@@ -232,7 +233,7 @@ impl<'a> LaneFacts<'a> {
         &self,
         judged: &mut [Judged<'_>],
         acknowledgements: &[Acknowledgement],
-        lane: &Lane,
+        queue: &DeletionQueue,
         now: Timestamp,
     ) -> Breaker {
         let mut count = 0;
@@ -260,7 +261,7 @@ impl<'a> LaneFacts<'a> {
         } else {
             OnNamespaceDelete::Unknown
         };
-        for member in &lane.unplaced {
+        for member in &queue.unplaced {
             let context = Context {
                 on_namespace_delete: widest,
                 ..self.context(member, None)
@@ -277,7 +278,7 @@ impl<'a> LaneFacts<'a> {
             ),
             window: breaker::reached(
                 self.repositories.iter().filter_map(|r| r.sliding_window),
-                &lane.fired,
+                &queue.fired,
                 |uid| pending.contains(uid),
                 count,
                 now,

@@ -49,7 +49,7 @@ pub enum Repository {
 
 /// What is known of the lane of the physical repository (`docs/design.md` 3.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Lane {
+pub struct DeletionQueue {
     /// The chart's `deletions.paused`.
     pub paused: bool,
     /// A wave is held on one of its objects.
@@ -80,7 +80,7 @@ pub struct Facts {
     /// An older one is of the same physical repository.
     pub another: bool,
     /// The lane.
-    pub lane: Lane,
+    pub queue: DeletionQueue,
     /// Whether a quick run of the engine frees anything that a snapshot may have needed.
     pub quick_frees: bool,
 }
@@ -154,7 +154,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
         }
     }
     if plan.wait == Some(Reason::SecondLookDue) {
-        plan.wake_at = plan.wake_at.into_iter().chain(facts.lane.look_at).min();
+        plan.wake_at = plan.wake_at.into_iter().chain(facts.queue.look_at).min();
     }
     if plan.run.is_none() && plan.wait.is_none() && (quick.pause.is_some() || full.pause.is_some()) {
         plan.wait = Some(Reason::MaintenanceFailed);
@@ -215,15 +215,17 @@ fn obstacle(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> {
         Effort::Quick => facts.quick_frees,
         Effort::Full => true,
     };
-    let lane = facts.lane;
-    let look_near = lane.look_at.is_some_and(|at| at.duration_since(now) <= LOOK_NEAR);
+    let queue = facts.queue;
+    let look_near = queue
+        .look_at
+        .is_some_and(|at| at.duration_since(now) <= LOOK_NEAR);
     [
-        (frees && lane.paused, Reason::DeletionsPaused),
-        (frees && lane.held, Reason::MassDeletionHeld),
-        (frees && lane.reappeared, Reason::DeletedSnapshotsReappeared),
+        (frees && queue.paused, Reason::DeletionsPaused),
+        (frees && queue.held, Reason::MassDeletionHeld),
+        (frees && queue.reappeared, Reason::DeletedSnapshotsReappeared),
         (frees && look_near, Reason::SecondLookDue),
-        (lane.deleting, Reason::DeletionsRunning),
-        (lane.other_running, Reason::OtherMaintenanceRunning),
+        (queue.deleting, Reason::DeletionsRunning),
+        (queue.other_running, Reason::OtherMaintenanceRunning),
     ]
     .into_iter()
     .find_map(|(is, why)| is.then_some(why))

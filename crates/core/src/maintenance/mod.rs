@@ -12,7 +12,7 @@ pub mod lease;
 pub mod provide;
 mod reason;
 
-pub use decide::{Choice, Facts, Lane, Plan, Repository, Request, Track, decide};
+pub use decide::{Choice, DeletionQueue, Facts, Plan, Repository, Request, Track, decide};
 pub use reason::{Means, Reason};
 
 /// How much a run does.

@@ -3,15 +3,15 @@
 use crate::support::*;
 use holdfast_core::deletion::*;
 
-fn at(lane: &Lane, second: i64) -> Plan {
-    wave(lane, &Settings::default(), t(second))
+fn at(queue: &DeletionQueue, second: i64) -> Plan {
+    wave(queue, &Settings::default(), t(second))
 }
 
 #[test]
 fn case_51_while_externals_are_held_only_prunes_ride() {
     let mut pending = members(2, 100);
     pending.push(prune("p", 500));
-    let plan = decide(&lane_with_threshold(2, pending));
+    let plan = decide(&queue_with_threshold(2, pending));
     assert_eq!(held(&plan), 2);
     assert_eq!(fired(&plan), ["p"]);
 }
@@ -20,8 +20,8 @@ fn case_51_while_externals_are_held_only_prunes_ride() {
 fn case_53_below_the_threshold_or_at_threshold_zero_all_ride() {
     let mut pending = members(4, 100);
     pending.push(prune("p", 100));
-    assert_eq!(fired(&decide(&lane_with_threshold(5, pending.clone()))).len(), 5);
-    assert_eq!(fired(&decide(&lane_with_threshold(0, pending))).len(), 5);
+    assert_eq!(fired(&decide(&queue_with_threshold(5, pending.clone()))).len(), 5);
+    assert_eq!(fired(&decide(&queue_with_threshold(0, pending))).len(), 5);
 }
 
 #[test]
@@ -31,41 +31,41 @@ fn case_54_an_unpinned_member_rides_alone() {
         pin: None,
         ..member("u", 200)
     });
-    let mut lane = lane(pending);
-    let plan = decide(&lane);
+    let mut queue = queue(pending);
+    let plan = decide(&queue);
     assert_eq!(fired(&plan), ["m0000", "m0001"]);
     assert_eq!(of(&plan, "u").not_yet, Some(Wait::RidesAlone));
-    lane.members[2].deleted_at = t(50);
-    let plan = decide(&lane);
+    queue.members[2].deleted_at = t(50);
+    let plan = decide(&queue);
     assert_eq!(fired(&plan), ["u"]);
     assert_eq!(of(&plan, "m0000").not_yet, Some(Wait::NextBatch));
 }
 
 #[test]
 fn case_55_a_member_in_a_terminating_namespace_rides_only_under_delete() {
-    let mut lane = torn_down(OnNamespaceDelete::Orphan, member("n", 100));
-    lane.members.push(member("a", 100));
-    assert_eq!(fired(&decide(&lane)), ["a"]);
-    lane.repositories[0].on_namespace_delete = OnNamespaceDelete::Delete;
-    assert_eq!(fired(&decide(&lane)), ["a", "n"]);
+    let mut queue = torn_down(OnNamespaceDelete::Orphan, member("n", 100));
+    queue.members.push(member("a", 100));
+    assert_eq!(fired(&decide(&queue)), ["a"]);
+    queue.repositories[0].on_namespace_delete = OnNamespaceDelete::Delete;
+    assert_eq!(fired(&decide(&queue)), ["a", "n"]);
 }
 
 #[test]
 fn case_56_design_a_member_in_an_unreadable_namespace_never_rides() {
-    let mut lane = lane(vec![
+    let mut queue = queue(vec![
         MemberFacts {
             namespace_state: NamespaceState::Unreadable,
             ..member("n", 100)
         },
         member("a", 100),
     ]);
-    lane.repositories[0].on_namespace_delete = OnNamespaceDelete::Delete;
-    assert_eq!(fired(&decide(&lane)), ["a"]);
-    lane.members[0] = MemberFacts {
+    queue.repositories[0].on_namespace_delete = OnNamespaceDelete::Delete;
+    assert_eq!(fired(&decide(&queue)), ["a"]);
+    queue.members[0] = MemberFacts {
         namespace_state: NamespaceState::Unreadable,
         ..prune("n", 100)
     };
-    assert_eq!(fired(&decide(&lane)), ["a"]);
+    assert_eq!(fired(&decide(&queue)), ["a"]);
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn case_58_design_nobody_rides_who_is_not_certainly_eligible() {
         ),
     ];
     for (what, doubtful, wait) in doubtful {
-        let plan = decide(&lane(vec![doubtful, member("a", 200)]));
+        let plan = decide(&queue(vec![doubtful, member("a", 200)]));
         assert_eq!(fired(&plan), ["a"], "{what}");
         assert_eq!(of(&plan, "x").not_yet, Some(wait), "{what}");
     }
@@ -125,7 +125,7 @@ fn case_58_design_nobody_rides_who_is_not_certainly_eligible() {
 
 #[test]
 fn case_60_an_empty_lane_waits_for_an_event() {
-    let plan = decide(&lane(vec![]));
+    let plan = decide(&queue(vec![]));
     assert_eq!((plan.fire, plan.wake_at), (None, None));
 }
 
@@ -133,25 +133,25 @@ fn case_60_an_empty_lane_waits_for_an_event() {
 fn case_61_the_window_is_ten_seconds_from_first_sight_by_our_clock() {
     let mut a = member("a", 500);
     a.first_seen = t(100);
-    let lane = lane(vec![a]);
-    let plan = at(&lane, 109);
+    let queue = queue(vec![a]);
+    let plan = at(&queue, 109);
     assert_eq!(of(&plan, "a").not_yet, Some(Wait::QuietWindow(t(110))));
     assert_eq!((plan.fire.is_none(), plan.wake_at), (true, Some(t(110))));
-    assert_eq!(fired(&at(&lane, 110)), ["a"]);
+    assert_eq!(fired(&at(&queue, 110)), ["a"]);
 }
 
 #[test]
 fn case_61_younger_members_ride_with_the_oldest() {
-    let lane = lane(vec![member("a", 100), member("b", 109)]);
-    assert_eq!(fired(&at(&lane, 110)), ["a", "b"]);
+    let queue = queue(vec![member("a", 100), member("b", 109)]);
+    assert_eq!(fired(&at(&queue, 110)), ["a", "b"]);
 }
 
 #[test]
 fn case_61_acknowledged_and_tried_members_do_not_wait() {
-    let mut acked = lane_with_threshold(1, members(2, 100));
+    let mut acked = queue_with_threshold(1, members(2, 100));
     acknowledge(&mut acked.repositories[0], 100);
     assert_eq!(fired(&at(&acked, 101)).len(), 2);
-    let tried = lane(vec![
+    let tried = queue(vec![
         MemberFacts {
             attempts: 1,
             ..member("a", 100)
@@ -167,7 +167,7 @@ fn case_61_acknowledged_and_tried_members_do_not_wait() {
 fn an_older_prune_does_not_shorten_the_window_of_a_cascade_that_just_began() {
     let mut pending = vec![prune("p", 100)];
     pending.extend(members(5, 109));
-    let plan = at(&lane(pending), 110);
+    let plan = at(&queue(pending), 110);
     assert_eq!(fired(&plan), ["p"]);
     assert_eq!(of(&plan, "m0000").not_yet, Some(Wait::QuietWindow(t(119))));
 }
@@ -178,9 +178,9 @@ fn case_62_design_more_members_than_the_cap_do_not_cut_the_window_short_and_the_
     for (n, member) in pending.iter_mut().enumerate() {
         member.deleted_at = t(100 - i64::try_from(n / 50).unwrap());
     }
-    let lane = lane_with_threshold(0, pending);
-    assert!(at(&lane, 105).fire.is_none());
-    let plan = at(&lane, 110);
+    let queue = queue_with_threshold(0, pending);
+    assert!(at(&queue, 105).fire.is_none());
+    let plan = at(&queue, 110);
     let riding = fired(&plan);
     assert_eq!(riding.len(), 200);
     assert_eq!(
@@ -197,7 +197,7 @@ fn a_batch_is_cut_to_the_work_document() {
     for member in &mut pending {
         member.document_bytes = 40 * 1024;
     }
-    assert_eq!(fired(&decide(&lane(pending))).len(), 2, "112 KiB of members");
+    assert_eq!(fired(&decide(&queue(pending))).len(), 2, "112 KiB of members");
 }
 
 #[test]
@@ -206,21 +206,21 @@ fn case_67_the_cap_on_jobs_in_the_cluster() {
         max_jobs: 3,
         ..Settings::default()
     };
-    let mut lane = lane(vec![member("a", 100)]);
-    lane.live_jobs_in_cluster = 2;
-    assert!(wave(&lane, &settings, now()).fire.is_some());
-    lane.live_jobs_in_cluster = 3;
-    let plan = wave(&lane, &settings, now());
+    let mut queue = queue(vec![member("a", 100)]);
+    queue.live_jobs_in_cluster = 2;
+    assert!(wave(&queue, &settings, now()).fire.is_some());
+    queue.live_jobs_in_cluster = 3;
+    let plan = wave(&queue, &settings, now());
     assert!(plan.fire.is_none());
     assert_eq!(of(&plan, "a").not_yet, Some(Wait::JobCapReached));
     assert_eq!(plan.wake_at, Some(t(1015)));
-    lane.live_jobs_in_cluster = u32::MAX;
-    assert!(decide(&lane).fire.is_some(), "no cap");
+    queue.live_jobs_in_cluster = u32::MAX;
+    assert!(decide(&queue).fire.is_some(), "no cap");
 }
 
 #[test]
 fn case_77_one_manual_delete_is_one_batch_of_exactly_that_member() {
-    let plan = decide(&lane(vec![member("a", 100)]));
+    let plan = decide(&queue(vec![member("a", 100)]));
     let batch = plan.fire.unwrap();
     assert_eq!(batch.members, ["uid-a"]);
     assert_eq!(batch.repository, nas());
@@ -229,7 +229,7 @@ fn case_77_one_manual_delete_is_one_batch_of_exactly_that_member() {
 #[test]
 fn suspend_pause_and_an_unknown_repository_stop_all_firing() {
     let all = vec![member("a", 100), prune("p", 100)];
-    let mut suspended = lane(all.clone());
+    let mut suspended = queue(all.clone());
     suspended.repositories.push(RepositoryFacts {
         suspend: true,
         ..repository(other())
@@ -242,7 +242,7 @@ fn suspend_pause_and_an_unknown_repository_stop_all_firing() {
     assert_eq!(of(&plan, "p").not_yet, Some(Wait::RepositorySuspended));
 
     let paused = wave(
-        &lane(all.clone()),
+        &queue(all.clone()),
         &Settings {
             paused: true,
             ..Settings::default()
@@ -254,7 +254,7 @@ fn suspend_pause_and_an_unknown_repository_stop_all_firing() {
         (true, Some(Wait::DeletionsPaused))
     );
 
-    let mut unknown = lane(all);
+    let mut unknown = queue(all);
     unknown.repositories[0].connected = false;
     let plan = decide(&unknown);
     assert_eq!(
@@ -272,19 +272,19 @@ fn a_failed_member_backs_off_by_itself_and_blocks_nobody() {
     };
     let mut pending = vec![failed];
     pending.extend(members(3, 100));
-    let lane = lane(pending);
-    let plan = decide(&lane);
+    let queue = queue(pending);
+    let plan = decide(&queue);
     assert_eq!(fired(&plan).len(), 3);
     assert_eq!(of(&plan, "f").not_yet, Some(Wait::BackingOff(t(1200))));
     assert_eq!(plan.wake_at, Some(t(1200)));
-    assert_eq!(fired(&at(&lane, 1200)).len(), 4);
+    assert_eq!(fired(&at(&queue, 1200)).len(), 4);
 }
 
 #[test]
 fn a_repository_that_backs_off_fires_nothing_until_then() {
-    let mut lane = lane(members(3, 100));
-    lane.repositories[0].backoff_until = Some(t(1100));
-    let plan = decide(&lane);
+    let mut queue = queue(members(3, 100));
+    queue.repositories[0].backoff_until = Some(t(1100));
+    let plan = decide(&queue);
     assert_eq!((plan.fire.is_none(), plan.wake_at), (true, Some(t(1100))));
     assert_eq!(
         of(&plan, "m0000").not_yet,
@@ -294,13 +294,13 @@ fn a_repository_that_backs_off_fires_nothing_until_then() {
 
 #[test]
 fn a_backoff_by_a_clock_that_was_wrong_is_not_waited_for() {
-    let mut lane = lane(members(3, 100));
+    let mut queue = queue(members(3, 100));
     let far = Some(t(1_000_000_000));
-    lane.repositories[0].backoff_until = far;
-    for member in &mut lane.members {
+    queue.repositories[0].backoff_until = far;
+    for member in &mut queue.members {
         (member.attempts, member.next_attempt_at) = (1, far);
     }
-    assert_eq!(fired(&decide(&lane)).len(), 3);
+    assert_eq!(fired(&decide(&queue)).len(), 3);
 }
 
 #[test]
@@ -308,9 +308,9 @@ fn a_batch_is_of_one_repository_object() {
     let mut pending = members(3, 100);
     pending[0].pin = Some(other());
     pending[0].repository = Resolution::Resolved(other());
-    let mut lane = lane(pending);
-    lane.repositories.push(repository(other()));
-    let plan = decide(&lane);
+    let mut queue = queue(pending);
+    queue.repositories.push(repository(other()));
+    let plan = decide(&queue);
     assert_eq!(fired(&plan), ["m0000"]);
     assert_eq!(plan.fire.as_ref().unwrap().repository, other());
     assert_eq!(of(&plan, "m0001").not_yet, Some(Wait::NextBatch));
@@ -319,7 +319,7 @@ fn a_batch_is_of_one_repository_object() {
 #[test]
 fn what_fits_exactly_rides() {
     let exact = Settings::default().max_bytes;
-    let mut one = lane(vec![MemberFacts {
+    let mut one = queue(vec![MemberFacts {
         document_bytes: exact,
         ..member("a", 100)
     }]);
@@ -348,38 +348,38 @@ fn the_window_of_the_others_is_not_shortened_by_what_does_not_wait_with_them() {
         ..member("b", 100)
     };
     for beside in [unpinned, tried] {
-        let lane = lane(vec![beside, member("c", 105)]);
-        let plan = at(&lane, 110);
+        let queue = queue(vec![beside, member("c", 105)]);
+        let plan = at(&queue, 110);
         assert_eq!(of(&plan, "c").not_yet, Some(Wait::QuietWindow(t(115))));
     }
 }
 
 #[test]
 fn a_plan_is_settled_only_when_there_is_nothing_to_write() {
-    let settled = |lane: &Lane| decide(lane).is_settled();
-    assert!(settled(&lane(vec![])));
+    let settled = |queue: &DeletionQueue| decide(queue).is_settled();
+    assert!(settled(&queue(vec![])));
     // Releases; fires; marks; records; forgets.
-    assert!(!settled(&lane(vec![MemberFacts {
+    assert!(!settled(&queue(vec![MemberFacts {
         skip: true,
         ..member("a", 100)
     }])));
-    assert!(!settled(&lane(vec![member("a", 100)])));
+    assert!(!settled(&queue(vec![member("a", 100)])));
     let waiting = MemberFacts {
         sharing: Sharing::Unknown,
         ..member("a", 100)
     };
-    assert!(settled(&lane(vec![waiting.clone()])));
+    assert!(settled(&queue(vec![waiting.clone()])));
     let held = MemberFacts {
         held: HeldCondition::Held { since: t(100) },
         ..member("a", 100)
     };
     let memory = |threshold| {
-        Some(LaneLatch {
+        Some(QueueLatch {
             held_through: Some(t(100)),
             thresholds: [(nas(), threshold)].into(),
         })
     };
-    let mut known = lane(vec![held]);
+    let mut known = queue(vec![held]);
     known.repositories[0].held_through = Some(t(100));
     known.latch = memory(10);
     assert!(settled(&known));
@@ -388,10 +388,10 @@ fn a_plan_is_settled_only_when_there_is_nothing_to_write() {
     known.latch = memory(10);
     known.repositories[0].held_through = None;
     assert!(!settled(&known), "the latch is to be raised");
-    let mut acknowledged = lane(vec![waiting]);
+    let mut acknowledged = queue(vec![waiting]);
     acknowledged.repositories[0].acknowledgement = Some(t(50).to_string());
     assert!(!settled(&acknowledged), "to be recorded first");
-    let mut marked = lane(members(10, 100));
+    let mut marked = queue(members(10, 100));
     marked.repositories[0].held_through = Some(t(100));
     marked.latch = memory(10);
     assert!(!settled(&marked), "held and not marked yet");

@@ -6,33 +6,33 @@ use holdfast_core::deletion::*;
 const HELD: Verdict = Verdict::Held(HeldReason::MassDeletionBreaker);
 
 /// What the wave looks like once the plan's records and marks are written.
-fn marked(mut lane: Lane) -> Lane {
-    let plan = decide(&lane);
-    for (facts, plan) in lane.repositories.iter_mut().zip(&plan.repositories) {
+fn marked(mut queue: DeletionQueue) -> DeletionQueue {
+    let plan = decide(&queue);
+    for (facts, plan) in queue.repositories.iter_mut().zip(&plan.repositories) {
         match plan.held_through {
             LatchChange::Raise(time) => facts.held_through = Some(time),
             LatchChange::Clear => facts.held_through = None,
             LatchChange::Keep => {}
         }
     }
-    for member in &mut lane.members {
+    for member in &mut queue.members {
         if plan.decision(&member.uid).unwrap().held_change == HeldChange::Set {
             member.held = HeldCondition::Held { since: now() };
         }
     }
-    lane
+    queue
 }
 
 #[test]
 fn case_16_below_the_threshold_nothing_is_held_and_at_it_everything() {
-    assert_eq!(held(&decide(&lane_with_threshold(5, members(4, 100)))), 0);
-    assert_eq!(held(&decide(&lane_with_threshold(5, members(5, 100)))), 5);
+    assert_eq!(held(&decide(&queue_with_threshold(5, members(4, 100)))), 0);
+    assert_eq!(held(&decide(&queue_with_threshold(5, members(5, 100)))), 5);
 }
 
 #[test]
 fn case_17_threshold_zero_allows_any_number() {
     // A million of the sentence, cut to what a test may cost.
-    let plan = decide(&lane_with_threshold(0, members(10_000, 100)));
+    let plan = decide(&queue_with_threshold(0, members(10_000, 100)));
     assert_eq!(held(&plan), 0);
     assert!(
         plan.decisions
@@ -44,28 +44,28 @@ fn case_17_threshold_zero_allows_any_number() {
 
 #[test]
 fn an_absent_threshold_is_ten() {
-    assert_eq!(held(&decide(&lane(members(9, 100)))), 0);
-    assert_eq!(held(&decide(&lane(members(10, 100)))), 10);
+    assert_eq!(held(&decide(&queue(members(9, 100)))), 0);
+    assert_eq!(held(&decide(&queue(members(10, 100)))), 10);
 }
 
 #[test]
 fn case_20_prunes_neither_count_nor_set_the_value_to_acknowledge() {
     let mut pending = members(10, 100);
     pending.push(prune("p", 900));
-    let plan = decide(&lane(pending));
+    let plan = decide(&queue(pending));
     assert_eq!(plan.repositories[0].count, 10);
     assert_eq!(plan.repositories[0].hold.as_ref().unwrap().newest, t(100));
 }
 
 #[test]
 fn case_21_without_external_deletions_there_is_no_value_to_acknowledge() {
-    let plan = decide(&lane(vec![prune("p", 900)]));
+    let plan = decide(&queue(vec![prune("p", 900)]));
     assert_eq!(plan.repositories[0].hold, None);
 }
 
 #[test]
 fn case_24_an_event_for_the_transition_only() {
-    let first = lane(members(10, 100));
+    let first = queue(members(10, 100));
     assert!(
         decide(&first)
             .decisions
@@ -83,25 +83,28 @@ fn case_24_an_event_for_the_transition_only() {
 
 #[test]
 fn case_27_the_repository_condition_follows_the_hold() {
-    let condition = |lane: &Lane| decide(lane).repositories[0].condition();
+    let condition = |queue: &DeletionQueue| decide(queue).repositories[0].condition();
     assert_eq!(
-        condition(&lane(members(10, 100))),
+        condition(&queue(members(10, 100))),
         Some((true, "ThresholdExceeded"))
     );
-    assert_eq!(condition(&lane(members(9, 100))), Some((false, "BelowThreshold")));
     assert_eq!(
-        condition(&lane_with_threshold(0, members(50, 100))),
+        condition(&queue(members(9, 100))),
+        Some((false, "BelowThreshold"))
+    );
+    assert_eq!(
+        condition(&queue_with_threshold(0, members(50, 100))),
         Some((false, "BelowThreshold"))
     );
     // Design: "9" is False only while nothing is latched.
-    let mut rescued = marked(lane(members(10, 100)));
+    let mut rescued = marked(queue(members(10, 100)));
     rescued.members.pop();
     assert_eq!(condition(&rescued), Some((true, "ThresholdExceeded")));
 }
 
 #[test]
 fn case_28_cold_caches_decide_nothing_and_are_looked_at_again_in_fifteen_seconds() {
-    let mut cold = lane(members(3, 100));
+    let mut cold = queue(members(3, 100));
     cold.cache = Cache::Cold;
     cold.members.push(prune("p", 100));
     cold.repositories[0].held_through = Some(t(5));
@@ -115,16 +118,16 @@ fn case_28_cold_caches_decide_nothing_and_are_looked_at_again_in_fifteen_seconds
     assert_eq!(plan.repositories[0].condition(), None, "unknown, never zero");
     assert_eq!(plan.wake_at, Some(t(1015)));
     assert_eq!(
-        decide(&Lane::default()).fire,
+        decide(&DeletionQueue::default()).fire,
         None,
         "a lane nobody filled is cold"
     );
-    assert_eq!(Lane::default().cache, Cache::Cold);
+    assert_eq!(DeletionQueue::default().cache, Cache::Cold);
 }
 
 #[test]
 fn while_another_manager_is_alive_nothing_is_decided() {
-    let mut foreign = lane(vec![
+    let mut foreign = queue(vec![
         member("a", 100),
         MemberFacts {
             skip: true,
@@ -152,27 +155,27 @@ fn case_47_children_that_the_schedule_guard_keeps_do_not_count() {
         })
         .collect();
     pending.extend((0..9).map(|n| member(&format!("x{n}"), 100)));
-    let plan = decide(&lane(pending));
+    let plan = decide(&queue(pending));
     assert_eq!(plan.repositories[0].count, 9);
     assert_eq!(held(&plan), 0);
 }
 
 #[test]
 fn members_in_flight_count() {
-    let mut lane = lane_with_threshold(3, members(3, 100));
-    lane.live = Some(live("snapdel-nas-1", &["m0000", "m0001"], true));
-    let plan = decide(&lane);
+    let mut queue = queue_with_threshold(3, members(3, 100));
+    queue.live = Some(live("snapdel-nas-1", &["m0000", "m0001"], true));
+    let plan = decide(&queue);
     assert_eq!(plan.repositories[0].count, 3);
     assert_eq!(of(&plan, "m0002").verdict, HELD);
     assert_eq!(of(&plan, "m0000").verdict, Verdict::InFlight);
     // Whatever is written on them now: their Job may delete them all the same.
-    lane.members[0].skip = true;
-    lane.members[1].policy = Policy::Retain;
-    assert_eq!(decide(&lane).repositories[0].count, 3);
-    lane.members[0].stamp = Stamp::Retention;
-    lane.members[0].pruned_at = Some(t(100));
+    queue.members[0].skip = true;
+    queue.members[1].policy = Policy::Retain;
+    assert_eq!(decide(&queue).repositories[0].count, 3);
+    queue.members[0].stamp = Stamp::Retention;
+    queue.members[0].pruned_at = Some(t(100));
     assert_eq!(
-        decide(&lane).repositories[0].count,
+        decide(&queue).repositories[0].count,
         2,
         "a prune in flight is no external deletion"
     );
@@ -182,14 +185,14 @@ fn members_in_flight_count() {
 fn the_latch_is_written_with_the_first_hold_to_the_newest_deletion_held() {
     let mut pending = members(10, 100);
     pending[3].deleted_at = t(140);
-    let plan = decide(&lane(pending));
+    let plan = decide(&queue(pending));
     assert_eq!(plan.repositories[0].held_through, LatchChange::Raise(t(140)));
     assert_eq!(plan.repositories[0].hold.as_ref().unwrap().newest, t(140));
 }
 
 #[test]
 fn promise_2_rescuing_three_of_twelve_held_does_not_fire_the_other_nine() {
-    let mut wave = marked(lane(members(12, 100)));
+    let mut wave = marked(queue(members(12, 100)));
     wave.members.drain(..3);
     let plan = decide(&wave);
     assert_eq!(plan.repositories[0].count, 9);
@@ -199,7 +202,7 @@ fn promise_2_rescuing_three_of_twelve_held_does_not_fire_the_other_nine() {
 
 #[test]
 fn promise_2_either_witness_of_a_hold_is_enough() {
-    let wave = marked(lane(members(12, 100)));
+    let wave = marked(queue(members(12, 100)));
     let mut without_record = wave.clone();
     without_record.members.truncate(2);
     without_record.repositories[0].held_through = None;
@@ -234,7 +237,7 @@ fn promise_2_either_witness_of_a_hold_is_enough() {
 
 #[test]
 fn promise_2_raising_the_threshold_does_not_end_a_hold_and_zero_does() {
-    let mut wave = marked(lane(members(12, 100)));
+    let mut wave = marked(queue(members(12, 100)));
     wave.repositories[0].threshold = Some(1_000);
     assert_eq!(held(&decide(&wave)), 12);
     wave.repositories[0].threshold = Some(0);
@@ -254,7 +257,7 @@ fn promise_2_raising_the_threshold_does_not_end_a_hold_and_zero_does() {
 
 #[test]
 fn threshold_zero_ends_a_hold_only_on_every_object_of_the_lane_and_the_strictest_counts() {
-    let mut wave = lane(members(12, 100));
+    let mut wave = queue(members(12, 100));
     wave.repositories.push(repository(other()));
     wave.repositories[0].threshold = Some(0);
     wave.repositories[1].threshold = Some(20);
@@ -276,7 +279,7 @@ fn two_objects_over_one_bucket_share_one_wave() {
         namespace: "tenant".into(),
         ..member(&format!("o{n}"), 120)
     }));
-    let mut wave = lane(pending);
+    let mut wave = queue(pending);
     wave.repositories.push(repository(other()));
     let plan = decide(&wave);
     assert_eq!(held(&plan), 10);
@@ -296,7 +299,7 @@ fn two_objects_over_one_bucket_share_one_wave() {
 
 #[test]
 fn the_latch_of_any_object_of_the_lane_binds() {
-    let mut wave = lane(members(2, 100));
+    let mut wave = queue(members(2, 100));
     wave.repositories.push(RepositoryFacts {
         held_through: Some(t(100)),
         ..repository(other())
@@ -306,7 +309,7 @@ fn the_latch_of_any_object_of_the_lane_binds() {
 
 #[test]
 fn a_deletion_after_the_latched_ones_is_judged_by_the_count_alone() {
-    let mut wave = lane(vec![member("new", 101)]);
+    let mut wave = queue(vec![member("new", 101)]);
     wave.repositories[0].held_through = Some(t(100));
     let plan = decide(&wave);
     assert_eq!(fired(&plan), ["new"]);
@@ -319,7 +322,7 @@ fn a_deletion_after_the_latched_ones_is_judged_by_the_count_alone() {
 
 #[test]
 fn the_latch_stays_while_a_latched_member_is_pending_and_is_cleared_then() {
-    let mut wave = marked(lane(members(12, 100)));
+    let mut wave = marked(queue(members(12, 100)));
     acknowledge(&mut wave.repositories[0], 100);
     let plan = decide(&wave);
     assert_eq!(fired(&plan).len(), 12);
@@ -330,7 +333,7 @@ fn the_latch_stays_while_a_latched_member_is_pending_and_is_cleared_then() {
 
 #[test]
 fn a_latch_whose_members_are_all_kept_is_cleared() {
-    let mut wave = marked(lane(members(12, 100)));
+    let mut wave = marked(queue(members(12, 100)));
     for member in &mut wave.members {
         member.policy = Policy::Retain;
     }
@@ -339,7 +342,7 @@ fn a_latch_whose_members_are_all_kept_is_cleared() {
 
 #[test]
 fn an_acknowledgement_that_is_taken_back_halfway_holds_the_rest_again() {
-    let mut wave = marked(lane(members(12, 100)));
+    let mut wave = marked(queue(members(12, 100)));
     acknowledge(&mut wave.repositories[0], 100);
     wave.members.truncate(3);
     for member in &mut wave.members {
@@ -356,7 +359,7 @@ fn an_acknowledgement_that_is_taken_back_halfway_holds_the_rest_again() {
 
 #[test]
 fn rules_that_keep_data_win_over_a_latch() {
-    let mut wave = marked(lane(members(12, 100)));
+    let mut wave = marked(queue(members(12, 100)));
     wave.members[0].skip = true;
     wave.members[1].policy = Policy::Retain;
     wave.members[2].owner = Owner::Gone;
@@ -368,7 +371,7 @@ fn rules_that_keep_data_win_over_a_latch() {
 
 #[test]
 fn a_stamp_does_not_end_a_latch() {
-    let mut wave = marked(lane(members(12, 100)));
+    let mut wave = marked(queue(members(12, 100)));
     wave.members.truncate(1);
     wave.members[0].stamp = Stamp::Retention;
     wave.members[0].pruned_at = Some(t(110));
@@ -395,7 +398,7 @@ fn a_stamp_does_not_end_a_latch() {
 
 #[test]
 fn promise_6_prunes_go_on_while_a_wave_is_held() {
-    let mut wave = marked(lane(members(700, 100)));
+    let mut wave = marked(queue(members(700, 100)));
     wave.members.extend((0..30).map(|n| prune(&format!("p{n}"), 100)));
     wave.members.extend((0..30).map(|n| prune(&format!("q{n}"), 500)));
     let plan = decide(&wave);
@@ -409,7 +412,7 @@ fn namespaces_of_a_hold_are_counted() {
     for member in pending.iter_mut().take(3) {
         member.namespace = "tenant".into();
     }
-    let plan = decide(&lane(pending));
+    let plan = decide(&queue(pending));
     let hold = plan.repositories[0].hold.clone().unwrap();
     assert_eq!(
         hold.namespaces.into_iter().collect::<Vec<_>>(),
@@ -437,13 +440,13 @@ fn carried_out(count: usize, seconds_ago: i64) -> Vec<Fired> {
 /// One at a time, each below the threshold, is a mass deletion all the same.
 #[test]
 fn a_sliding_window_holds_the_slow_trickle_and_nothing_without_it() {
-    let mut lane = lane(members(1, 100));
-    lane.fired = carried_out(11, 60);
-    assert_eq!(fired(&decide(&lane)).len(), 1, "off by default");
-    lane.repositories[0].sliding_window = window(13);
-    assert_eq!(fired(&decide(&lane)).len(), 1, "12 of 13");
-    lane.repositories[0].sliding_window = window(12);
-    let plan = decide(&lane);
+    let mut queue = queue(members(1, 100));
+    queue.fired = carried_out(11, 60);
+    assert_eq!(fired(&decide(&queue)).len(), 1, "off by default");
+    queue.repositories[0].sliding_window = window(13);
+    assert_eq!(fired(&decide(&queue)).len(), 1, "12 of 13");
+    queue.repositories[0].sliding_window = window(12);
+    let plan = decide(&queue);
     assert_eq!((held(&plan), &plan.fire), (1, &None));
     assert_eq!(
         plan.repositories[0].condition(),
@@ -454,23 +457,23 @@ fn a_sliding_window_holds_the_slow_trickle_and_nothing_without_it() {
     assert!(text.contains("slidingWindow.threshold is 12"), "{text}");
     assert_eq!(plan.repositories[0].held_through, LatchChange::Raise(t(100)));
     // At the threshold by itself, the window is not what holds it.
-    lane.members = members(10, 100);
+    queue.members = members(10, 100);
     assert_eq!(
-        decide(&lane).repositories[0].condition(),
+        decide(&queue).repositories[0].condition(),
         Some((true, "ThresholdExceeded"))
     );
 }
 
 #[test]
 fn a_sliding_window_forgets_what_is_older_and_counts_nothing_twice() {
-    let mut lane = lane(members(2, 100));
-    lane.repositories[0].sliding_window = window(4);
-    lane.fired = carried_out(3, 600);
-    assert_eq!(held(&decide(&lane)), 0, "600 s ago is no longer within 600 s");
-    lane.fired = carried_out(3, 599);
-    assert_eq!(held(&decide(&lane)), 2);
+    let mut queue = queue(members(2, 100));
+    queue.repositories[0].sliding_window = window(4);
+    queue.fired = carried_out(3, 600);
+    assert_eq!(held(&decide(&queue)), 0, "600 s ago is no longer within 600 s");
+    queue.fired = carried_out(3, 599);
+    assert_eq!(held(&decide(&queue)), 2);
     // Fired, failed, and pending again.
-    lane.fired = lane
+    queue.fired = queue
         .members
         .iter()
         .map(|m| Fired {
@@ -478,68 +481,68 @@ fn a_sliding_window_forgets_what_is_older_and_counts_nothing_twice() {
             at: t(990),
         })
         .collect();
-    assert_eq!(held(&decide(&lane)), 0);
+    assert_eq!(held(&decide(&queue)), 0);
 }
 
 #[test]
 fn a_hold_by_the_sliding_window_latches_and_ends_by_an_acknowledgement() {
-    let mut lane = lane(members(1, 100));
-    lane.repositories[0].sliding_window = window(2);
-    lane.fired = carried_out(1, 60);
-    assert_eq!(held(&decide(&lane)), 1);
-    lane.repositories[0].held_through = Some(t(100));
-    lane.fired.clear();
-    assert_eq!(held(&decide(&lane)), 1, "the window moved on, the hold did not");
-    acknowledge(&mut lane.repositories[0], 100);
-    assert_eq!(fired(&decide(&lane)).len(), 1);
+    let mut queue = queue(members(1, 100));
+    queue.repositories[0].sliding_window = window(2);
+    queue.fired = carried_out(1, 60);
+    assert_eq!(held(&decide(&queue)), 1);
+    queue.repositories[0].held_through = Some(t(100));
+    queue.fired.clear();
+    assert_eq!(held(&decide(&queue)), 1, "the window moved on, the hold did not");
+    acknowledge(&mut queue.repositories[0], 100);
+    assert_eq!(fired(&decide(&queue)).len(), 1);
 }
 
 #[test]
 fn prunes_are_not_held_by_a_sliding_window() {
-    let mut lane = lane(vec![prune("p", 100)]);
-    lane.repositories[0].sliding_window = window(1);
-    lane.fired = carried_out(5, 60);
-    assert_eq!(fired(&decide(&lane)).len(), 1);
+    let mut queue = queue(vec![prune("p", 100)]);
+    queue.repositories[0].sliding_window = window(1);
+    queue.fired = carried_out(5, 60);
+    assert_eq!(fired(&decide(&queue)).len(), 1);
 }
 
 /// Of two objects over one bucket the stricter one is deleted: the other's wave stays held.
 #[test]
 fn a_repository_object_that_goes_takes_neither_latch_nor_threshold_with_it() {
-    let mut lane = lane_with_threshold(3, members(5, 100));
-    for member in &mut lane.members {
+    let mut queue = queue_with_threshold(3, members(5, 100));
+    for member in &mut queue.members {
         (member.pin, member.repository) = (Some(other()), Resolution::Resolved(other()));
     }
-    lane.repositories.push(RepositoryFacts {
+    queue.repositories.push(RepositoryFacts {
         threshold: Some(0),
         ..repository(other())
     });
-    let plan = decide(&lane);
+    let plan = decide(&queue);
     assert_eq!(held(&plan), 5);
-    let LaneLatchChange::Write(latch) = plan.latch else {
+    let QueueLatchChange::Write(latch) = plan.latch else {
         panic!("written before the first member is marked: {:?}", plan.latch)
     };
     assert_eq!(latch.held_through, Some(t(100)));
     assert_eq!(latch.thresholds, [(nas(), 3), (other(), 0)].into());
-    lane.repositories.remove(0);
-    assert_eq!(fired(&decide(&lane)).len(), 5, "without it");
-    lane.latch = Some(latch);
-    let plan = decide(&lane);
-    assert_eq!((held(&plan), plan.latch), (5, LaneLatchChange::Keep));
+    queue.repositories.remove(0);
+    assert_eq!(fired(&decide(&queue)).len(), 5, "without it");
+    queue.latch = Some(latch);
+    let plan = decide(&queue);
+    assert_eq!((held(&plan), plan.latch), (5, QueueLatchChange::Keep));
     assert_eq!(plan.repositories[0].threshold, Some(3));
     // The person who may acknowledge does so on the object that is left.
-    acknowledge(&mut lane.repositories[0], 100);
-    assert_eq!(fired(&decide(&lane)).len(), 5);
+    acknowledge(&mut queue.repositories[0], 100);
+    assert_eq!(fired(&decide(&queue)).len(), 5);
 }
 
 #[test]
 fn threshold_zero_on_every_object_that_is_left_ends_a_hold_of_its_own() {
-    let mut lane = lane_with_threshold(0, members(5, 100));
-    lane.latch = Some(LaneLatch {
+    let mut queue = queue_with_threshold(0, members(5, 100));
+    queue.latch = Some(QueueLatch {
         held_through: Some(t(100)),
         thresholds: [(nas(), 3)].into(),
     });
     assert_eq!(
-        fired(&decide(&lane)).len(),
+        fired(&decide(&queue)).len(),
         5,
         "it is the object's own threshold that changed"
     );
@@ -547,23 +550,23 @@ fn threshold_zero_on_every_object_that_is_left_ends_a_hold_of_its_own() {
 
 #[test]
 fn the_lanes_memory_goes_when_nothing_of_the_wave_is_pending() {
-    let memory = LaneLatch {
+    let memory = QueueLatch {
         held_through: Some(t(100)),
         thresholds: [(nas(), 3)].into(),
     };
-    let mut lane = lane_with_threshold(3, members(1, 101));
-    lane.latch = Some(memory.clone());
-    assert_eq!(decide(&lane).latch, LaneLatchChange::Forget);
-    lane.latch = None;
-    assert_eq!(decide(&lane).latch, LaneLatchChange::Keep);
+    let mut queue = queue_with_threshold(3, members(1, 101));
+    queue.latch = Some(memory.clone());
+    assert_eq!(decide(&queue).latch, QueueLatchChange::Forget);
+    queue.latch = None;
+    assert_eq!(decide(&queue).latch, QueueLatchChange::Keep);
     // A higher threshold of an object that is there is remembered as it is now.
-    let mut lane = lane_with_threshold(50, members(1, 100));
-    lane.latch = Some(memory);
-    let plan = decide(&lane);
+    let mut queue = queue_with_threshold(50, members(1, 100));
+    queue.latch = Some(memory);
+    let plan = decide(&queue);
     assert_eq!(held(&plan), 1);
     assert_eq!(
         plan.latch,
-        LaneLatchChange::Write(LaneLatch {
+        QueueLatchChange::Write(QueueLatch {
             held_through: Some(t(100)),
             thresholds: [(nas(), 50)].into(),
         })

@@ -17,7 +17,7 @@ fn owned(owner: Owner, cascade: Cascade) -> MemberFacts {
 
 #[test]
 fn case_03_an_external_deletion_with_policy_delete_an_id_and_a_matching_pin_is_one_that_counts() {
-    let plan = decide(&lane(vec![member("a", 100)]));
+    let plan = decide(&queue(vec![member("a", 100)]));
     assert_eq!(plan.repositories[0].count, 1);
     assert_eq!(of(&plan, "a").verdict, BELOW);
 }
@@ -25,7 +25,7 @@ fn case_03_an_external_deletion_with_policy_delete_an_id_and_a_matching_pin_is_o
 #[test]
 fn case_06_retain_and_orphan_do_not_count() {
     for policy in [Policy::Retain, Policy::Orphan] {
-        let plan = decide(&lane(vec![MemberFacts {
+        let plan = decide(&queue(vec![MemberFacts {
             policy,
             ..member("a", 100)
         }]));
@@ -36,7 +36,7 @@ fn case_06_retain_and_orphan_do_not_count() {
 
 #[test]
 fn case_07_the_skip_annotation_excludes_from_the_count() {
-    let plan = decide(&lane(vec![MemberFacts {
+    let plan = decide(&queue(vec![MemberFacts {
         skip: true,
         ..member("a", 100)
     }]));
@@ -45,14 +45,14 @@ fn case_07_the_skip_annotation_excludes_from_the_count() {
 
 #[test]
 fn case_08_a_retention_stamp_is_included_but_not_external() {
-    let plan = decide(&lane(vec![prune("a", 100)]));
+    let plan = decide(&queue(vec![prune("a", 100)]));
     assert_eq!(plan.repositories[0].count, 0);
     assert_eq!(of(&plan, "a").verdict, Verdict::Delete(DeleteReason::OwnPrune));
 }
 
 #[test]
 fn case_09_without_a_recorded_id_the_finalizer_is_just_released() {
-    let plan = decide(&lane(vec![MemberFacts {
+    let plan = decide(&queue(vec![MemberFacts {
         snapshot: None,
         ..member("a", 100)
     }]));
@@ -71,7 +71,7 @@ fn case_09_without_an_id_a_mover_that_may_still_record_one_is_waited_for_and_cou
         (OwnMover::Unread, Wait::OwnResultUnread),
         (OwnMover::Unknown, Wait::OwnMoverUnknown),
     ] {
-        let plan = decide(&lane(vec![MemberFacts {
+        let plan = decide(&queue(vec![MemberFacts {
             snapshot: None,
             mover,
             ..member("a", 100)
@@ -88,9 +88,9 @@ fn case_11_an_unpinned_member_counts_in_every_lane_it_may_resolve_to() {
         repository: Resolution::Unreadable,
         ..member("u", 100)
     };
-    let mut lane = lane_with_threshold(2, vec![member("a", 100)]);
-    lane.unplaced = vec![unpinned.clone()];
-    let plan = decide(&lane);
+    let mut queue = queue_with_threshold(2, vec![member("a", 100)]);
+    queue.unplaced = vec![unpinned.clone()];
+    let plan = decide(&queue);
     assert_eq!(plan.repositories[0].count, 2);
     assert!(
         of(&plan, "a").verdict.is_held(),
@@ -98,10 +98,10 @@ fn case_11_an_unpinned_member_counts_in_every_lane_it_may_resolve_to() {
     );
     assert_eq!(plan.decisions.len(), 1, "and it is decided elsewhere");
 
-    let nowhere = Lane {
+    let nowhere = DeletionQueue {
         members: vec![unpinned],
         cache: Cache::Synced,
-        ..Lane::default()
+        ..DeletionQueue::default()
     };
     assert_eq!(
         verdict_of(&decide(&nowhere), 0),
@@ -115,7 +115,7 @@ fn case_14_design_an_unreadable_namespace_counts_and_does_not_fire() {
         namespace_state: NamespaceState::Unreadable,
         ..member("a", 100)
     };
-    let plan = decide(&lane(vec![unreadable]));
+    let plan = decide(&queue(vec![unreadable]));
     assert_eq!(plan.repositories[0].count, 1);
     assert_eq!(of(&plan, "a").not_yet, Some(Wait::NamespaceUnreadable));
     assert!(plan.fire.is_none());
@@ -127,16 +127,16 @@ fn case_14_a_child_of_a_schedule_that_went_keeps_retain_semantics_in_an_unreadab
         namespace_state: NamespaceState::Unreadable,
         ..owned(Owner::Gone, Cascade::Retain)
     };
-    let mut lane = lane(vec![child]);
-    let plan = decide(&lane);
+    let mut queue = queue(vec![child]);
+    let plan = decide(&queue);
     assert_eq!(of(&plan, "a").verdict, KEPT_BY_SCHEDULE);
     assert_eq!(
         plan.repositories[0].count, 0,
         "orphaned or retained: certain to be kept"
     );
     // Under Delete the namespace, were it terminating, would lift the guard: then it could be destructive.
-    lane.repositories[0].on_namespace_delete = OnNamespaceDelete::Delete;
-    let plan = decide(&lane);
+    queue.repositories[0].on_namespace_delete = OnNamespaceDelete::Delete;
+    let plan = decide(&queue);
     assert_eq!(of(&plan, "a").verdict, KEPT_BY_SCHEDULE);
     assert_eq!(plan.repositories[0].count, 1);
 }
@@ -171,10 +171,10 @@ fn case_32_cascade_delete_deletes_below_the_threshold_and_is_held_at_it() {
             })
             .collect()
     };
-    assert_eq!(held(&decide(&lane(children(9)))), 0);
-    assert_eq!(fired(&decide(&lane(children(9)))).len(), 9);
-    assert_eq!(held(&decide(&lane(children(10)))), 10);
-    assert!(decide(&lane(children(10))).fire.is_none());
+    assert_eq!(held(&decide(&queue(children(9)))), 0);
+    assert_eq!(fired(&decide(&queue(children(9)))).len(), 9);
+    assert_eq!(held(&decide(&queue(children(10)))), 10);
+    assert!(decide(&queue(children(10))).fire.is_none());
 }
 
 #[test]
@@ -272,7 +272,7 @@ fn case_35_a_stamp_follows_the_prune_table_and_is_never_held() {
         };
         let mut pending = members(10, 100);
         pending.push(stamped);
-        let plan = decide(&lane(pending));
+        let plan = decide(&queue(pending));
         assert_eq!(held(&plan), 10, "the breaker trips");
         assert_eq!(of(&plan, "p").verdict, verdict, "{stamp:?} {policy:?}");
     }
@@ -344,9 +344,9 @@ fn case_38_skip_wins_over_stamp_hold_and_teardown() {
 
 #[test]
 fn a_crd_that_is_being_deleted_is_no_wish_to_delete_backups() {
-    let mut lane = lane(members(3, 100));
-    lane.api_going_away = true;
-    let plan = decide(&lane);
+    let mut queue = queue(members(3, 100));
+    queue.api_going_away = true;
+    let plan = decide(&queue);
     assert!(
         plan.decisions
             .iter()
@@ -366,10 +366,10 @@ fn case_39_a_torn_down_namespace_with_an_unresolvable_repository_orphans_whateve
                 namespace_state: NamespaceState::Terminating,
                 ..member("a", 100)
             };
-            let nowhere = Lane {
+            let nowhere = DeletionQueue {
                 members: vec![gone],
                 cache: Cache::Synced,
-                ..Lane::default()
+                ..DeletionQueue::default()
             };
             assert_eq!(
                 verdict_of(&decide(&nowhere), 0),
@@ -397,16 +397,16 @@ fn case_41_teardown_under_delete_lifts_the_schedule_guard_but_not_the_breaker() 
     let child = owned(Owner::Gone, Cascade::Retain);
     let plan = decide(&torn_down(OnNamespaceDelete::Delete, child.clone()));
     assert_eq!(of(&plan, "a").verdict, BELOW);
-    let mut lane = torn_down(OnNamespaceDelete::Delete, child);
-    lane.repositories[0].threshold = Some(1);
-    assert_eq!(held(&decide(&lane)), 1);
+    let mut queue = torn_down(OnNamespaceDelete::Delete, child);
+    queue.repositories[0].threshold = Some(1);
+    assert_eq!(held(&decide(&queue)), 1);
 }
 
 #[test]
 fn case_43_teardown_under_delete_deletes_a_retention_prune_although_the_breaker_trips() {
-    let mut lane = torn_down(OnNamespaceDelete::Delete, prune("p", 500));
-    lane.members.extend(members(10, 100));
-    let plan = decide(&lane);
+    let mut queue = torn_down(OnNamespaceDelete::Delete, prune("p", 500));
+    queue.members.extend(members(10, 100));
+    let plan = decide(&queue);
     assert_eq!(held(&plan), 10);
     assert_eq!(fired(&plan), ["p"]);
 }
@@ -433,7 +433,7 @@ fn case_44_retain_and_orphan_are_never_held() {
         policy: Policy::Orphan,
         ..member("o", 100)
     });
-    let plan = decide(&lane(pending));
+    let plan = decide(&queue(pending));
     assert_eq!(held(&plan), 10);
     assert!(of(&plan, "r").releases() && of(&plan, "o").releases());
 }
@@ -490,7 +490,7 @@ fn case_80_no_place_to_run_orphans_and_one_that_cannot_be_read_waits() {
             verdict
         );
     }
-    let plan = decide(&lane(vec![MemberFacts {
+    let plan = decide(&queue(vec![MemberFacts {
         place: Place::Unknown,
         ..member("a", 100)
     }]));
@@ -506,12 +506,12 @@ fn case_80_a_cluster_repository_runs_elsewhere_so_a_torn_down_application_may_de
         namespace_state: NamespaceState::Terminating,
         ..member("a", 100)
     };
-    let mut lane = lane(vec![m]);
-    lane.repositories = vec![RepositoryFacts {
+    let mut queue = queue(vec![m]);
+    queue.repositories = vec![RepositoryFacts {
         on_namespace_delete: OnNamespaceDelete::Delete,
         ..repository(key)
     }];
-    assert_eq!(fired(&decide(&lane)), ["a"]);
+    assert_eq!(fired(&decide(&queue)), ["a"]);
 }
 
 #[test]
@@ -544,7 +544,7 @@ fn a_snapshot_that_another_live_object_records_is_kept_and_the_last_one_decides(
 fn case_83_two_objects_of_one_snapshot_both_deleting_ride_together() {
     let mut pair = members(2, 100);
     pair[1].snapshot = pair[0].snapshot.clone();
-    assert_eq!(fired(&decide(&lane(pair))).len(), 2);
+    assert_eq!(fired(&decide(&queue(pair))).len(), 2);
 }
 
 #[test]
@@ -555,21 +555,21 @@ fn a_snapshot_that_a_held_object_records_too_does_not_go_with_a_prune() {
         ..prune("p", 500)
     };
     pending.push(same);
-    let plan = decide(&lane(pending));
+    let plan = decide(&queue(pending));
     assert_eq!(of(&plan, "p").not_yet, Some(Wait::SharedWithPending));
     assert!(plan.fire.is_none());
 }
 
 #[test]
 fn a_repository_that_is_gone_for_good_orphans_and_one_that_cannot_be_read_waits() {
-    let nowhere = |repository| Lane {
+    let nowhere = |repository| DeletionQueue {
         members: vec![MemberFacts {
             repository,
             pin: None,
             ..member("a", 100)
         }],
         cache: Cache::Synced,
-        ..Lane::default()
+        ..DeletionQueue::default()
     };
     assert_eq!(
         verdict_of(&decide(&nowhere(Resolution::Gone)), 0),
@@ -598,10 +598,10 @@ fn a_pin_that_differs_from_what_resolves_touches_nothing() {
 
 #[test]
 fn an_owner_that_cannot_be_read_is_never_guessed() {
-    let plan = decide(&lane(vec![owned(Owner::Unknown, Cascade::Retain)]));
+    let plan = decide(&queue(vec![owned(Owner::Unknown, Cascade::Retain)]));
     assert_eq!(of(&plan, "a").verdict, Verdict::Wait(Wait::OwnerUnknown));
     assert_eq!(plan.repositories[0].count, 1);
-    let plan = decide(&lane(vec![owned(Owner::Unknown, Cascade::Delete)]));
+    let plan = decide(&queue(vec![owned(Owner::Unknown, Cascade::Delete)]));
     assert_eq!(
         of(&plan, "a").not_yet,
         Some(Wait::OwnerUnknown),

@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use holdfast_core::deletion::RepositoryKey;
-use holdfast_core::deletion::names::{EmptyBatch, job_name, lane_lease_name, repository_label};
+use holdfast_core::deletion::names::{EmptyBatch, job_name, queue_lease_name, repository_label};
 
 fn is_dns_label(name: &str) -> bool {
     (1..=63).contains(&name.len())
@@ -67,8 +67,8 @@ fn case_65_an_empty_set_has_no_name() {
 
 #[test]
 fn the_lock_of_a_lane_is_named_by_engine_and_unique_id() {
-    let name = lane_lease_name("Restic", "abc");
+    let name = queue_lease_name("Restic", "abc");
     assert!(is_dns_label(&name) && name.starts_with("holdfast-lane-"));
-    assert_ne!(name, lane_lease_name("Kopia", "abc"));
-    assert_ne!(name, lane_lease_name("Restic", "abd"));
+    assert_ne!(name, queue_lease_name("Kopia", "abc"));
+    assert_ne!(name, queue_lease_name("Restic", "abd"));
 }

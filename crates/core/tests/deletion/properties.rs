@@ -188,7 +188,7 @@ fn gone() -> RepositoryKey {
     RepositoryKey::ClusterRepository { name: "gone".into() }
 }
 
-fn any_lane() -> impl Strategy<Value = Lane> {
+fn any_queue() -> impl Strategy<Value = DeletionQueue> {
     (
         any_repository(nas()),
         prop::option::weighted(0.3, any_repository(other())),
@@ -214,8 +214,8 @@ fn any_lane() -> impl Strategy<Value = Lane> {
                     members: members.iter().take(count).map(|m| m.uid.clone()).collect(),
                     ..live("snapdel-nas-0", &[], started)
                 });
-                Lane {
-                    latch: latch.map(|(held_through, threshold)| LaneLatch {
+                DeletionQueue {
+                    latch: latch.map(|(held_through, threshold)| QueueLatch {
                         held_through,
                         thresholds: [(gone(), threshold)].into(),
                     }),
@@ -233,19 +233,19 @@ fn any_lane() -> impl Strategy<Value = Lane> {
                     live,
                     cache: if cold { Cache::Cold } else { Cache::Synced },
                     foreign_manager: foreign,
-                    ..Lane::default()
+                    ..DeletionQueue::default()
                 }
             },
         )
 }
 
-fn find<'a>(lane: &'a Lane, uid: &str) -> &'a MemberFacts {
-    lane.members.iter().find(|m| m.uid == uid).unwrap()
+fn find<'a>(queue: &'a DeletionQueue, uid: &str) -> &'a MemberFacts {
+    queue.members.iter().find(|m| m.uid == uid).unwrap()
 }
 
-fn is_latched(lane: &Lane, m: &MemberFacts) -> bool {
-    let kept = lane.latch.as_ref().and_then(|latch| latch.held_through);
-    let through = lane
+fn is_latched(queue: &DeletionQueue, m: &MemberFacts) -> bool {
+    let kept = queue.latch.as_ref().and_then(|latch| latch.held_through);
+    let through = queue
         .repositories
         .iter()
         .filter_map(|r| r.held_through)
@@ -258,39 +258,39 @@ fn is_latched(lane: &Lane, m: &MemberFacts) -> bool {
     m.held != HeldCondition::NotHeld || (!stamped_before && through.is_some_and(|time| m.deleted_at <= time))
 }
 
-fn is_covered(lane: &Lane, m: &MemberFacts) -> bool {
+fn is_covered(queue: &DeletionQueue, m: &MemberFacts) -> bool {
     let Resolution::Resolved(key) = &m.repository else {
         return false;
     };
-    lane.repositories.iter().filter(|r| r.key == *key).any(|r| {
+    queue.repositories.iter().filter(|r| r.key == *key).any(|r| {
         r.recorded_acknowledgement
             .as_ref()
             .is_some_and(|a| r.acknowledgement.as_ref() == Some(&a.value) && m.deleted_at <= a.effective)
     })
 }
 
-fn breaker_is_off(lane: &Lane) -> bool {
-    lane.repositories.iter().all(|r| r.threshold == Some(0))
+fn breaker_is_off(queue: &DeletionQueue) -> bool {
+    queue.repositories.iter().all(|r| r.threshold == Some(0))
 }
 
 /// Off also for what was held: no object that went during the hold says otherwise.
-fn latch_is_off(lane: &Lane) -> bool {
-    let remembered = lane.latch.iter().flat_map(|latch| &latch.thresholds);
-    breaker_is_off(lane)
+fn latch_is_off(queue: &DeletionQueue) -> bool {
+    let remembered = queue.latch.iter().flat_map(|latch| &latch.thresholds);
+    breaker_is_off(queue)
         && remembered
             .filter(|(key, _)| **key == gone())
             .all(|(_, n)| *n == 0)
 }
 
-fn fired_lately(lane: &Lane) -> usize {
+fn fired_lately(queue: &DeletionQueue) -> usize {
     let since = now() - jiff::SignedDuration::from_secs(300);
-    lane.fired.iter().filter(|f| f.at > since).count()
+    queue.fired.iter().filter(|f| f.at > since).count()
 }
 
 /// What a controller would have done when the plan is applied and its Job has deleted everything.
-fn apply(lane: &mut Lane, plan: &Plan) {
+fn apply(queue: &mut DeletionQueue, plan: &Plan) {
     for (key, plan) in plan.repositories.iter().map(|p| (&p.key, p)) {
-        let facts = lane.repositories.iter_mut().find(|r| r.key == *key).unwrap();
+        let facts = queue.repositories.iter_mut().find(|r| r.key == *key).unwrap();
         match &plan.acknowledgement {
             AcknowledgementChange::Keep => {}
             AcknowledgementChange::Record(record) => facts.recorded_acknowledgement = Some(record.clone()),
@@ -303,26 +303,26 @@ fn apply(lane: &mut Lane, plan: &Plan) {
         }
     }
     match &plan.latch {
-        LaneLatchChange::Keep => {}
-        LaneLatchChange::Write(latch) => lane.latch = Some(latch.clone()),
-        LaneLatchChange::Forget => lane.latch = None,
+        QueueLatchChange::Keep => {}
+        QueueLatchChange::Write(latch) => queue.latch = Some(latch.clone()),
+        QueueLatchChange::Forget => queue.latch = None,
     }
     let riding: Vec<&str> = plan
         .fire
         .iter()
         .flat_map(|b| b.members.iter().map(String::as_str))
         .collect();
-    lane.members.retain(|m| {
+    queue.members.retain(|m| {
         let decision = plan.decision(&m.uid).unwrap();
         !decision.releases() && !riding.contains(&m.uid.as_str())
     });
-    for member in &mut lane.members {
+    for member in &mut queue.members {
         if plan.decision(&member.uid).unwrap().held_change == HeldChange::Set {
             member.held = HeldCondition::Held { since: now() };
         }
     }
     if plan.withdraw.is_some() {
-        lane.live = None;
+        queue.live = None;
     }
 }
 
@@ -349,14 +349,14 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: cases(), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn promise_1_what_fires_had_every_right_to(lane in any_lane()) {
-        let plan = decide(&lane);
+    fn promise_1_what_fires_had_every_right_to(queue in any_queue()) {
+        let plan = decide(&queue);
         let Some(batch) = &plan.fire else { return Ok(()) };
-        prop_assert!(lane.live.is_none() && lane.cache == Cache::Synced && !lane.foreign_manager);
-        prop_assert!(lane.repositories.iter().all(|r| r.connected && !r.suspend));
+        prop_assert!(queue.live.is_none() && queue.cache == Cache::Synced && !queue.foreign_manager);
+        prop_assert!(queue.repositories.iter().all(|r| r.connected && !r.suspend));
         prop_assert!(!batch.members.is_empty() && batch.members.len() <= 200 && batch.job_name.len() <= 63);
         for uid in &batch.members {
-            let m = find(&lane, uid);
+            let m = find(&queue, uid);
             prop_assert!(!m.skip && m.policy == Policy::Delete && m.mover == OwnMover::None);
             prop_assert_eq!(&m.sharing, &Sharing::Alone);
             prop_assert_eq!(&m.repository, &Resolution::Resolved(batch.repository.clone()));
@@ -366,13 +366,13 @@ proptest! {
             prop_assert!(m.next_attempt_at.is_none_or(|at| at <= now()));
             let fresh = m.restamped
                 || m.pruned_at.is_some_and(|p| (p.as_second() - m.deleted_at.as_second()).abs() <= 60);
-            let prune = matches!(m.stamp, Stamp::Retention | Stamp::FailedHistory) && fresh && !is_latched(&lane, m);
+            let prune = matches!(m.stamp, Stamp::Retention | Stamp::FailedHistory) && fresh && !is_latched(&queue, m);
             let below = plan.repositories[0].count < plan.repositories[0].threshold.unwrap() as usize;
-            let off = if is_latched(&lane, m) { latch_is_off(&lane) } else { breaker_is_off(&lane) };
-            prop_assert!(prune || off || is_covered(&lane, m) || (below && !is_latched(&lane, m)));
-            if !prune && !off && !is_covered(&lane, m) {
-                for window in lane.repositories.iter().filter_map(|r| r.sliding_window) {
-                    let all = plan.repositories[0].count + fired_lately(&lane);
+            let off = if is_latched(&queue, m) { latch_is_off(&queue) } else { breaker_is_off(&queue) };
+            prop_assert!(prune || off || is_covered(&queue, m) || (below && !is_latched(&queue, m)));
+            if !prune && !off && !is_covered(&queue, m) {
+                for window in queue.repositories.iter().filter_map(|r| r.sliding_window) {
+                    let all = plan.repositories[0].count + fired_lately(&queue);
                     prop_assert!(all < window.threshold as usize, "the slow trickle");
                 }
             }
@@ -380,37 +380,37 @@ proptest! {
     }
 
     #[test]
-    fn promise_2_a_latched_member_fires_only_by_acknowledgement_or_threshold_zero(lane in any_lane()) {
-        let plan = decide(&lane);
+    fn promise_2_a_latched_member_fires_only_by_acknowledgement_or_threshold_zero(queue in any_queue()) {
+        let plan = decide(&queue);
         for uid in plan.fire.iter().flat_map(|b| &b.members) {
-            let m = find(&lane, uid);
-            prop_assert!(!is_latched(&lane, m) || is_covered(&lane, m) || latch_is_off(&lane));
+            let m = find(&queue, uid);
+            prop_assert!(!is_latched(&queue, m) || is_covered(&queue, m) || latch_is_off(&queue));
         }
     }
 
     #[test]
-    fn a_repository_object_that_goes_releases_nothing_of_the_others(lane in any_lane(), second in any_repository(other())) {
-        let mut lane = lane;
-        lane.repositories.truncate(1);
-        lane.repositories.push(second);
-        let before = decide(&lane);
-        let members = lane.members.clone();
-        apply(&mut lane, &before);
-        lane.members = members;
-        lane.repositories.pop();
-        let after = decide(&lane);
+    fn a_repository_object_that_goes_releases_nothing_of_the_others(queue in any_queue(), second in any_repository(other())) {
+        let mut queue = queue;
+        queue.repositories.truncate(1);
+        queue.repositories.push(second);
+        let before = decide(&queue);
+        let members = queue.members.clone();
+        apply(&mut queue, &before);
+        queue.members = members;
+        queue.repositories.pop();
+        let after = decide(&queue);
         for uid in after.fire.iter().flat_map(|b| &b.members) {
-            prop_assert!(!before.decision(uid).unwrap().verdict.is_held() || is_covered(&lane, find(&lane, uid)));
+            prop_assert!(!before.decision(uid).unwrap().verdict.is_held() || is_covered(&queue, find(&queue, uid)));
         }
     }
 
     #[test]
-    fn held_members_never_fire_and_held_ones_are_latched_before_they_are_marked(lane in any_lane()) {
-        let plan = decide(&lane);
+    fn held_members_never_fire_and_held_ones_are_latched_before_they_are_marked(queue in any_queue()) {
+        let plan = decide(&queue);
         for decision in plan.decisions.iter().filter(|d| d.verdict.is_held()) {
             prop_assert!(plan.fire.iter().all(|b| !b.members.contains(&decision.uid)));
-            let m = find(&lane, &decision.uid);
-            let mut latched = lane.clone();
+            let m = find(&queue, &decision.uid);
+            let mut latched = queue.clone();
             let still: Vec<MemberFacts> = latched.members.clone();
             apply(&mut latched, &plan);
             latched.members = still;
@@ -419,8 +419,8 @@ proptest! {
     }
 
     #[test]
-    fn the_breaker_counts_every_external_member_that_is_held_or_may_be_deleted(lane in any_lane()) {
-        let plan = decide(&lane);
+    fn the_breaker_counts_every_external_member_that_is_held_or_may_be_deleted(queue in any_queue()) {
+        let plan = decide(&queue);
         let destructive = plan.decisions.iter().filter(|d| match d.verdict {
             Verdict::Held(_) => true,
             Verdict::Delete(reason) => reason == DeleteReason::BelowThreshold,
@@ -430,9 +430,9 @@ proptest! {
     }
 
     #[test]
-    fn more_doubt_never_fires_more_external_members(lane in any_lane(), which in 0_usize..40, fact in 0_u8..6) {
-        let before = decide(&lane);
-        let mut doubtful = lane.clone();
+    fn more_doubt_never_fires_more_external_members(queue in any_queue(), which in 0_usize..40, fact in 0_u8..6) {
+        let before = decide(&queue);
+        let mut doubtful = queue.clone();
         let Some(m) = doubtful.members.get_mut(which) else { return Ok(()) };
         let uid = m.uid.clone();
         match fact {
@@ -453,10 +453,10 @@ proptest! {
     }
 
     #[test]
-    fn a_plan_is_a_pure_function_and_the_order_of_the_facts_does_not_matter(lane in any_lane(), turn in 0_usize..40) {
-        let plan = decide(&lane);
-        prop_assert_eq!(&plan, &decide(&lane));
-        let mut shuffled = lane.clone();
+    fn a_plan_is_a_pure_function_and_the_order_of_the_facts_does_not_matter(queue in any_queue(), turn in 0_usize..40) {
+        let plan = decide(&queue);
+        prop_assert_eq!(&plan, &decide(&queue));
+        let mut shuffled = queue.clone();
         shuffled.repositories.reverse();
         shuffled.members.reverse();
         let len = shuffled.members.len();
@@ -472,15 +472,15 @@ proptest! {
     fn promise_6_a_held_wave_of_any_size_does_not_hold_prunes(wave_size in 10_usize..120, prunes in 1_usize..50) {
         let mut pending = members(wave_size, 100);
         pending.extend((0..prunes).map(|n| prune(&format!("p{n}"), 300)));
-        let plan = decide(&lane(pending));
+        let plan = decide(&queue(pending));
         prop_assert_eq!(held(&plan), wave_size);
         prop_assert_eq!(fired(&plan).len(), prunes);
     }
 
     #[test]
-    fn one_decision_for_each_member_in_order_and_every_wait_has_a_moment_or_an_event(lane in any_lane()) {
-        let plan = decide(&lane);
-        prop_assert_eq!(plan.decisions.len(), lane.members.len());
+    fn one_decision_for_each_member_in_order_and_every_wait_has_a_moment_or_an_event(queue in any_queue()) {
+        let plan = decide(&queue);
+        prop_assert_eq!(plan.decisions.len(), queue.members.len());
         prop_assert!(plan.wake_at.is_none_or(|at| at > now()));
         for decision in &plan.decisions {
             prop_assert!(!decision.reason().is_empty());
@@ -492,28 +492,28 @@ proptest! {
     }
 
     #[test]
-    fn promise_5_decide_apply_decide_reaches_a_fixed_point_and_never_frees_what_was_held(lane in any_lane()) {
-        let mut lane = lane;
+    fn promise_5_decide_apply_decide_reaches_a_fixed_point_and_never_frees_what_was_held(queue in any_queue()) {
+        let mut queue = queue;
         let mut ever_held: Vec<String> = Vec::new();
         for round in 0.. {
-            prop_assert!(round < 60, "no fixed point: {:?}", decide(&lane));
-            let plan = decide(&lane);
+            prop_assert!(round < 60, "no fixed point: {:?}", decide(&queue));
+            let plan = decide(&queue);
             for uid in plan.fire.iter().flat_map(|b| &b.members) {
-                let m = find(&lane, uid);
-                prop_assert!(!ever_held.contains(uid) || is_covered(&lane, m) || latch_is_off(&lane));
+                let m = find(&queue, uid);
+                prop_assert!(!ever_held.contains(uid) || is_covered(&queue, m) || latch_is_off(&queue));
             }
             ever_held.extend(plan.decisions.iter().filter(|d| d.verdict.is_held()).map(|d| d.uid.clone()));
-            apply(&mut lane, &plan);
+            apply(&mut queue, &plan);
             if plan.is_settled() {
                 break;
             }
         }
-        let last = decide(&lane);
+        let last = decide(&queue);
         prop_assert!(last.fire.is_none() && last.withdraw.is_none());
     }
 
     #[test]
-    fn the_live_plan_never_confirms_what_it_does_not_delete(cached in any_lane(), live in any_lane()) {
+    fn the_live_plan_never_confirms_what_it_does_not_delete(cached in any_queue(), live in any_queue()) {
         let Some(batch) = decide(&cached).fire else { return Ok(()) };
         let plan = decide(&live);
         if let Some(confirmed) = plan.confirm(&batch) {

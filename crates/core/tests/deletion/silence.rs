@@ -103,9 +103,9 @@ fn a_writer_begins_unless_a_batch_is_live_and_its_engine_minds() {
 
 #[test]
 fn a_plan_waits_for_writers_says_so_and_looks_again() {
-    let mut lane = lane(members(2, 100));
-    lane.writers = Some(writers(1, 0));
-    let plan = decide(&lane);
+    let mut queue = queue(members(2, 100));
+    queue.writers = Some(writers(1, 0));
+    let plan = decide(&queue);
     assert_eq!(plan.fire, None);
     assert_eq!(of(&plan, "m0000").not_yet, Some(Wait::WritersRunning(t(1600))));
     assert_eq!(
@@ -114,32 +114,32 @@ fn a_plan_waits_for_writers_says_so_and_looks_again() {
     );
     assert!(plan.waits_for_writers());
     assert_eq!(plan.wake_at, Some(t(1015)), "their end is no event of the lane");
-    lane.writers = Some(Writers {
+    queue.writers = Some(Writers {
         waiting_since: Some(t(400)),
         ..writers(1, 0)
     });
-    assert_eq!(fired(&decide(&lane)).len(), 2, "beside them");
-    lane.writers = Some(writers(0, 0));
-    assert_eq!(fired(&decide(&lane)).len(), 2);
-    lane.writers = None;
-    assert!(!decide(&lane).waits_for_writers());
+    assert_eq!(fired(&decide(&queue)).len(), 2, "beside them");
+    queue.writers = Some(writers(0, 0));
+    assert_eq!(fired(&decide(&queue)).len(), 2);
+    queue.writers = None;
+    assert!(!decide(&queue).waits_for_writers());
 }
 
 #[test]
 fn what_is_held_or_backs_off_does_not_wait_for_writers() {
-    let mut lane = lane(members(12, 100));
-    lane.writers = Some(writers(1, 0));
-    assert!(!decide(&lane).waits_for_writers(), "the breaker is asked first");
+    let mut queue = queue(members(12, 100));
+    queue.writers = Some(writers(1, 0));
+    assert!(!decide(&queue).waits_for_writers(), "the breaker is asked first");
 }
 
 #[test]
 fn no_batch_fires_beside_maintenance_however_long_it_runs() {
-    let mut lane = lane(members(2, 0));
-    lane.maintenance = true;
-    let plan = wave(&lane, &Settings::default(), t(1_000_000));
+    let mut queue = queue(members(2, 0));
+    queue.maintenance = true;
+    let plan = wave(&queue, &Settings::default(), t(1_000_000));
     assert!(plan.fire.is_none() && plan.waits_for_writers());
     assert_eq!(of(&plan, "m0000").not_yet, Some(Wait::MaintenanceRunning));
     assert!(plan.wake_at.is_some(), "looked at again without an event");
-    lane.maintenance = false;
-    assert!(wave(&lane, &Settings::default(), t(1_000_000)).fire.is_some());
+    queue.maintenance = false;
+    assert!(wave(&queue, &Settings::default(), t(1_000_000)).fire.is_some());
 }

@@ -128,17 +128,17 @@ fn one_alone_answers_for_itself_after_two_ends_and_at_once_when_it_is_known() {
 
 #[test]
 fn a_batch_is_no_larger_than_what_was_halved_and_a_known_one_rides_alone() {
-    let mut lane = lane(members(5, 100));
-    lane.most_members = Some(2);
-    assert_eq!(fired(&decide(&lane)), ["m0000", "m0001"]);
-    lane.most_members = None;
-    lane.members[0].rides_alone = true;
-    let plan = decide(&lane);
+    let mut queue = queue(members(5, 100));
+    queue.most_members = Some(2);
+    assert_eq!(fired(&decide(&queue)), ["m0000", "m0001"]);
+    queue.most_members = None;
+    queue.members[0].rides_alone = true;
+    let plan = decide(&queue);
     assert_eq!(fired(&plan), ["m0000"]);
     assert_eq!(of(&plan, "m0001").not_yet, Some(Wait::NextBatch));
-    lane.members[0].rides_alone = false;
-    lane.members[2].rides_alone = true;
-    let plan = decide(&lane);
+    queue.members[0].rides_alone = false;
+    queue.members[2].rides_alone = true;
+    let plan = decide(&queue);
     assert_eq!(fired(&plan), ["m0000", "m0001", "m0003", "m0004"]);
     assert_eq!(of(&plan, "m0002").not_yet, Some(Wait::RidesAlone));
 }

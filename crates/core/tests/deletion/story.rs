@@ -19,8 +19,8 @@ fn children(count: usize, cascade: Cascade) -> Vec<MemberFacts> {
 }
 
 /// Applies a plan as the controller would, with a Job that deletes everything it is given.
-fn apply(lane: &mut Lane, plan: &Plan, second: i64) -> usize {
-    for (facts, plan) in lane.repositories.iter_mut().zip(&plan.repositories) {
+fn apply(queue: &mut DeletionQueue, plan: &Plan, second: i64) -> usize {
+    for (facts, plan) in queue.repositories.iter_mut().zip(&plan.repositories) {
         match &plan.acknowledgement {
             AcknowledgementChange::Keep => {}
             AcknowledgementChange::Record(record) => facts.recorded_acknowledgement = Some(record.clone()),
@@ -42,9 +42,10 @@ fn apply(lane: &mut Lane, plan: &Plan, second: i64) -> usize {
         .iter()
         .map(|decision| (decision.uid.as_str(), decision))
         .collect();
-    lane.members
+    queue
+        .members
         .retain(|m| !riding.contains(&m.uid) && !decisions[m.uid.as_str()].releases());
-    for member in &mut lane.members {
+    for member in &mut queue.members {
         if decisions[member.uid.as_str()].held_change == HeldChange::Set {
             member.held = HeldCondition::Held { since: t(second) };
         }
@@ -54,9 +55,9 @@ fn apply(lane: &mut Lane, plan: &Plan, second: i64) -> usize {
 
 #[test]
 fn case_78_a_schedule_that_flaps_deletes_nothing_and_lets_every_object_go() {
-    let lane = lane(children(700, Cascade::Retain));
+    let queue = queue(children(700, Cascade::Retain));
     for second in 100..125 {
-        let mut so_far = lane.clone();
+        let mut so_far = queue.clone();
         so_far.members.retain(|m| m.deleted_at <= t(second));
         let plan = wave(&so_far, &Settings::default(), t(second));
         assert!(plan.fire.is_none());
@@ -72,45 +73,46 @@ fn case_78_a_schedule_that_flaps_deletes_nothing_and_lets_every_object_go() {
 #[test]
 fn case_79_a_cascade_of_700_is_held_while_prunes_go_on_and_drains_in_four_batches_when_acknowledged() {
     let all = children(700, Cascade::Delete);
-    let mut lane = lane(vec![]);
+    let mut queue = queue(vec![]);
     let mut pruned = 0;
     for second in 100..130 {
-        lane.members
+        queue
+            .members
             .extend(all.iter().filter(|m| m.deleted_at == t(second)).cloned());
         let prune = prune(&format!("p{second}"), second);
-        lane.members.push(prune);
-        let plan = wave(&lane, &Settings::default(), t(second));
+        queue.members.push(prune);
+        let plan = wave(&queue, &Settings::default(), t(second));
         assert!(
             fired(&plan).iter().all(|name| name.starts_with('p')),
             "no member of the wave ever rides"
         );
-        pruned += apply(&mut lane, &plan, second);
+        pruned += apply(&mut queue, &plan, second);
     }
-    let plan = wave(&lane, &Settings::default(), t(140));
+    let plan = wave(&queue, &Settings::default(), t(140));
     assert_eq!(held(&plan), 700);
-    pruned += apply(&mut lane, &plan, 140);
+    pruned += apply(&mut queue, &plan, 140);
     assert_eq!(pruned, 30);
 
-    let hold = wave(&lane, &Settings::default(), t(141)).repositories[0]
+    let hold = wave(&queue, &Settings::default(), t(141)).repositories[0]
         .hold
         .clone()
         .unwrap();
     assert_eq!((hold.held, hold.newest), (700, t(109)));
-    lane.repositories[0].acknowledgement = Some(ack::render(hold.newest));
-    let recorded = wave(&lane, &Settings::default(), t(142));
+    queue.repositories[0].acknowledgement = Some(ack::render(hold.newest));
+    let recorded = wave(&queue, &Settings::default(), t(142));
     assert!(recorded.fire.is_none(), "records before acts");
-    apply(&mut lane, &recorded, 142);
+    apply(&mut queue, &recorded, 142);
 
     let mut batches = Vec::new();
     for second in 143..150 {
-        let plan = wave(&lane, &Settings::default(), t(second));
+        let plan = wave(&queue, &Settings::default(), t(second));
         batches.extend(plan.fire.as_ref().map(|batch| batch.members.len()));
-        apply(&mut lane, &plan, second);
+        apply(&mut queue, &plan, second);
     }
     assert_eq!(batches, [200, 200, 200, 100]);
-    assert!(lane.members.is_empty());
+    assert!(queue.members.is_empty());
     assert_eq!(
-        lane.repositories[0].held_through, None,
+        queue.repositories[0].held_through, None,
         "the latch went with the last of them"
     );
 }
@@ -122,8 +124,8 @@ fn the_latch_binds_children_of_a_policy_that_count_as_external() {
     let mut child = member("a", 100);
     child.stamp = Stamp::PolicyCascade;
     child.pruned_at = Some(t(100));
-    let mut lane = torn_down(OnNamespaceDelete::Delete, child);
-    assert!(decide(&lane).decisions[0].verdict.deletes());
-    lane.repositories[0].held_through = Some(t(100));
-    assert!(decide(&lane).decisions[0].verdict.is_held());
+    let mut queue = torn_down(OnNamespaceDelete::Delete, child);
+    assert!(decide(&queue).decisions[0].verdict.deletes());
+    queue.repositories[0].held_through = Some(t(100));
+    assert!(decide(&queue).decisions[0].verdict.is_held());
 }

@@ -1,9 +1,9 @@
 //! Builders: a lane at a fixed time, with members that would be deleted unless a test says otherwise.
 
 use holdfast_core::deletion::{
-    Cache, Cascade, Decision, HeldCondition, Lane, LiveBatch, MemberFacts, NamespaceState, OnNamespaceDelete,
-    OwnMover, Owner, Place, Plan, Policy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts,
-    RepositoryKey, Resolution, Settings, Sharing, Stamp, Verdict, wave,
+    Cache, Cascade, Decision, DeletionQueue, HeldCondition, LiveBatch, MemberFacts, NamespaceState,
+    OnNamespaceDelete, OwnMover, Owner, Place, Plan, Policy, RecordedAcknowledgement, RecordedSnapshot,
+    RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, Stamp, Verdict, wave,
 };
 use jiff::Timestamp;
 
@@ -94,20 +94,20 @@ pub fn members(count: usize, at: i64) -> Vec<MemberFacts> {
     (0..count).map(|n| member(&format!("m{n:04}"), at)).collect()
 }
 
-pub fn lane(members: Vec<MemberFacts>) -> Lane {
-    Lane {
+pub fn queue(members: Vec<MemberFacts>) -> DeletionQueue {
+    DeletionQueue {
         repositories: vec![repository(nas())],
         members,
         cache: Cache::Synced,
-        ..Lane::default()
+        ..DeletionQueue::default()
     }
 }
 
 /// A lane whose one repository has this threshold.
-pub fn lane_with_threshold(threshold: u32, members: Vec<MemberFacts>) -> Lane {
-    let mut lane = lane(members);
-    lane.repositories[0].threshold = Some(threshold);
-    lane
+pub fn queue_with_threshold(threshold: u32, members: Vec<MemberFacts>) -> DeletionQueue {
+    let mut queue = queue(members);
+    queue.repositories[0].threshold = Some(threshold);
+    queue
 }
 
 /// Annotates the repository and records the acknowledgement as already seen.
@@ -131,21 +131,21 @@ pub fn live(job: &str, members: &[&str], started: bool) -> LiveBatch {
     }
 }
 
-pub fn decide(lane: &Lane) -> Plan {
-    wave(lane, &Settings::default(), now())
+pub fn decide(queue: &DeletionQueue) -> Plan {
+    wave(queue, &Settings::default(), now())
 }
 
 /// The verdict of a lane with this one member.
 pub fn alone(member: MemberFacts) -> Verdict {
-    verdict_of(&decide(&lane(vec![member])), 0)
+    verdict_of(&decide(&queue(vec![member])), 0)
 }
 
 /// The same in a namespace torn down under a repository that opted in or not.
-pub fn torn_down(on_namespace_delete: OnNamespaceDelete, mut member: MemberFacts) -> Lane {
+pub fn torn_down(on_namespace_delete: OnNamespaceDelete, mut member: MemberFacts) -> DeletionQueue {
     member.namespace_state = NamespaceState::Terminating;
-    let mut lane = lane(vec![member]);
-    lane.repositories[0].on_namespace_delete = on_namespace_delete;
-    lane
+    let mut queue = queue(vec![member]);
+    queue.repositories[0].on_namespace_delete = on_namespace_delete;
+    queue
 }
 
 pub fn verdict_of(plan: &Plan, index: usize) -> Verdict {

@@ -99,11 +99,11 @@ fn small(m: &mut MemberFacts, owners: &[Owner], check: &mut impl FnMut(&MemberFa
                         (cascade, owner, place, namespace_state);
                     for on_namespace_delete in ON_NAMESPACE_DELETE {
                         for latched in [false, true] {
-                            let in_lane = matches!(m.repository, Resolution::Resolved(_));
+                            let in_queue = matches!(m.repository, Resolution::Resolved(_));
                             let context = Context {
                                 api_going_away: false,
                                 on_namespace_delete,
-                                in_lane,
+                                in_queue,
                                 latched,
                             };
                             check(m, &context);
@@ -220,10 +220,10 @@ fn through_the_whole_decision_every_combination_has_one_verdict_and_fires_only_w
                                 .into_iter()
                                 .flat_map(|o| [(o, 0), (o, 1), (o, 2)])
                             {
-                                let mut lane = lane_with_threshold(threshold, vec![m.clone()]);
-                                lane.repositories[0].on_namespace_delete = on_namespace_delete;
-                                let plan = decide(&lane);
-                                check_alone(&m, &lane, &plan);
+                                let mut queue = queue_with_threshold(threshold, vec![m.clone()]);
+                                queue.repositories[0].on_namespace_delete = on_namespace_delete;
+                                let plan = decide(&queue);
+                                check_alone(&m, &queue, &plan);
                                 fired_some |= plan.fire.is_some();
                                 held_some |= held(&plan) == 1;
                             }
@@ -264,8 +264,8 @@ fn rest(base: &MemberFacts) -> Vec<MemberFacts> {
     all
 }
 
-fn check_alone(m: &MemberFacts, lane: &Lane, plan: &Plan) {
-    let repository = &lane.repositories[0];
+fn check_alone(m: &MemberFacts, queue: &DeletionQueue, plan: &Plan) {
+    let repository = &queue.repositories[0];
     assert_eq!(plan.decisions.len(), 1);
     let decision = &plan.decisions[0];
     assert!(decision.rule.number() >= 1);
@@ -278,7 +278,7 @@ fn check_alone(m: &MemberFacts, lane: &Lane, plan: &Plan) {
         let context = Context {
             api_going_away: false,
             on_namespace_delete: repository.on_namespace_delete,
-            in_lane: true,
+            in_queue: true,
             latched,
         };
         assert!(!a_guard_applies(m, &context), "{m:?}");

@@ -25,11 +25,11 @@ fn case_25_the_command_names_the_namespace_of_a_repository_and_none_of_a_cluster
 
 #[test]
 fn case_26_the_hold_message_has_all_a_person_needs() {
-    let lane = lane(members(12, 0));
-    let plan = decide(&lane);
+    let queue = queue(members(12, 0));
+    let plan = decide(&queue);
     let message = describe(
         WORDS,
-        &lane.members[0],
+        &queue.members[0],
         &plan.decisions[0],
         Some(&plan.repositories[0]),
     );
@@ -50,7 +50,7 @@ fn case_26_the_hold_message_has_all_a_person_needs() {
         condition.contains("app (12)") && condition.contains("annotate repository/nas"),
         "{condition}"
     );
-    let mut earlier = lane;
+    let mut earlier = queue;
     earlier.members[3].held = HeldCondition::Held { since: t(-60) };
     let condition = mass_deletion(WORDS, &decide(&earlier).repositories[0]).unwrap();
     assert!(
@@ -61,10 +61,10 @@ fn case_26_the_hold_message_has_all_a_person_needs() {
 
 #[test]
 fn a_hold_below_the_threshold_says_that_it_latched() {
-    let mut lane = lane(members(3, 0));
-    lane.repositories[0].held_through = Some(t(0));
-    let plan = decide(&lane);
-    let message = messages::held(WORDS, &plan.repositories[0], &lane.members[0]).unwrap();
+    let mut queue = queue(members(3, 0));
+    queue.repositories[0].held_through = Some(t(0));
+    let plan = decide(&queue);
+    let message = messages::held(WORDS, &plan.repositories[0], &queue.members[0]).unwrap();
     assert!(
         message.contains("3 deletions") && message.contains("wave that was held"),
         "{message}"
@@ -78,9 +78,9 @@ fn case_49_design_rule_3_says_that_nothing_was_completed() {
         snapshot: None,
         ..member("a", 0)
     };
-    let lane = lane(vec![early]);
-    let plan = decide(&lane);
-    let message = describe(WORDS, &lane.members[0], &plan.decisions[0], None);
+    let queue = queue(vec![early]);
+    let plan = decide(&queue);
+    let message = describe(WORDS, &queue.members[0], &plan.decisions[0], None);
     assert!(message.contains("No snapshot was completed"), "{message}");
     assert!(!message.contains("was kept"), "{message}");
 }
@@ -178,16 +178,16 @@ fn waits() -> Vec<Wait> {
 
 #[test]
 fn a_repository_that_holds_nothing_says_how_near_it_is_or_that_there_is_no_breaker() {
-    let says = |lane: &Lane| mass_deletion(WORDS, &decide(lane).repositories[0]);
+    let says = |queue: &DeletionQueue| mass_deletion(WORDS, &decide(queue).repositories[0]);
     assert_eq!(
-        says(&lane(members(4, 0))).as_deref(),
+        says(&queue(members(4, 0))).as_deref(),
         Some("4 pending deletions, threshold 10; nothing is held.")
     );
     assert_eq!(
-        says(&lane_with_threshold(0, members(4, 0))).as_deref(),
+        says(&queue_with_threshold(0, members(4, 0))).as_deref(),
         Some("The breaker is switched off: threshold is 0.")
     );
-    let mut cold = lane(members(4, 0));
+    let mut cold = queue(members(4, 0));
     cold.cache = Cache::Cold;
     assert_eq!(says(&cold), None);
 }
@@ -200,7 +200,7 @@ fn a_hold_lists_at_most_eight_namespaces() {
         for (n, member) in pending.iter_mut().enumerate() {
             member.namespace = format!("ns{}", n % namespaces);
         }
-        mass_deletion(WORDS, &decide(&lane(pending)).repositories[0]).unwrap()
+        mass_deletion(WORDS, &decide(&queue(pending)).repositories[0]).unwrap()
     };
     let eight = says(8);
     assert!(
@@ -215,7 +215,7 @@ fn a_hold_lists_at_most_eight_namespaces() {
 #[test]
 fn in_flight_says_whether_the_skip_annotation_came_too_late() {
     let says = |skip: bool| {
-        let mut flying = lane(vec![MemberFacts {
+        let mut flying = queue(vec![MemberFacts {
             skip,
             ..member("a", 0)
         }]);
@@ -232,9 +232,9 @@ fn what_is_let_go_says_why_and_that_the_repository_was_not_contacted() {
     let says = |change: fn(&mut MemberFacts)| {
         let mut one = member("a", 0);
         change(&mut one);
-        let lane = lane(vec![one]);
-        let plan = decide(&lane);
-        describe(WORDS, &lane.members[0], &plan.decisions[0], None)
+        let queue = queue(vec![one]);
+        let plan = decide(&queue);
+        describe(WORDS, &queue.members[0], &plan.decisions[0], None)
     };
     let skipped = says(|m| m.skip = true);
     assert!(skipped.contains(WORDS.skip_snapshot_cleanup), "{skipped}");
@@ -286,7 +286,7 @@ fn each_kind_of_verdict_and_each_rule_has_its_word() {
         assert_eq!(verdict.kind(), kind, "{verdict:?}");
     }
     let rules = [
-        (Rule::Lane, "Lane"),
+        (Rule::DeletionQueue, "Lane"),
         (Rule::InFlight, "InFlight"),
         (Rule::Skip, "SkipAnnotation"),
         (Rule::ApiGoingAway, "APIGoingAway"),
@@ -305,10 +305,10 @@ fn each_kind_of_verdict_and_each_rule_has_its_word() {
 
 #[test]
 fn a_plan_says_the_lanes_threshold_and_none_where_nothing_is_decided() {
-    assert_eq!(decide(&lane(members(1, 0))).threshold(), Some(10));
-    let off = lane_with_threshold(0, members(1, 0));
+    assert_eq!(decide(&queue(members(1, 0))).threshold(), Some(10));
+    let off = queue_with_threshold(0, members(1, 0));
     assert_eq!(decide(&off).threshold(), Some(0));
-    let mut cold = lane(members(1, 0));
+    let mut cold = queue(members(1, 0));
     cold.cache = Cache::Cold;
     assert_eq!(decide(&cold).threshold(), None);
 }

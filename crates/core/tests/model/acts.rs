@@ -5,7 +5,7 @@
 //!
 //! **Assumes.** [`super::pass`] calls these in the order of the wave controller.
 
-use super::facts::{batch, batch_name, lane, time};
+use super::facts::{batch, batch_name, queue, time};
 use super::model::{Clearing, Model, Slip};
 use super::oracle;
 use super::world::{
@@ -114,8 +114,8 @@ impl Model {
         } else if untold && self.slip != Slip::CountFromTheWatch {
             None
         } else {
-            let lane = lane(&cache, &live, schedule, &[None; 2]);
-            let plan = (self.decide)(&lane, &self.settings, time(pass.now));
+            let queue = queue(&cache, &live, schedule, &[None; 2]);
+            let plan = (self.decide)(&queue, &self.settings, time(pass.now));
             plan.confirm(&batch(name)).map(|batch| batch_name(&batch))
         };
         pass.act = Act::Nothing;

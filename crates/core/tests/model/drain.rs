@@ -6,7 +6,7 @@
 //!
 //! **Assumes.** Watches deliver, Jobs start, movers do their work, and the clock goes on.
 
-use super::facts::{lane, members, time};
+use super::facts::{members, queue, time};
 use super::model::{Action, Model};
 use super::oracle::covered;
 use super::world::{Cache, MEMBERS, Note, Phase, REPOSITORIES, State, has, sharer};
@@ -84,8 +84,8 @@ pub fn ends_well(model: &Model, state: &State) -> bool {
 /// records the same snapshot, and says that.
 fn says_why(model: &Model, state: &State) -> bool {
     let cache = Cache::list(state);
-    let lane = lane(&cache, &state.repositories, state.schedule, &state.jobs);
-    let plan = (model.decide)(&lane, &model.settings, time(state.clock));
+    let queue = queue(&cache, &state.repositories, state.schedule, &state.jobs);
+    let plan = (model.decide)(&queue, &model.settings, time(state.clock));
     let mut held = 0;
     for decision in &plan.decisions {
         let mask = members([&decision.uid]);

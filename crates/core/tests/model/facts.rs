@@ -11,9 +11,9 @@ use super::world::{
 };
 use super::world::{JobName, Mask};
 use holdfast_core::deletion::{
-    Batch, Cascade, HeldCondition, Lane, LiveBatch, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover,
-    Owner, Place, Policy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts, RepositoryKey,
-    Resolution, Settings, Sharing, Stamp,
+    Batch, Cascade, DeletionQueue, HeldCondition, LiveBatch, MemberFacts, NamespaceState, OnNamespaceDelete,
+    OwnMover, Owner, Place, Policy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts,
+    RepositoryKey, Resolution, Settings, Sharing, Stamp,
 };
 use holdfast_core::deletion::{Cache as CacheState, ack};
 use jiff::{SignedDuration, Timestamp};
@@ -176,12 +176,12 @@ fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFact
 }
 
 /// The lane as a process sees it: repository objects and schedule as given (cached, or read live), members as cached.
-pub fn lane(
+pub fn queue(
     cache: &Cache,
     repositories: &[Repository; REPOSITORIES],
     schedule: Schedule,
     jobs: &[Option<Job>; 2],
-) -> Lane {
+) -> DeletionQueue {
     let riding = jobs.iter().flatten().fold(0, |mask, job| mask | job.members);
     let done = done(&cache.objects, riding);
     let mut live: Option<LiveBatch> = None;
@@ -204,7 +204,7 @@ pub fn lane(
             }
         }
     }
-    Lane {
+    DeletionQueue {
         repositories: (0..REPOSITORIES)
             .map(|index| repository(index, &repositories[index]))
             .collect(),
@@ -217,6 +217,6 @@ pub fn lane(
             .collect(),
         live,
         cache: CacheState::Synced,
-        ..Lane::default()
+        ..DeletionQueue::default()
     }
 }

@@ -13,14 +13,14 @@ use super::world::{
     Broken, Budget, Cache, Lease, Life, MEMBERS, Mask, Note, Phase, Process, REPOSITORIES, Schedule, State,
     bit, has,
 };
-use holdfast_core::deletion::{Lane, Plan, Settings, wave};
+use holdfast_core::deletion::{DeletionQueue, Plan, Settings, wave};
 use jiff::Timestamp;
 use stateright::Property;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-pub type Decide = fn(&Lane, &Settings, Timestamp) -> Plan;
+pub type Decide = fn(&DeletionQueue, &Settings, Timestamp) -> Plan;
 
 /// An order of acts that is wrong on purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 //! **Assumes.** Reads that a pass makes in a row are one step: observing, and the live proof. Job and pods are read
 //! live, as there.
 
-use super::facts::{lane, time};
+use super::facts::{queue, time};
 use super::model::Model;
 use super::oracle;
 use super::plan::{DECIDES, SETTLES, has_work, remember};
@@ -69,8 +69,8 @@ impl Model {
             pass.settles = Some(*job);
             pass.unlock = state.lease.job == Some(job.name);
         } else {
-            let lane = lane(&cache, &cache.repositories, cache.schedule, &state.jobs);
-            let plan = (self.decide)(&lane, &self.settings, time(clock));
+            let queue = queue(&cache, &cache.repositories, cache.schedule, &state.jobs);
+            let plan = (self.decide)(&queue, &self.settings, time(clock));
             remember(&mut pass, &plan, state, &cache);
         }
         self.go_on(state, false, pass, 0);

@@ -6,8 +6,8 @@
 
 use super::model::Decide;
 use holdfast_core::deletion::{
-    AcknowledgementChange, HeldCondition, Lane, Owner, Plan, RecordedAcknowledgement, Settings, Sharing, ack,
-    wave,
+    AcknowledgementChange, DeletionQueue, HeldCondition, Owner, Plan, RecordedAcknowledgement, Settings,
+    Sharing, ack, wave,
 };
 use jiff::Timestamp;
 
@@ -50,47 +50,47 @@ pub const MORE: [Rule; 4] = [
     ("an acknowledgement releases nobody", '2', deaf),
 ];
 
-fn changed(lane: &Lane, change: impl FnOnce(&mut Lane)) -> Lane {
-    let mut lane = lane.clone();
-    change(&mut lane);
-    lane
+fn changed(queue: &DeletionQueue, change: impl FnOnce(&mut DeletionQueue)) -> DeletionQueue {
+    let mut queue = queue.clone();
+    change(&mut queue);
+    queue
 }
 
-fn off_by_one(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        for repository in &mut lane.repositories {
+fn off_by_one(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        for repository in &mut queue.repositories {
             repository.threshold = repository.threshold.map(|t| if t == 0 { 0 } else { t + 1 });
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
-fn weakest_threshold(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        if lane.repositories.iter().any(|r| r.threshold == Some(0)) {
-            for repository in &mut lane.repositories {
+fn weakest_threshold(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        if queue.repositories.iter().any(|r| r.threshold == Some(0)) {
+            for repository in &mut queue.repositories {
                 repository.threshold = Some(0);
             }
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
-fn no_latch(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        for repository in &mut lane.repositories {
+fn no_latch(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        for repository in &mut queue.repositories {
             repository.held_through = None;
         }
-        for member in &mut lane.members {
+        for member in &mut queue.members {
             member.held = HeldCondition::NotHeld;
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
-fn unrecorded(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        for repository in &mut lane.repositories {
+fn unrecorded(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        for repository in &mut queue.repositories {
             let parsed = repository.acknowledgement.as_deref().and_then(ack::parse);
             if let (Some(value), Some(effective)) = (repository.acknowledgement.clone(), parsed) {
                 repository.recorded_acknowledgement = Some(RecordedAcknowledgement {
@@ -101,11 +101,11 @@ fn unrecorded(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
             }
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
-fn unclamped(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let mut plan = wave(lane, settings, now);
+fn unclamped(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let mut plan = wave(queue, settings, now);
     for repository in &mut plan.repositories {
         // Neither refused nor clamped.
         let refused = repository.invalid_acknowledgement.clone();
@@ -123,50 +123,50 @@ fn unclamped(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
     plan
 }
 
-fn any_object(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        let acknowledged = lane
+fn any_object(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        let acknowledged = queue
             .repositories
             .iter()
             .find(|r| r.recorded_acknowledgement.is_some())
             .cloned();
         if let Some(acknowledged) = acknowledged {
-            for repository in &mut lane.repositories {
+            for repository in &mut queue.repositories {
                 repository.acknowledgement = acknowledged.acknowledgement.clone();
                 repository.recorded_acknowledgement = acknowledged.recorded_acknowledgement.clone();
             }
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
-fn old_stamps(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        for member in &mut lane.members {
+fn old_stamps(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        for member in &mut queue.members {
             if member.pruned_at.is_some() {
                 member.pruned_at = Some(member.deleted_at);
             }
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
-fn no_schedule_guard(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        for member in &mut lane.members {
+fn no_schedule_guard(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        for member in &mut queue.members {
             member.owner = Owner::Alive;
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
-fn no_live_batch(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    wave(&changed(lane, |lane| lane.live = None), settings, now)
+fn no_live_batch(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    wave(&changed(queue, |queue| queue.live = None), settings, now)
 }
 
-fn judged_in_flight(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let mut plan = wave(lane, settings, now);
-    let again = wave(&changed(lane, |lane| lane.live = None), settings, now);
+fn judged_in_flight(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let mut plan = wave(queue, settings, now);
+    let again = wave(&changed(queue, |queue| queue.live = None), settings, now);
     for (decision, other) in plan.decisions.iter_mut().zip(again.decisions) {
         if other.releases() {
             *decision = other;
@@ -175,21 +175,21 @@ fn judged_in_flight(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
     plan
 }
 
-fn no_sharing(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        for member in &mut lane.members {
+fn no_sharing(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        for member in &mut queue.members {
             member.sharing = Sharing::Alone;
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }
 
 /// Nobody hears an acknowledgement.
-fn deaf(lane: &Lane, settings: &Settings, now: Timestamp) -> Plan {
-    let lane = changed(lane, |lane| {
-        for repository in &mut lane.repositories {
+fn deaf(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
+    let queue = changed(queue, |queue| {
+        for repository in &mut queue.repositories {
             repository.acknowledgement = None;
         }
     });
-    wave(&lane, settings, now)
+    wave(&queue, settings, now)
 }

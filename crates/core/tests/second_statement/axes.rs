@@ -6,8 +6,8 @@
 //! **Assumes.** The member looked at is [`MEMBER`]; the others are there to be counted or to share its snapshot.
 
 use holdfast_core::deletion::{
-    Cache, Cascade, Fired, HeldCondition, Lane, LaneLatch, LiveBatch, MemberFacts, NamespaceState,
-    OnNamespaceDelete, OwnMover, Owner, Place, Policy, RecordedAcknowledgement, RecordedSnapshot,
+    Cache, Cascade, DeletionQueue, Fired, HeldCondition, LiveBatch, MemberFacts, NamespaceState,
+    OnNamespaceDelete, OwnMover, Owner, Place, Policy, QueueLatch, RecordedAcknowledgement, RecordedSnapshot,
     RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, SlidingWindow, Stamp,
 };
 use jiff::{SignedDuration, Timestamp};
@@ -64,7 +64,7 @@ axes! {
     /// None; its own Job not started, started; another Job not started, started.
     Live: 5,
     /// Decided; caches cold; another manager; both.
-    Lane: 4,
+    DeletionQueue: 4,
     /// No object, its own, the other one.
     Suspend: 3,
     Connected: 2,
@@ -334,7 +334,7 @@ fn repositories(at: impl Fn(Axis) -> usize) -> Vec<RepositoryFacts> {
 }
 
 /// The lane and the settings of `point`.
-pub fn build(point: &Point) -> (Lane, Settings) {
+pub fn build(point: &Point) -> (DeletionQueue, Settings) {
     let at = |axis: Axis| usize::from(point[axis as usize]);
     let mut members = vec![member(at)];
     for n in 0..at(Axis::Others) {
@@ -389,11 +389,11 @@ pub fn build(point: &Point) -> (Lane, Settings) {
             };
         }
     }
-    let remember = |through: i64, thresholds: &[(&str, u32)]| LaneLatch {
+    let remember = |through: i64, thresholds: &[(&str, u32)]| QueueLatch {
         held_through: Some(t(through)),
         thresholds: thresholds.iter().map(|(name, n)| (key(name), *n)).collect(),
     };
-    let lane = Lane {
+    let queue = DeletionQueue {
         most_members: None,
         writers: None,
         maintenance: false,
@@ -422,8 +422,8 @@ pub fn build(point: &Point) -> (Lane, Settings) {
             3 => Some(live(false, false)),
             _ => Some(live(false, true)),
         },
-        cache: [Cache::Synced, Cache::Cold, Cache::Synced, Cache::Cold][at(Axis::Lane)],
-        foreign_manager: at(Axis::Lane) >= 2,
+        cache: [Cache::Synced, Cache::Cold, Cache::Synced, Cache::Cold][at(Axis::DeletionQueue)],
+        foreign_manager: at(Axis::DeletionQueue) >= 2,
         api_going_away: at(Axis::Uninstall) == 1,
         live_jobs_in_cluster: [9, 2, 3][at(Axis::Cap)],
     };
@@ -434,5 +434,5 @@ pub fn build(point: &Point) -> (Lane, Settings) {
         default_threshold: 4,
         ..Settings::default()
     };
-    (lane, settings)
+    (queue, settings)
 }

@@ -6,8 +6,8 @@
 //! **Assumes** the words of `docs/design.md` 3.2, 3.4 (latch, acknowledgement) and 3.7 (what a stamp counts for).
 
 use holdfast_core::deletion::{
-    Cascade, HeldCondition, Lane, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Place,
-    Policy, RepositoryFacts, Resolution, Sharing, Stamp,
+    Cascade, DeletionQueue, HeldCondition, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
+    Place, Policy, RepositoryFacts, Resolution, Sharing, Stamp,
 };
 use jiff::{SignedDuration, Timestamp};
 
@@ -130,16 +130,19 @@ pub struct Columns {
 }
 
 /// The repository object of the lane it resolves to.
-pub fn resolved<'a>(member: &MemberFacts, lane: &'a Lane) -> Option<&'a RepositoryFacts> {
+pub fn resolved<'a>(member: &MemberFacts, queue: &'a DeletionQueue) -> Option<&'a RepositoryFacts> {
     let Resolution::Resolved(key) = &member.repository else {
         return None;
     };
-    lane.repositories.iter().find(|repository| repository.key == *key)
+    queue
+        .repositories
+        .iter()
+        .find(|repository| repository.key == *key)
 }
 
 /// The same, if that is also the one it is pinned to.
-pub fn certain<'a>(member: &MemberFacts, lane: &'a Lane) -> Option<&'a RepositoryFacts> {
-    resolved(member, lane).filter(|repository| member.pin.as_ref().is_none_or(|pin| *pin == repository.key))
+pub fn certain<'a>(member: &MemberFacts, queue: &'a DeletionQueue) -> Option<&'a RepositoryFacts> {
+    resolved(member, queue).filter(|repository| member.pin.as_ref().is_none_or(|pin| *pin == repository.key))
 }
 
 /// Whether our stamp counts: one of ours, with a time that is within 60 s of the deletion or written by a later
@@ -161,7 +164,7 @@ pub fn stamp_counts(member: &MemberFacts) -> bool {
 
 /// Whether the member is latched: held before, by its own word or by the lane's. The lane's word is not meant for
 /// our prunes, which go on while a wave is held: stamped first, deleted then.
-pub fn latched(member: &MemberFacts, lane: &Lane) -> bool {
+pub fn latched(member: &MemberFacts, queue: &DeletionQueue) -> bool {
     let own_word = match member.held {
         HeldCondition::Held { .. } | HeldCondition::Unreadable => true,
         HeldCondition::NotHeld => false,
@@ -175,8 +178,8 @@ pub fn latched(member: &MemberFacts, lane: &Lane) -> bool {
     };
     let stamped_first = member.pruned_at.is_some_and(|at| at <= member.deleted_at);
     // Said by an object of the lane, or kept by the lane from one that went.
-    let kept = lane.latch.as_ref().and_then(|latch| latch.held_through);
-    let mut said = lane
+    let kept = queue.latch.as_ref().and_then(|latch| latch.held_through);
+    let mut said = queue
         .repositories
         .iter()
         .filter_map(|r| r.held_through)
@@ -193,8 +196,8 @@ fn is_rfc3339(text: &str) -> bool {
 
 /// Whether an acknowledgement in force covers the member: the one recorded on its own repository object, as long
 /// as the annotation still says what was recorded.
-pub fn covered(member: &MemberFacts, lane: &Lane) -> bool {
-    let Some(repository) = certain(member, lane) else {
+pub fn covered(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+    let Some(repository) = certain(member, queue) else {
         return false;
     };
     let (Some(written), Some(recorded)) = (&repository.acknowledgement, &repository.recorded_acknowledgement)
@@ -210,11 +213,11 @@ pub fn covered(member: &MemberFacts, lane: &Lane) -> bool {
 }
 
 /// What the namespace asks for if its state is `state`.
-pub fn home(member: &MemberFacts, lane: &Lane, state: NamespaceState) -> Home {
+pub fn home(member: &MemberFacts, queue: &DeletionQueue, state: NamespaceState) -> Home {
     match state {
         NamespaceState::Live | NamespaceState::Unreadable => Home::Stays,
         NamespaceState::Terminating => {
-            match resolved(member, lane).map(|repository| repository.on_namespace_delete) {
+            match resolved(member, queue).map(|repository| repository.on_namespace_delete) {
                 Some(OnNamespaceDelete::Delete) => Home::OptedIn,
                 Some(OnNamespaceDelete::Orphan | OnNamespaceDelete::Unknown) | None => Home::TornDown,
             }
@@ -224,15 +227,15 @@ pub fn home(member: &MemberFacts, lane: &Lane, state: NamespaceState) -> Home {
 
 impl Columns {
     /// The columns of `member`, if its namespace is in `state`.
-    pub fn of(member: &MemberFacts, lane: &Lane, state: NamespaceState) -> Self {
-        let home = home(member, lane, state);
+    pub fn of(member: &MemberFacts, queue: &DeletionQueue, state: NamespaceState) -> Self {
+        let home = home(member, queue, state);
         Self {
-            riding: lane
+            riding: queue
                 .live
                 .as_ref()
                 .is_some_and(|batch| batch.started && batch.members.contains(&member.uid)),
             skip: member.skip,
-            uninstall: lane.api_going_away,
+            uninstall: queue.api_going_away,
             run: match (&member.snapshot, member.mover) {
                 (Some(_), _) => Run::Written,
                 (None, OwnMover::None) => Run::Nothing,
@@ -248,7 +251,7 @@ impl Columns {
             },
             asker: match member.stamp {
                 Stamp::Retention | Stamp::FailedHistory if stamp_counts(member) => {
-                    if latched(member, lane) {
+                    if latched(member, queue) {
                         Asker::LatchedPrune
                     } else {
                         Asker::Prune
@@ -282,7 +285,7 @@ impl Columns {
             store: match member.repository {
                 Resolution::Gone => Store::Gone,
                 Resolution::Unreadable => Store::Unreadable,
-                Resolution::Resolved(_) if certain(member, lane).is_some() => Store::Here,
+                Resolution::Resolved(_) if certain(member, queue).is_some() => Store::Here,
                 Resolution::Resolved(_) => Store::Other,
             },
         }

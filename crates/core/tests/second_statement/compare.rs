@@ -8,12 +8,12 @@
 use super::axes::{NAMES, Point, build, now};
 use super::space::{BLOCKS, Block, sample};
 use super::statement::{Expected, expect};
-use holdfast_core::deletion::{Lane, Plan, Rule, Settings};
+use holdfast_core::deletion::{DeletionQueue, Plan, Rule, Settings};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
 /// What is compared with the second statement.
-pub type Decide = fn(&Lane, &Settings, Timestamp) -> Plan;
+pub type Decide = fn(&DeletionQueue, &Settings, Timestamp) -> Plan;
 
 /// One difference.
 #[derive(Debug, Clone)]
@@ -41,18 +41,18 @@ pub fn describe(point: &Point) -> String {
 }
 
 /// Whether the live Job has to be withdrawn; none where the design leaves it open.
-fn withdrawal(lane: &Lane, expected: &[Expected]) -> Option<bool> {
-    let Some(batch) = lane.live.as_ref().filter(|batch| !batch.started) else {
+fn withdrawal(queue: &DeletionQueue, expected: &[Expected]) -> Option<bool> {
+    let Some(batch) = queue.live.as_ref().filter(|batch| !batch.started) else {
         return Some(false);
     };
-    let riders: Vec<&Expected> = lane
+    let riders: Vec<&Expected> = queue
         .members
         .iter()
         .zip(expected)
         .filter(|(member, _)| batch.members.contains(&member.uid))
         .map(|(_, expected)| expected)
         .collect();
-    let settled = |rider: &&Expected| rider.rule == Rule::Lane;
+    let settled = |rider: &&Expected| rider.rule == Rule::DeletionQueue;
     if riders
         .iter()
         .any(|rider| !rider.verdict.deletes() && !settled(rider))
@@ -68,8 +68,8 @@ fn withdrawal(lane: &Lane, expected: &[Expected]) -> Option<bool> {
 
 /// Compares at one point.
 pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
-    let (lane, settings) = build(point);
-    let plan = decide(&lane, &settings, now());
+    let (queue, settings) = build(point);
+    let plan = decide(&queue, &settings, now());
     let mut note = |rule: Rule, what: String| {
         differences
             .entry(what.clone())
@@ -85,7 +85,7 @@ pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
             })
             .1 += 1;
     };
-    let (expected, counted) = expect(&lane, &settings, now());
+    let (expected, counted) = expect(&queue, &settings, now());
     for repository in &plan.repositories {
         if repository.count != counted {
             note(
@@ -94,13 +94,13 @@ pub fn at(point: &Point, decide: Decide, differences: &mut Differences) {
             );
         }
     }
-    assert_eq!(plan.decisions.len(), lane.members.len());
-    if let Some(withdrawn) = withdrawal(&lane, &expected)
+    assert_eq!(plan.decisions.len(), queue.members.len());
+    if let Some(withdrawn) = withdrawal(&queue, &expected)
         && withdrawn != plan.withdraw.is_some()
     {
         note(Rule::InFlight, format!("the Job is withdrawn: {}", !withdrawn));
     }
-    for (member, expected) in lane.members.iter().zip(expected) {
+    for (member, expected) in queue.members.iter().zip(expected) {
         let decision = plan.decision(&member.uid).unwrap();
         if (decision.verdict, decision.rule) != (expected.verdict, expected.rule) {
             note(

@@ -123,7 +123,7 @@ pub const BLOCKS: &[Block] = &[
     Block {
         name: "what stops the whole lane",
         axes: &[
-            (Axis::Lane, ALL),
+            (Axis::DeletionQueue, ALL),
             (Axis::Skip, ALL),
             (Axis::Uninstall, ALL),
             (Axis::Live, ALL),

@@ -7,8 +7,8 @@
 use super::columns::{Asker, Columns, Home, certain, covered, latched, resolved};
 use super::rows::{Says, the_row};
 use holdfast_core::deletion::{
-    Cache, DeleteReason, HeldReason, Lane, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
-    RepositoryKey, Rule, Settings, Verdict, Wait,
+    Cache, DeleteReason, DeletionQueue, HeldReason, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover,
+    Owner, RepositoryKey, Rule, Settings, Verdict, Wait,
 };
 use jiff::Timestamp;
 
@@ -24,25 +24,25 @@ pub struct Expected {
 }
 
 /// What is expected of each of `lane.members`, and how many count.
-pub fn expect(lane: &Lane, settings: &Settings, now: Timestamp) -> (Vec<Expected>, usize) {
-    if let Some(wait) = nothing_is_decided(lane) {
+pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Vec<Expected>, usize) {
+    if let Some(wait) = nothing_is_decided(queue) {
         let undecided = Expected {
             verdict: Verdict::Wait(wait),
-            rule: Rule::Lane,
+            rule: Rule::DeletionQueue,
             obstacles: Vec::new(),
         };
-        return (vec![undecided; lane.members.len()], 0);
+        return (vec![undecided; queue.members.len()], 0);
     }
-    let count = count(lane);
-    let mut all: Vec<Expected> = lane
+    let count = count(queue);
+    let mut all: Vec<Expected> = queue
         .members
         .iter()
         .map(|member| {
-            let row = the_row(&Columns::of(member, lane, member.namespace_state));
+            let row = the_row(&Columns::of(member, queue, member.namespace_state));
             let verdict = match row.says {
                 Says::Is(verdict) => verdict,
                 Says::Prune => Verdict::Delete(DeleteReason::OwnPrune),
-                Says::AskBreaker => breaker(member, lane, settings, count, now),
+                Says::AskBreaker => breaker(member, queue, settings, count, now),
             };
             Expected {
                 verdict,
@@ -51,28 +51,28 @@ pub fn expect(lane: &Lane, settings: &Settings, now: Timestamp) -> (Vec<Expected
             }
         })
         .collect();
-    let doubtful: Vec<bool> = lane
+    let doubtful: Vec<bool> = queue
         .members
         .iter()
         .zip(&all)
         .map(|(member, expected)| is_doubtful(member, expected.verdict))
         .collect();
-    for (member, expected) in lane.members.iter().zip(&mut all) {
-        let mut words = obstacles(expected.verdict, member, lane, settings, now);
+    for (member, expected) in queue.members.iter().zip(&mut all) {
+        let mut words = obstacles(expected.verdict, member, queue, settings, now);
         let twin = |other: &MemberFacts| other.uid != member.uid && same_snapshot(member, other);
-        let shared = lane.members.iter().zip(&doubtful).any(|(m, d)| *d && twin(m));
-        if expected.verdict.deletes() && (shared || lane.unplaced.iter().any(twin)) {
+        let shared = queue.members.iter().zip(&doubtful).any(|(m, d)| *d && twin(m));
+        if expected.verdict.deletes() && (shared || queue.unplaced.iter().any(twin)) {
             words.push("SharedWithPending");
         }
         expected.obstacles = words;
     }
-    company(&mut all, lane, settings, now);
+    company(&mut all, queue, settings, now);
     (all, count)
 }
 
 /// Why nothing at all is decided in the lane.
-fn nothing_is_decided(lane: &Lane) -> Option<Wait> {
-    match (lane.foreign_manager, lane.cache) {
+fn nothing_is_decided(queue: &DeletionQueue) -> Option<Wait> {
+    match (queue.foreign_manager, queue.cache) {
         (true, Cache::Synced | Cache::Cold) => Some(Wait::ForeignManager),
         (false, Cache::Cold) => Some(Wait::CacheCold),
         (false, Cache::Synced) => None,
@@ -80,8 +80,9 @@ fn nothing_is_decided(lane: &Lane) -> Option<Wait> {
 }
 
 /// The lane's threshold: the smallest that is not 0, 0 if all are.
-fn threshold(lane: &Lane, settings: &Settings) -> usize {
-    lane.repositories
+fn threshold(queue: &DeletionQueue, settings: &Settings) -> usize {
+    queue
+        .repositories
         .iter()
         .map(|repository| repository.threshold.unwrap_or(settings.default_threshold) as usize)
         .filter(|threshold| *threshold != 0)
@@ -100,10 +101,10 @@ fn possible_states(member: &MemberFacts) -> &'static [NamespaceState] {
 
 /// Whether it could turn out to be someone else's deletion of data, and no acknowledgement covers it. Asked in
 /// every state in which its namespace may be, with every doubt resolved towards the deletion.
-fn counts(member: &MemberFacts, lane: &Lane) -> bool {
-    !covered(member, lane)
+fn counts(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+    !covered(member, queue)
         && possible_states(member).iter().any(|state| {
-            let columns = Columns::of(member, lane, *state);
+            let columns = Columns::of(member, queue, *state);
             if columns.riding {
                 // Whatever is said now, the Job deletes it.
                 return columns.asker != Asker::Prune;
@@ -113,13 +114,13 @@ fn counts(member: &MemberFacts, lane: &Lane) -> bool {
 }
 
 /// The same for one that may still resolve to any repository object of the lane.
-fn counts_unplaced(member: &MemberFacts, lane: &Lane) -> bool {
-    let opted_in = lane
+fn counts_unplaced(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+    let opted_in = queue
         .repositories
         .iter()
         .any(|repository| repository.on_namespace_delete == OnNamespaceDelete::Delete);
     possible_states(member).iter().any(|state| {
-        let columns = Columns::of(member, lane, *state).at_worst();
+        let columns = Columns::of(member, queue, *state).at_worst();
         let home = match columns.home {
             Home::TornDown | Home::OptedIn if opted_in => Home::OptedIn,
             Home::TornDown | Home::OptedIn => Home::TornDown,
@@ -130,21 +131,21 @@ fn counts_unplaced(member: &MemberFacts, lane: &Lane) -> bool {
 }
 
 /// The breaker's count.
-fn count(lane: &Lane) -> usize {
-    let placed = lane.members.iter().filter(|member| counts(member, lane));
-    let unplaced = lane
+fn count(queue: &DeletionQueue) -> usize {
+    let placed = queue.members.iter().filter(|member| counts(member, queue));
+    let unplaced = queue
         .unplaced
         .iter()
-        .filter(|member| counts_unplaced(member, lane));
+        .filter(|member| counts_unplaced(member, queue));
     placed.count() + unplaced.count()
 }
 
 /// Whether anything still says that what was held stays held: an object of the lane whose threshold is not 0, or one
 /// that went since and that the lane remembers with such a threshold.
-fn binds(lane: &Lane, settings: &Settings) -> bool {
-    let there = |key: &RepositoryKey| lane.repositories.iter().any(|repository| repository.key == *key);
-    threshold(lane, settings) != 0
-        || lane.latch.iter().any(|latch| {
+fn binds(queue: &DeletionQueue, settings: &Settings) -> bool {
+    let there = |key: &RepositoryKey| queue.repositories.iter().any(|repository| repository.key == *key);
+    threshold(queue, settings) != 0
+        || queue.latch.iter().any(|latch| {
             let gone = latch.thresholds.iter().filter(|(key, _)| !there(key));
             gone.map(|(_, threshold)| *threshold)
                 .any(|threshold| threshold != 0)
@@ -152,14 +153,15 @@ fn binds(lane: &Lane, settings: &Settings) -> bool {
 }
 
 /// Whether a trickle has become a wave: what is pending and what was fired in the window, each once.
-fn window_is_full(lane: &Lane, count: usize, now: Timestamp) -> bool {
-    let pending = |uid: &str| lane.members.iter().any(|member| member.uid == uid);
-    lane.repositories
+fn window_is_full(queue: &DeletionQueue, count: usize, now: Timestamp) -> bool {
+    let pending = |uid: &str| queue.members.iter().any(|member| member.uid == uid);
+    queue
+        .repositories
         .iter()
         .filter_map(|repository| repository.sliding_window)
         .any(|window| {
             let since = now.as_second() - window.duration.as_secs();
-            let fired = lane
+            let fired = queue
                 .fired
                 .iter()
                 .filter(|f| f.at.as_second() > since && !pending(&f.uid));
@@ -167,15 +169,21 @@ fn window_is_full(lane: &Lane, count: usize, now: Timestamp) -> bool {
         })
 }
 
-fn breaker(member: &MemberFacts, lane: &Lane, settings: &Settings, count: usize, now: Timestamp) -> Verdict {
-    let threshold = threshold(lane, settings);
-    if covered(member, lane) {
+fn breaker(
+    member: &MemberFacts,
+    queue: &DeletionQueue,
+    settings: &Settings,
+    count: usize,
+    now: Timestamp,
+) -> Verdict {
+    let threshold = threshold(queue, settings);
+    if covered(member, queue) {
         Verdict::Delete(DeleteReason::Acknowledged)
-    } else if latched(member, lane) && binds(lane, settings) {
+    } else if latched(member, queue) && binds(queue, settings) {
         Verdict::Held(HeldReason::MassDeletionBreaker)
     } else if threshold == 0 {
         Verdict::Delete(DeleteReason::BreakerDisabled)
-    } else if count >= threshold || window_is_full(lane, count, now) {
+    } else if count >= threshold || window_is_full(queue, count, now) {
         Verdict::Held(HeldReason::MassDeletionBreaker)
     } else {
         Verdict::Delete(DeleteReason::BelowThreshold)
@@ -185,7 +193,7 @@ fn breaker(member: &MemberFacts, lane: &Lane, settings: &Settings, count: usize,
 /// One obstacle: its word, and whether it is there.
 type Obstacle = (
     &'static str,
-    fn(&MemberFacts, &Lane, &Settings, Timestamp) -> bool,
+    fn(&MemberFacts, &DeletionQueue, &Settings, Timestamp) -> bool,
 );
 
 /// Doubts about the member itself.
@@ -209,15 +217,15 @@ fn is_ahead(at: Timestamp, now: Timestamp, longest: i64) -> bool {
 
 /// What keeps a deletion that is allowed from being carried out now. Independent of one another.
 const OBSTACLES: &[Obstacle] = &[
-    ("RepositoryNotConnected", |_, lane, _, _| {
-        lane.repositories.iter().any(|repository| !repository.connected)
+    ("RepositoryNotConnected", |_, queue, _, _| {
+        queue.repositories.iter().any(|repository| !repository.connected)
     }),
-    ("RepositorySuspended", |_, lane, _, _| {
-        lane.repositories.iter().any(|repository| repository.suspend)
+    ("RepositorySuspended", |_, queue, _, _| {
+        queue.repositories.iter().any(|repository| repository.suspend)
     }),
     ("DeletionsPaused", |_, _, settings, _| settings.paused),
-    ("RepositoryBackingOff", |m, lane, _, now| {
-        certain(m, lane)
+    ("RepositoryBackingOff", |m, queue, _, now| {
+        certain(m, queue)
             .and_then(|repository| repository.backoff_until)
             .is_some_and(|until| is_ahead(until, now, 600))
     }),
@@ -227,8 +235,9 @@ const OBSTACLES: &[Obstacle] = &[
     ("MemberTooLarge", |m, _, settings, _| {
         m.document_bytes > settings.max_bytes
     }),
-    ("BatchLive", |m, lane, _, _| {
-        lane.live
+    ("BatchLive", |m, queue, _, _| {
+        queue
+            .live
             .as_ref()
             .is_some_and(|batch| !batch.members.contains(&m.uid))
     }),
@@ -241,7 +250,7 @@ fn is_doubtful(member: &MemberFacts, verdict: Verdict) -> bool {
         // Doubts are about the member alone.
         is_there(
             member,
-            &Lane::default(),
+            &DeletionQueue::default(),
             &Settings::default(),
             Timestamp::UNIX_EPOCH,
         )
@@ -257,8 +266,9 @@ fn same_snapshot(one: &MemberFacts, other: &MemberFacts) -> bool {
 }
 
 /// It is bound to a Job that has not started: nothing may be done before that is settled.
-fn bound(member: &MemberFacts, lane: &Lane) -> bool {
-    lane.live
+fn bound(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+    queue
+        .live
         .as_ref()
         .is_some_and(|batch| !batch.started && batch.members.contains(&member.uid))
 }
@@ -266,53 +276,54 @@ fn bound(member: &MemberFacts, lane: &Lane) -> bool {
 fn obstacles(
     verdict: Verdict,
     member: &MemberFacts,
-    lane: &Lane,
+    queue: &DeletionQueue,
     settings: &Settings,
     now: Timestamp,
 ) -> Vec<&'static str> {
     let mut words: Vec<&'static str> = Vec::new();
-    if bound(member, lane) && (verdict.deletes() || verdict.keeps_data_and_ends()) {
+    if bound(member, queue) && (verdict.deletes() || verdict.keeps_data_and_ends()) {
         words.extend(["JobNotStarted", "Withdrawing"]);
     }
     if verdict.deletes() {
         let there = DOUBTS
             .iter()
             .chain(OBSTACLES)
-            .filter(|(_, is_there)| is_there(member, lane, settings, now));
+            .filter(|(_, is_there)| is_there(member, queue, settings, now));
         words.extend(there.map(|(word, _)| *word));
     }
     words
 }
 
 /// What depends on who else could ride: the quiet window, the cap, and who rides together.
-fn company(all: &mut [Expected], lane: &Lane, settings: &Settings, now: Timestamp) {
+fn company(all: &mut [Expected], queue: &DeletionQueue, settings: &Settings, now: Timestamp) {
     let ready = |all: &[Expected]| -> Vec<usize> {
         let mut ready: Vec<usize> = (0..all.len())
             .filter(|index| all[*index].verdict.deletes() && all[*index].obstacles.is_empty())
             .collect();
-        ready.sort_by_key(|index| (lane.members[*index].deleted_at, &lane.members[*index].uid));
+        ready.sort_by_key(|index| (queue.members[*index].deleted_at, &queue.members[*index].uid));
         ready
     };
     let external = |expected: &Expected| expected.verdict != Verdict::Delete(DeleteReason::OwnPrune);
-    let object = |index: usize| resolved(&lane.members[index], lane).map(|r| &r.key);
+    let object = |index: usize| resolved(&queue.members[index], queue).map(|r| &r.key);
     let fresh = |all: &[Expected], index: usize| {
-        lane.members[index].attempts == 0 && all[index].verdict != Verdict::Delete(DeleteReason::Acknowledged)
+        queue.members[index].attempts == 0
+            && all[index].verdict != Verdict::Delete(DeleteReason::Acknowledged)
     };
     let candidates = ready(all);
     let mut quiet = Vec::new();
     for index in candidates.iter().copied().filter(|index| fresh(all, *index)) {
-        let alone = lane.members[index].pin.is_none();
+        let alone = queue.members[index].pin.is_none();
         let oldest = candidates
             .iter()
             .copied()
             .filter(|other| {
                 let together =
-                    !alone && lane.members[*other].pin.is_some() && object(*other) == object(index);
+                    !alone && queue.members[*other].pin.is_some() && object(*other) == object(index);
                 // A cascade that begins while a prune is about to fire is still seen as a whole.
                 let same_kind = external(&all[*other]) || !external(&all[index]);
                 *other == index || (together && same_kind && fresh(all, *other))
             })
-            .map(|other| lane.members[other].first_seen)
+            .map(|other| queue.members[other].first_seen)
             .min();
         if oldest.is_some_and(|seen| now.duration_since(seen) < settings.quiet_window) {
             quiet.push(index);
@@ -321,10 +332,10 @@ fn company(all: &mut [Expected], lane: &Lane, settings: &Settings, now: Timestam
     for index in quiet {
         all[index].obstacles.push("QuietWindow");
     }
-    let capped = settings.max_jobs > 0 && lane.live_jobs_in_cluster >= settings.max_jobs;
+    let capped = settings.max_jobs > 0 && queue.live_jobs_in_cluster >= settings.max_jobs;
     let ready = ready(all);
     for index in ready.iter().copied() {
-        let alone = lane.members[index].pin.is_none();
+        let alone = queue.members[index].pin.is_none();
         let first = ready[0];
         if capped {
             all[index].obstacles.push("JobCapReached");
@@ -332,7 +343,7 @@ fn company(all: &mut [Expected], lane: &Lane, settings: &Settings, now: Timestam
             // The oldest always rides.
         } else if alone {
             all[index].obstacles.push("RidesAlone");
-        } else if lane.members[first].pin.is_none() || object(index) != object(first) {
+        } else if queue.members[first].pin.is_none() || object(index) != object(first) {
             all[index].obstacles.push("NextBatch");
         }
     }

@@ -7,37 +7,53 @@
 
 use super::compare::Decide;
 use holdfast_core::deletion::{
-    Cache, HeldCondition, Lane, MemberFacts, OnNamespaceDelete, OwnMover, Owner, Place, Plan, Policy,
-    RecordedAcknowledgement, Resolution, Rule, Settings, Sharing, Stamp, wave,
+    Cache, DeletionQueue, HeldCondition, MemberFacts, OnNamespaceDelete, OwnMover, Owner, Place, Plan,
+    Policy, RecordedAcknowledgement, Resolution, Rule, Settings, Sharing, Stamp, wave,
 };
 use jiff::{SignedDuration, Timestamp};
 
 /// A wrong decision: what it gets wrong, the rule that this breaks, and itself.
 pub type Wrong = (&'static str, Rule, Decide);
 
-fn with_members(lane: &Lane, settings: &Settings, now: Timestamp, change: fn(&mut MemberFacts)) -> Plan {
-    let mut lane = lane.clone();
-    lane.members.iter_mut().chain(&mut lane.unplaced).for_each(change);
-    wave(&lane, settings, now)
+fn with_members(
+    queue: &DeletionQueue,
+    settings: &Settings,
+    now: Timestamp,
+    change: fn(&mut MemberFacts),
+) -> Plan {
+    let mut queue = queue.clone();
+    queue
+        .members
+        .iter_mut()
+        .chain(&mut queue.unplaced)
+        .for_each(change);
+    wave(&queue, settings, now)
 }
 
-fn with_lane(lane: &Lane, settings: &Settings, now: Timestamp, change: fn(&mut Lane)) -> Plan {
-    let mut lane = lane.clone();
-    change(&mut lane);
-    wave(&lane, settings, now)
+fn with_queue(
+    queue: &DeletionQueue,
+    settings: &Settings,
+    now: Timestamp,
+    change: fn(&mut DeletionQueue),
+) -> Plan {
+    let mut queue = queue.clone();
+    change(&mut queue);
+    wave(&queue, settings, now)
 }
 
 /// The wrong decisions.
 pub const WRONG: &[Wrong] = &[
-    ("a cold cache is taken for an empty one", Rule::Lane, |l, s, n| {
-        with_lane(l, s, n, |lane| lane.cache = Cache::Synced)
-    }),
+    (
+        "a cold cache is taken for an empty one",
+        Rule::DeletionQueue,
+        |l, s, n| with_queue(l, s, n, |queue| queue.cache = Cache::Synced),
+    ),
     (
         "a started Job is taken for one that has not",
         Rule::InFlight,
         |l, s, n| {
-            with_lane(l, s, n, |lane| {
-                lane.live.iter_mut().for_each(|batch| batch.started = false);
+            with_queue(l, s, n, |queue| {
+                queue.live.iter_mut().for_each(|batch| batch.started = false);
             })
         },
     ),
@@ -47,7 +63,7 @@ pub const WRONG: &[Wrong] = &[
     (
         "uninstalling is a wish to delete",
         Rule::ApiGoingAway,
-        |l, s, n| with_lane(l, s, n, |lane| lane.api_going_away = false),
+        |l, s, n| with_queue(l, s, n, |queue| queue.api_going_away = false),
     ),
     (
         "a mover that could still record is not waited for",
@@ -58,8 +74,8 @@ pub const WRONG: &[Wrong] = &[
         "an unknown onNamespaceDelete is Delete",
         Rule::Namespace,
         |l, s, n| {
-            with_lane(l, s, n, |lane| {
-                for repository in &mut lane.repositories {
+            with_queue(l, s, n, |queue| {
+                for repository in &mut queue.repositories {
                     match repository.on_namespace_delete {
                         OnNamespaceDelete::Unknown => {
                             repository.on_namespace_delete = OnNamespaceDelete::Delete
@@ -150,8 +166,8 @@ pub const WRONG: &[Wrong] = &[
         |l, s, n| {
             let mut settings = s.clone();
             settings.default_threshold += 1;
-            with_lane(l, &settings, n, |lane| {
-                for repository in &mut lane.repositories {
+            with_queue(l, &settings, n, |queue| {
+                for repository in &mut queue.repositories {
                     repository.threshold = repository.threshold.map(|t| if t == 0 { 0 } else { t + 1 });
                 }
             })
@@ -161,24 +177,24 @@ pub const WRONG: &[Wrong] = &[
         "one threshold of 0 disarms the whole lane",
         Rule::Breaker,
         |l, s, n| {
-            with_lane(l, s, n, |lane| {
-                if lane.repositories.iter().any(|r| r.threshold == Some(0)) {
-                    lane.repositories.iter_mut().for_each(|r| r.threshold = Some(0));
+            with_queue(l, s, n, |queue| {
+                if queue.repositories.iter().any(|r| r.threshold == Some(0)) {
+                    queue.repositories.iter_mut().for_each(|r| r.threshold = Some(0));
                 }
             })
         },
     ),
     ("a hold ends when the count falls", Rule::Breaker, |l, s, n| {
-        let mut lane = l.clone();
-        lane.repositories.iter_mut().for_each(|r| r.held_through = None);
-        with_members(&lane, s, n, |m| m.held = HeldCondition::NotHeld)
+        let mut queue = l.clone();
+        queue.repositories.iter_mut().for_each(|r| r.held_through = None);
+        with_members(&queue, s, n, |m| m.held = HeldCondition::NotHeld)
     }),
     (
         "an acknowledgement counts before it is recorded",
         Rule::Breaker,
         |l, s, n| {
-            with_lane(l, s, n, |lane| {
-                for repository in &mut lane.repositories {
+            with_queue(l, s, n, |queue| {
+                for repository in &mut queue.repositories {
                     if let Some(value) = &repository.acknowledgement
                         && let Ok(effective) = value.parse()
                     {
@@ -196,8 +212,8 @@ pub const WRONG: &[Wrong] = &[
         "an acknowledgement covers a second more",
         Rule::Breaker,
         |l, s, n| {
-            with_lane(l, s, n, |lane| {
-                for repository in &mut lane.repositories {
+            with_queue(l, s, n, |queue| {
+                for repository in &mut queue.repositories {
                     let second = SignedDuration::from_secs(1);
                     if let (Some(value), Some(recorded)) = (
                         &mut repository.acknowledgement,
@@ -217,8 +233,8 @@ pub const WRONG: &[Wrong] = &[
         "an acknowledgement of one object covers the others",
         Rule::Breaker,
         |l, s, n| {
-            with_lane(l, s, n, |lane| {
-                if let [own, second] = lane.repositories.as_mut_slice()
+            with_queue(l, s, n, |queue| {
+                if let [own, second] = queue.repositories.as_mut_slice()
                     && own.acknowledgement.is_some()
                 {
                     second.acknowledgement.clone_from(&own.acknowledgement);
@@ -233,8 +249,8 @@ pub const WRONG: &[Wrong] = &[
         "a suspended repository object stops only its own",
         Rule::Breaker,
         |l, s, n| {
-            with_lane(l, s, n, |lane| {
-                if let [_, second] = lane.repositories.as_mut_slice() {
+            with_queue(l, s, n, |queue| {
+                if let [_, second] = queue.repositories.as_mut_slice() {
                     second.suspend = false;
                 }
             })

@@ -1,8 +1,8 @@
 //! The Job object of a mover.
 
-use super::cache;
+use super::cache_volume;
 use super::needs::BUCKET_KEYS;
-use crate::world::views::RepositoryView;
+use crate::cache::views::RepositoryView;
 use holdfast_api::mover::{MoverCache, MoverDefaults};
 use holdfast_api::names;
 use holdfast_api::repository::NfsVolume;
@@ -146,7 +146,7 @@ impl Mover {
     pub fn job(&self) -> Result<Job, BuildError> {
         let (volumes, mounts) = self.volumes();
         let mut document = self.document.clone();
-        document.repository.cache = self.cache().map(cache::sizes);
+        document.repository.cache = self.cache().map(cache_volume::sizes);
         let document = serde_json::to_string(&document)?;
         if document.len() > WORK_LIMIT {
             return Err(BuildError::TooLarge(document.len()));
@@ -300,7 +300,7 @@ impl Mover {
             json!({ "name": "tmp", "mountPath": "/tmp" }),
         ];
         if let Some(cache) = self.cache() {
-            volumes.push(cache::volume(cache));
+            volumes.push(cache_volume::volume(cache));
             mounts.push(json!({ "name": "cache", "mountPath": CACHE_DIR }));
         }
         let (volume, mount) = self.storage.volume();

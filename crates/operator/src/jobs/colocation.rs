@@ -8,7 +8,7 @@
 
 use super::build::Mover;
 use super::outcome;
-use crate::world::views::JobView;
+use crate::cache::views::JobView;
 use holdfast_api::mover::{ColocationMode, MoverAffinity, MoverDefaults};
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, Toleration};

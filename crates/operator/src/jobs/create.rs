@@ -4,9 +4,9 @@
 //! mover ServiceAccount exists before. Nothing is created without leadership.
 
 use super::build::Mover;
+use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::runtime::write;
-use crate::world::views::JobView;
 use holdfast_api::names;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{EnvVar, PersistentVolumeClaim, Secret, ServiceAccount};

@@ -2,9 +2,9 @@
 //!
 //! **Promises.** It does not go before its result was recorded: only then is it given a time at all.
 
+use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::runtime::write::WriteError;
-use crate::world::views::JobView;
 use holdfast_api::names;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, Patch, PatchParams};

@@ -6,7 +6,7 @@
 //! document is created together with the Job (`docs/design.md` section 7).
 
 pub mod build;
-pub mod cache;
+pub mod cache_volume;
 pub mod colocation;
 pub mod create;
 pub mod keep;
@@ -15,7 +15,7 @@ pub mod outcome;
 pub mod privileged;
 pub mod projection;
 
-use crate::world::keys::RepositoryKey;
+use crate::cache::keys::RepositoryKey;
 
 /// Writes a repository key for the annotation `works-for`.
 #[must_use]

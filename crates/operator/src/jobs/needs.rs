@@ -4,8 +4,8 @@
 //! its resourceVersion.
 
 use super::create::{NOT_READ, SecretFact, claim_exists, secret};
+use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::world::views::RepositoryView;
 use holdfast_api::repository::{S3Backend, S3Tls};
 use holdfast_core::reasons::BackupReason;
 use k8s_openapi::api::core::v1::ConfigMap;

@@ -3,10 +3,10 @@
 //! **Promises.** Only a message that decodes whole is an answer; everything else is [`Read::Unreadable`] with a
 //! sentence, and confirms nothing.
 
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{JobState, JobView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::job_name;
-use crate::world::keys::ObjectKey;
-use crate::world::views::{JobState, JobView, SnapshotView};
 use holdfast_api::names;
 use holdfast_protocol::outcome::Outcome;
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -52,7 +52,7 @@ pub async fn job_fact(
     op: &str,
     is_its: impl Fn(&JobView) -> bool,
 ) -> Result<Option<JobFact>, Error> {
-    let jobs = ctx.world.jobs_of(owner_uid);
+    let jobs = ctx.cache.jobs_of(owner_uid);
     let found = jobs
         .into_iter()
         .find(|job| job.label(names::OP_LABEL) == Some(op) && is_its(job));
@@ -66,7 +66,7 @@ pub async fn job_fact(
 /// When the pods cannot be listed.
 pub async fn backup_fact(ctx: &Context, view: &SnapshotView) -> Result<Option<JobFact>, Error> {
     let name = job_name(&view.key().name);
-    let mut jobs = ctx.world.jobs_of_snapshot(view);
+    let mut jobs = ctx.cache.jobs_of_snapshot(view);
     jobs.retain(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP) && job.key().name == name);
     fact(ctx, jobs.pop()).await
 }

@@ -111,7 +111,7 @@ pub fn not_agreed(who: &str, namespace: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::views::RepositoryView;
+    use crate::cache::views::RepositoryView;
     use holdfast_api::mover::MoverSpec;
     use holdfast_api::repository::{NfsVolume, Repository};
     use holdfast_protocol::work::{Operation, WorkDocument};
@@ -141,7 +141,7 @@ mod tests {
             document: WorkDocument {
                 version: holdfast_protocol::VERSION,
                 cluster: "c".into(),
-                repository: crate::protect::repository::access(&view),
+                repository: crate::controllers::repository::access(&view),
                 operation: Operation::Backup { items: Vec::new() },
                 results: None,
             },

@@ -2,7 +2,7 @@
 //!
 //! **Promises.** Each value is spelt in one place; a new one cannot be exported without a spelling.
 
-use crate::world::keys::RepositoryKey;
+use crate::cache::keys::RepositoryKey;
 use prometheus_client::encoding::{EncodeLabelValue, LabelValueEncoder};
 use std::fmt::Write;
 
@@ -47,7 +47,7 @@ label! {
         /// A Maintenance.
         Maintenance = "Maintenance",
         /// The lane of a physical repository.
-        Lane = "Lane",
+        DeletionQueue = "Lane",
         /// A record of the ledger of backup storage.
         Artifact = "Artifact",
         /// The ResourceQuotas of a namespace.

@@ -142,9 +142,9 @@ pub struct Metrics {
     maintenance_configured: Family<ByRepository, Gauge>,
     leader: Gauge,
     /// Figures of Account.
-    pub quota: crate::account::metrics::QuotaMetrics,
+    pub quota: crate::quota::metrics::QuotaMetrics,
     /// Figures of stores that are listed.
-    pub stores: crate::account::enumerate::metrics::StoreMetrics,
+    pub stores: crate::quota::enumerate::metrics::StoreMetrics,
     foreign: Gauge,
 }
 
@@ -184,8 +184,8 @@ impl Metrics {
             maintenance_reclaimed: Family::default(),
             maintenance_configured: Family::default(),
             leader: Gauge::default(),
-            quota: crate::account::metrics::QuotaMetrics::default(),
-            stores: crate::account::enumerate::metrics::StoreMetrics::default(),
+            quota: crate::quota::metrics::QuotaMetrics::default(),
+            stores: crate::quota::enumerate::metrics::StoreMetrics::default(),
             foreign: Gauge::default(),
         };
         metrics.register();

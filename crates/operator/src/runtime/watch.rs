@@ -6,11 +6,11 @@
 //!
 //! **Assumes.** The sink that receives dirty keys does not block.
 
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{JobView, RepositoryView, SnapshotView};
+use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed, World};
 use crate::runtime::clock::Clock;
 use crate::runtime::foreign::Foreign;
-use crate::world::keys::ObjectKey;
-use crate::world::views::{JobView, RepositoryView, SnapshotView};
-use crate::world::{Change, Dirty, Kind, NamespaceView, Observed, World};
 use futures::StreamExt;
 use holdfast_api::{
     ClusterRepository, Maintenance, Repository, Restore, SnapshotPolicy, SnapshotSchedule, names,
@@ -32,7 +32,7 @@ pub type Sink = Arc<dyn Fn(BTreeSet<Dirty>) + Send + Sync>;
 /// Starts all watches; none of them ends by itself.
 pub fn start(
     client: &Client,
-    world: &Arc<World>,
+    cache: &Arc<World>,
     sink: &Sink,
     streaming_lists: bool,
     clock: &Clock,
@@ -50,7 +50,7 @@ pub fn start(
         .labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY));
     let mut spawn = Spawn {
         client,
-        world,
+        cache,
         sink,
         clock,
         foreign,
@@ -97,7 +97,7 @@ fn named(meta: &ObjectMeta) -> ObjectKey {
 
 struct Spawn<'a> {
     client: &'a Client,
-    world: &'a Arc<World>,
+    cache: &'a Arc<World>,
     sink: &'a Sink,
     clock: &'a Clock,
     foreign: &'a Foreign,
@@ -114,7 +114,7 @@ impl Spawn<'_> {
         K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
     {
         let api: Api<DeserializeGuard<K>> = Api::all(self.client.clone());
-        let (world, sink, clock) = (Arc::clone(self.world), Arc::clone(self.sink), self.clock.clone());
+        let (cache, sink, clock) = (Arc::clone(self.cache), Arc::clone(self.sink), self.clock.clone());
         let (foreign, client) = (self.foreign.clone(), self.client.clone());
         self.set.spawn(async move {
             let mut events = watcher(api, config).default_backoff().boxed();
@@ -124,7 +124,7 @@ impl Spawn<'_> {
                     // Uninstalled in part: there is none of it, and what is left is decided with that.
                     tracing::info!(?kind, "the definition of this kind is not installed; there are no objects of it");
                     for change in [Change::ListBegins(kind), Change::ListEnds(kind)] {
-                        sink(world.apply(change, clock.now()));
+                        sink(cache.apply(change, clock.now()));
                     }
                     continue;
                 }
@@ -156,7 +156,7 @@ impl Spawn<'_> {
                     }
                 };
                 if let Some(change) = change {
-                    sink(world.apply(change, clock.now()));
+                    sink(cache.apply(change, clock.now()));
                 }
             }
         });

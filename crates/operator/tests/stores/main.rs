@@ -10,9 +10,9 @@ use holdfast_core::quota::capability::{CAREFUL, DeclaredBy, InForce};
 use holdfast_core::quota::enumerate::{HeldReason, Outcome, judge, waiting};
 use holdfast_core::quota::record::{Application, BackupEntry, Reason, Record, Size, Subject, Times};
 use holdfast_core::quota::{Change, Identity, Ledger, Location, State, StrategyKind, Thing};
-use holdfast_operator::account::enumerate::bucket::{Bucket, Keys, Page, Pages};
-use holdfast_operator::account::enumerate::reason::{StoreReason, Trouble};
-use holdfast_operator::account::enumerate::walk::{Step, Walk};
+use holdfast_operator::quota::enumerate::bucket::{Bucket, Keys, Page, Pages};
+use holdfast_operator::quota::enumerate::reason::{StoreReason, Trouble};
+use holdfast_operator::quota::enumerate::walk::{Step, Walk};
 use jiff::Timestamp;
 use scripted::{PAGE, Scripted};
 use serde_json::json;
@@ -48,7 +48,7 @@ impl Server {
         let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
         let served = folder.clone();
         let thread = tokio::spawn(async move {
-            let ended = holdfast_standin::s3::serve(listener, &served, "id", "secret").await;
+            let ended = holdfast_testkit::s3::serve(listener, &served, "id", "secret").await;
             panic!("the server ended: {ended:?}");
         });
         Self {

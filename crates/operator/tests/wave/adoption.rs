@@ -3,12 +3,12 @@
 use crate::story::{Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
-use holdfast_operator::protect::catalog::arrived;
-use holdfast_operator::protect::catalog::due::Request;
-use holdfast_operator::protect::policy;
-use holdfast_operator::world::keys::ObjectKey;
-use holdfast_operator::world::views::RepositoryView;
-use holdfast_operator::world::{Change, Observed};
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::cache::{Change, Observed};
+use holdfast_operator::controllers::catalog::arrived;
+use holdfast_operator::controllers::catalog::due::Request;
+use holdfast_operator::controllers::policy;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -126,7 +126,7 @@ impl Story {
 
     async fn adopter_pass(&self) {
         let key = ObjectKey::new("backup", "p");
-        policy::pass(&self.ctx, &key).await.expect("a pass");
+        policy::reconcile(&self.ctx, &key).await.expect("a pass");
     }
 
     fn adopter_now(&self) -> Value {
@@ -210,7 +210,7 @@ async fn only_what_is_kept(says: &str) {
         let before = story.written();
         story.scanned(&all).await;
         story.adopter_pass().await;
-        story.pass().await;
+        story.reconcile().await;
         writes.push(story.written() - before);
     }
     println!("writes in three rounds: {writes:?}");
@@ -321,7 +321,7 @@ async fn what_was_kept_reappears_as_discovered_and_is_adopted_only_when_its_poli
         }
         None
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.under(SNAPSHOTS).is_empty(), "both were let go");
     story.server.on_write(|_, _| None);
 
@@ -523,13 +523,13 @@ async fn retention_that_was_judged_before_an_adoption_began_stops_when_it_begins
         });
     }
     // The API server knows, the world does not yet.
-    let seen = story.ctx.world.policy(&ObjectKey::new("backup", "p")).unwrap();
+    let seen = story.ctx.cache.policy(&ObjectKey::new("backup", "p")).unwrap();
     story.server.edit(&policy_path(), |p| {
         p["status"] = json!({ "adoption": { "underWay": Timestamp::now().to_string() } });
     });
     let stale = Change::Set(Observed::Policy(Box::new(seen.as_ref().clone())));
-    story.ctx.world.apply(stale, Timestamp::now());
-    let _ = policy::pass(&story.ctx, &ObjectKey::new("backup", "p")).await;
+    story.ctx.cache.apply(stale, Timestamp::now());
+    let _ = policy::reconcile(&story.ctx, &ObjectKey::new("backup", "p")).await;
     assert_eq!(story.stamps(), 0);
 }
 
@@ -543,7 +543,7 @@ async fn a_policy_that_is_edited_while_it_takes_over_takes_nothing_more() {
         let story = Story::new(10);
         story.adopter(json!({}));
         let all = listing(40);
-        let world = std::sync::Arc::clone(&story.ctx.world);
+        let cache = std::sync::Arc::clone(&story.ctx.cache);
         let mut made = 0;
         story.server.on_write(move |write, objects| {
             made += usize::from(write.method == Method::POST && write.path.starts_with(SNAPSHOTS));
@@ -552,7 +552,7 @@ async fn a_policy_that_is_edited_while_it_takes_over_takes_nothing_more() {
                 change(&mut policy);
                 let policy = serde_json::from_value(policy).unwrap();
                 let edited = Change::Set(Observed::Policy(Box::new(policy)));
-                world.apply(edited, Timestamp::now());
+                cache.apply(edited, Timestamp::now());
             }
             None
         });
@@ -653,7 +653,7 @@ async fn a_name_that_is_taken_by_another_object_is_said() {
 }
 
 const INCOMPLETE: &str = "KeptMemoryIncomplete";
-const LANE_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
+const QUEUE_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
 
 impl Story {
     /// One that is being deleted and whose data stays.
@@ -732,7 +732,7 @@ async fn what_is_let_go_because_the_interface_is_going_stays_what_it_was_when_al
     story.adopter(json!({}));
     story.retained("a");
     story.interface_goes();
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
     story.server.edit(DEFINITION, |d| {
         d["metadata"].as_object_mut().unwrap().remove("deletionTimestamp");
@@ -758,13 +758,13 @@ async fn a_memory_that_cannot_be_written_stops_no_lane_and_nothing_is_adopted_th
                 .by_path
                 .iter()
                 .filter(|(path, _)| path.contains("/leases/"));
-            let mut leases = leases.map(|(_, lease)| &lease["metadata"]["annotations"][LANE_INCOMPLETE]);
+            let mut leases = leases.map(|(_, lease)| &lease["metadata"]["annotations"][QUEUE_INCOMPLETE]);
             assert!(leases.any(Value::is_string), "also where it stays");
         }
         let maps = write.path.starts_with(KEPT) && write.body.to_string().contains("id-a");
         maps.then_some(StatusCode::FORBIDDEN)
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert!(story.job().is_some(), "the deletion of the other one goes on");
     let repository = story.server.get(&repository_path()).unwrap();
@@ -803,14 +803,14 @@ async fn what_can_be_remembered_nowhere_is_not_let_go_and_keeps_nobody_else_wait
     story.server.on_write(|write, _| {
         let text = write.body.to_string();
         let memory = write.path.starts_with(KEPT) && text.contains("id-a");
-        (memory || text.contains(LANE_INCOMPLETE)).then_some(StatusCode::FORBIDDEN)
+        (memory || text.contains(QUEUE_INCOMPLETE)).then_some(StatusCode::FORBIDDEN)
     });
-    story.pass().await;
+    story.reconcile().await;
     let waits = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(story.condition(&waits, "DeletionBlocked").1, "MemoryNotWritten");
     assert!(story.job().is_some());
     story.server.on_write(|_, _| None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert_eq!(story.kept_maps().len(), 1);
 }
@@ -824,11 +824,11 @@ async fn an_error_of_a_moment_lets_nothing_go_unremembered() {
         let memory = write.path.starts_with(KEPT);
         memory.then_some(StatusCode::INTERNAL_SERVER_ERROR)
     });
-    story.pass().await;
+    story.reconcile().await;
     let waits = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(story.condition(&waits, "DeletionBlocked").1, "MemoryNotWritten");
     story.server.on_write(|_, _| None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     let repository = story.server.get(&repository_path()).unwrap();
     let list = repository["status"]["conditions"]
@@ -844,7 +844,7 @@ async fn a_listing_from_before_forgets_nothing_that_was_let_go_since() {
     story.adopter(json!({}));
     story.retained("a");
     let before = Timestamp::now() - SignedDuration::from_secs(10);
-    story.pass().await;
+    story.reconcile().await;
     story.scanned_at(before, &[]).await;
     story.policy_made_again();
     story.scanned(&[listed("id-a", long_ago())]).await;
@@ -861,7 +861,7 @@ async fn nothing_was_let_go_under_a_policy_that_was_made_after_the_deletion() {
         });
         // Deleted a minute ago.
         story.retained("a");
-        story.pass().await;
+        story.reconcile().await;
         let earlier = Timestamp::now() - SignedDuration::from_hours(1_000);
         story.scanned(&[listed("id-a", earlier)]).await;
         assert_eq!(story.says().len(), usize::from(taken_back));
@@ -878,7 +878,7 @@ async fn what_is_remembered_is_not_written_again_while_its_object_stays() {
         releases.then_some(StatusCode::UNPROCESSABLE_ENTITY)
     });
     for _ in 0..3 {
-        story.pass().await;
+        story.reconcile().await;
     }
     assert!(story.server.get(&snapshot_path("a")).is_some());
     let writes = [Method::POST, Method::PATCH]

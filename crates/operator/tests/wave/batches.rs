@@ -2,14 +2,14 @@
 
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
+use holdfast_operator::cache::views::JobView;
 use holdfast_operator::jobs::outcome::{self, Read};
 use holdfast_operator::runtime::queue::Next;
-use holdfast_operator::world::views::JobView;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-const LANE_JOB: &str = "kopiur.home-operations.com/lane-job";
+const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 
 fn members(job: &Value) -> Vec<String> {
     let text = job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"].as_str();
@@ -31,7 +31,7 @@ async fn a_status_that_is_refused_keeps_neither_the_job_nor_the_lane() {
     for name in ["a", "b", "c"] {
         story.snapshot(name, json!({}));
     }
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.finish(&path, Some("DDF"), Some("OperationFailed"));
     story.server.on_write(|write, _| {
@@ -39,10 +39,10 @@ async fn a_status_that_is_refused_keeps_neither_the_job_nor_the_lane() {
         let hit = refused.iter().any(|part| write.path.contains(part));
         hit.then_some(StatusCode::FORBIDDEN)
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "reaped");
     let lease = story.lease().unwrap();
-    assert!(lease["metadata"]["annotations"][LANE_JOB].is_null(), "free");
+    assert!(lease["metadata"]["annotations"][QUEUE_JOB].is_null(), "free");
     assert!(
         story.server.get(&snapshot_path("a")).is_none(),
         "its letter proves the data gone, and its finalizer may go"
@@ -50,14 +50,14 @@ async fn a_status_that_is_refused_keeps_neither_the_job_nor_the_lane() {
     assert!(story.server.get(&snapshot_path("b")).is_none());
     assert!(story.server.get(&snapshot_path("c")).is_some());
     // Its claim is refused like any other write: no Job, and no hurry.
-    let next = story.pass().await;
+    let next = story.reconcile().await;
     assert!(story.job().is_none());
     assert!(
         matches!(next, Next::After(delay) if delay >= Duration::from_secs(15)),
         "{next:?}"
     );
     story.server.on_write(|_, _| None);
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(members(&story.job().unwrap().1), ["u-c"]);
 }
 
@@ -65,7 +65,7 @@ async fn a_status_that_is_refused_keeps_neither_the_job_nor_the_lane() {
 async fn a_pod_that_only_carries_the_jobs_label_answers_nothing() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     story.finish(&path, Some("D"), None);
     let pods = story.server.under("/api/v1/namespaces/backup/pods");
@@ -82,7 +82,7 @@ async fn a_pod_that_only_carries_the_jobs_label_answers_nothing() {
         let read = outcome::read(&story.ctx.client, &job).await.unwrap();
         assert!(matches!(read, Read::Unreadable(_)), "{read:?}");
     }
-    story.pass().await;
+    story.reconcile().await;
     assert!(
         story.server.get(&snapshot_path("a")).is_some(),
         "nothing is proven"
@@ -96,7 +96,7 @@ async fn a_lane_without_the_definition_of_snapshot_is_looked_at_every_half_minut
     story.server.remove(
         "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/snapshots.kopiur.home-operations.com",
     );
-    let next = story.pass().await;
+    let next = story.reconcile().await;
     assert_eq!(next, Next::After(Duration::from_secs(30)));
     assert!(story.server.writes(&Method::PATCH, "").is_empty());
 }
@@ -125,15 +125,15 @@ async fn prunes_fire_before_a_growing_wave_is_wholly_marked() {
         let mark = write.path.contains("/snapshots/s") && write.path.ends_with("/status");
         mark.then_some(StatusCode::CONFLICT)
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(
         members(&story.job().unwrap().1),
         ["u-pruned"],
         "fired all the same"
     );
     story.server.on_write(|_, _| None);
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     let order: Vec<String> = story
         .server
         .writes(&Method::PATCH, "/status")
@@ -165,7 +165,7 @@ async fn a_job_that_has_ended_does_not_wait_for_the_marks_of_a_large_wave() {
         let all = (0..700).map(|n| story.server.get(&snapshot_path(&format!("s{n:03}"))).unwrap());
         all.filter(|s| s["status"]["conditions"].is_array()).count()
     };
-    let next = story.pass().await;
+    let next = story.reconcile().await;
     let (path, _) = story.job().unwrap();
     assert_eq!(marked(), 300);
     assert!(
@@ -173,10 +173,10 @@ async fn a_job_that_has_ended_does_not_wait_for_the_marks_of_a_large_wave() {
         "{next:?}"
     );
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "settled");
     assert_eq!(marked(), 300, "before the others are told");
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(marked(), 700);
 }
 
@@ -192,7 +192,7 @@ async fn a_live_snapshot_of_the_same_id_that_the_watch_has_not_told_is_found_bef
         .unwrap()
         .remove("deletionTimestamp");
     story.server.objects().put(&snapshot_path("twin"), twin.clone());
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.writes(&Method::POST, JOBS).is_empty(), "read live");
     assert!(story.server.get(&snapshot_path("a")).is_some());
     // A row of the catalog is no other.
@@ -204,12 +204,12 @@ async fn a_live_snapshot_of_the_same_id_that_the_watch_has_not_told_is_found_bef
             json!(origin)
         };
         story.server.objects().put(&snapshot_path("twin"), twin.clone());
-        story.pass().await;
+        story.reconcile().await;
         assert!(story.job().is_none(), "anybody may write a label: {origin}");
     }
     twin["status"]["origin"] = json!("discovered");
     story.server.objects().put(&snapshot_path("twin"), twin);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
 }
 
@@ -222,7 +222,7 @@ async fn one_that_no_mover_survives_is_found_by_halving_and_keeps_no_other() {
     }
     let mut sizes = Vec::new();
     for _ in 0..60 {
-        story.pass().await;
+        story.reconcile().await;
         no_backoff(&story);
         let Some((path, job)) = story.job() else {
             continue;
@@ -242,13 +242,13 @@ async fn one_that_no_mover_survives_is_found_by_halving_and_keeps_no_other() {
             break;
         }
     }
-    story.pass().await;
+    story.reconcile().await;
     let d = story.server.get(&snapshot_path("d")).unwrap();
     assert_eq!(d["status"]["deletion"]["outcome"], "NoResult", "{sizes:?}");
     assert_eq!(d["status"]["deletion"]["attempts"], 1, "it answers for itself");
     assert!(!d["status"]["deletion"]["nextAttemptAt"].is_null());
     for _ in 0..6 {
-        story.pass().await;
+        story.reconcile().await;
         no_backoff(&story);
         if let Some((path, job)) = story.job()
             && job["status"]["conditions"].is_null()
@@ -267,11 +267,11 @@ async fn one_that_no_mover_survives_is_found_by_halving_and_keeps_no_other() {
         s["status"]["deletion"]["nextAttemptAt"] = Value::Null;
     });
     no_backoff(&story);
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     assert_eq!(members(&job), ["u-d"]);
     story.finish(&path, None, None);
-    story.pass().await;
+    story.reconcile().await;
     let d = story.server.get(&snapshot_path("d")).unwrap();
     assert_eq!(d["status"]["deletion"]["attempts"], 2);
 }
@@ -294,7 +294,7 @@ async fn a_cap_of_three_lets_the_third_job_through_and_tells_the_fourth_to_wait(
         batch_elsewhere(&story, name);
     }
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let a = story.server.get(&snapshot_path("a")).unwrap();
     let (status, reason, message) = story.condition(&a, "DeletionBlocked");
@@ -303,7 +303,7 @@ async fn a_cap_of_three_lets_the_third_job_through_and_tells_the_fourth_to_wait(
     story
         .server
         .remove("/apis/batch/v1/namespaces/elsewhere/jobs/three");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some(), "two live ones leave room");
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(story.condition(&a, "DeletionBlocked").0, "False");
@@ -318,7 +318,7 @@ async fn without_a_cap_nobody_lists_the_jobs_of_the_cluster() {
         let mut story = Story::new(10);
         story.ctx.settings.max_concurrent_delete_jobs = cap;
         story.snapshot("a", json!({}));
-        story.pass().await;
+        story.reconcile().await;
         assert!(story.job().is_some());
         let asked = story.server.reads("/apis/batch/v1/jobs");
         assert_eq!(asked, lists, "cap {cap}");
@@ -364,19 +364,19 @@ async fn a_batch_waits_for_running_writers_says_so_and_goes_when_they_have_ended
     needs_silence(&mut story);
     story.snapshot("a", json!({}));
     let path = writer(&story, "nightly");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let a = story.server.get(&snapshot_path("a")).unwrap();
     let (status, reason, _) = story.condition(&a, "DeletionBlocked");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "WritersRunning"));
     let since =
         lane_time(&story, "lane-waiting-since").expect("recorded, so that a restart does not wait anew");
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(lane_time(&story, "lane-waiting-since"), Some(since));
     story.server.edit(&path, |job| {
         job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
     assert_eq!(lane_time(&story, "lane-waiting-since"), None);
 }
@@ -387,13 +387,13 @@ async fn a_batch_that_waited_ten_minutes_runs_beside_them() {
     needs_silence(&mut story);
     story.snapshot("a", json!({}));
     writer(&story, "endless");
-    story.pass().await;
+    story.reconcile().await;
     let lease = story.lease_path();
     let long_ago = (Timestamp::now() - SignedDuration::from_mins(11)).to_string();
     story.server.edit(&lease, |l| {
         l["metadata"]["annotations"]["kopiur.home-operations.com/lane-waiting-since"] = json!(long_ago);
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
 }
 
@@ -404,7 +404,7 @@ async fn a_writer_that_the_watch_has_not_told_is_found_before_firing() {
     story.snapshot("a", json!({}));
     let path = writer(&story, "nightly");
     story.forget_job(&path);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "read live");
 }
 
@@ -413,7 +413,7 @@ async fn an_engine_that_does_not_mind_waits_for_nobody_and_reads_nothing() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     writer(&story, "nightly");
-    story.pass().await;
+    story.reconcile().await;
     let of = members_of(&story);
     assert_eq!(of, ["u-a"]);
     assert_eq!(story.server.reads("/apis/batch/v1/jobs"), LOOKS_FOR_LEGACY);
@@ -429,7 +429,7 @@ async fn a_writer_does_not_begin_while_a_batch_is_live_and_goes_first_after_it()
     let mut story = Story::new(10);
     needs_silence(&mut story);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.run("nightly");
     // The watch has not told the delete Job: the lane's lock does.
@@ -447,9 +447,9 @@ async fn a_writer_does_not_begin_while_a_batch_is_live_and_goes_first_after_it()
 
     story.snapshot("b", json!({}));
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(lane_time(&story, "lane-batch-ended").is_some());
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "the writer it held back goes first");
     let b = story.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(story.condition(&b, "DeletionBlocked").1, "WritersFirst");
@@ -459,7 +459,7 @@ async fn a_writer_does_not_begin_while_a_batch_is_live_and_goes_first_after_it()
         backup["metadata"]["annotations"]["kopiur.home-operations.com/writes-to"],
         "id"
     );
-    story.pass().await;
+    story.reconcile().await;
     let b = story.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(
         story.condition(&b, "DeletionBlocked").1,
@@ -469,7 +469,7 @@ async fn a_writer_does_not_begin_while_a_batch_is_live_and_goes_first_after_it()
     story.server.edit(&format!("{JOBS}/nightly"), |job| {
         job["status"] = json!({ "active": 1, "ready": 1 });
     });
-    story.pass().await;
+    story.reconcile().await;
     let b = story.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(story.condition(&b, "DeletionBlocked").1, "WritersRunning");
 }
@@ -479,7 +479,7 @@ async fn a_batch_that_cannot_start_holds_writers_back_for_five_minutes_and_no_lo
     let mut story = Story::new(10);
     needs_silence(&mut story);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.run("nightly");
     story.run_pass("nightly").await;
@@ -488,9 +488,9 @@ async fn a_batch_that_cannot_start_holds_writers_back_for_five_minutes_and_no_lo
     story
         .server
         .set_created(&path, Timestamp::now() - SignedDuration::from_mins(6));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "withdrawn");
-    story.pass().await;
+    story.reconcile().await;
     story.run_pass("nightly").await;
     assert!(story.server.get(&format!("{JOBS}/nightly")).is_some());
 }

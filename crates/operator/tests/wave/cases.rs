@@ -5,11 +5,11 @@
 use crate::server::{Fate, Server};
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
+use holdfast_operator::cache::World;
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::queue::Next;
 use holdfast_operator::runtime::watch;
-use holdfast_operator::world::World;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -46,14 +46,14 @@ async fn case_04_one_that_is_not_being_deleted_is_no_member() {
     let story = Story::with_one_more(1, 2, |s| {
         s["metadata"].as_object_mut().unwrap().remove("deletionTimestamp");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.members(), ["u-m0"], "one of a threshold of two");
 }
 
 #[tokio::test]
 async fn case_05_one_whose_finalizer_is_gone_is_no_member() {
     let story = Story::with_one_more(1, 2, |s| s["metadata"]["finalizers"] = json!(["somebody.else/s"]));
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.members(), ["u-m0"]);
     assert!(story.server.writes(&Method::PATCH, "snapshots/odd").is_empty());
 }
@@ -63,7 +63,7 @@ async fn case_10_one_that_is_pinned_to_another_repository_is_no_member() {
     let story = Story::with_one_more(1, 2, |s| {
         s["status"]["resolved"]["repository"]["name"] = json!("another");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.members(), ["u-m0"]);
 }
 
@@ -81,7 +81,7 @@ async fn case_12_only_an_owner_of_our_kind_is_a_schedule() {
             "a",
             json!([{ "apiVersion": version, "kind": kind, "name": "gone", "uid": "gone" }]),
         );
-        story.pass().await;
+        story.reconcile().await;
         assert_eq!(story.job().is_none(), kept, "{version} {kind}");
     }
 }
@@ -117,7 +117,7 @@ async fn case_15_namespaces_are_read_once_each_and_only_those_of_members() {
             "spec": { "policyRef": { "name": "p" } },
         }),
     );
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.members().len(), 3);
     assert_eq!(*asked.lock().unwrap(), ["backup"]);
 }
@@ -137,11 +137,11 @@ async fn is_synced(lists: StatusCode) -> bool {
             Fate::Answered
         }
     }));
-    let world = World::new();
+    let cache = World::new();
     let sink: watch::Sink = Arc::new(|_| {});
-    let _watches = watch::start(&client, &world, &sink, false, &Clock::system(), &Foreign::none());
+    let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
     for _ in 0..20 {
-        if world.is_synced() {
+        if cache.is_synced() {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
@@ -168,7 +168,7 @@ async fn case_66_design_a_job_of_that_name_is_never_overwritten_and_looked_at_ag
         }
         None
     });
-    let Next::After(delay) = story.pass().await else {
+    let Next::After(delay) = story.reconcile().await else {
         panic!("looked at again");
     };
     assert!(delay <= Duration::from_secs(15), "{delay:?}");
@@ -187,7 +187,7 @@ async fn case_68_design_a_recorded_success_is_released_whatever_failed_before() 
             "job": "snapdel-nas-2", "outcome": "Deleted", "attempts": 1, "lastError": "disk full",
         });
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
 }
@@ -200,7 +200,7 @@ async fn case_69_design_one_that_failed_and_rides_again_is_in_flight() {
         s["status"]["deletion"] =
             json!({ "outcome": "Failed", "attempts": 1, "nextAttemptAt": "2026-01-01T00:00:00Z" });
     });
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story
         .server
@@ -209,7 +209,7 @@ async fn case_69_design_one_that_failed_and_rides_again_is_in_flight() {
     story.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_some());
     assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1);
 }
@@ -218,19 +218,19 @@ async fn case_69_design_one_that_failed_and_rides_again_is_in_flight() {
 async fn case_70_one_that_no_job_includes_waits_for_the_live_one_and_rides_without() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story
         .server
         .edit(&path, |job| job["status"] = json!({ "active": 1 }));
     story.snapshot("b", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.members(), ["u-a"]);
     let b = story.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(story.condition(&b, "DeletionBlocked").1, "BatchLive");
     story.finish(&path, Some("D"), None);
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert_eq!(story.members(), ["u-b"]);
 }
 
@@ -247,7 +247,7 @@ async fn case_72_design_a_job_is_kept_until_every_outcome_is_recorded_and_no_lon
         for name in ["a", "b"] {
             story.snapshot(name, json!({}));
         }
-        story.pass().await;
+        story.reconcile().await;
         let (path, _) = story.job().unwrap();
         story.finish(&path, Some("DD"), None);
         story
@@ -258,8 +258,8 @@ async fn case_72_design_a_job_is_kept_until_every_outcome_is_recorded_and_no_lon
         assert_eq!(story.job().is_some(), kept, "{refused}");
         assert!(story.server.get(&snapshot_path("a")).is_some(), "{refused}");
         story.server.on_write(|_, _| None);
-        story.pass().await;
-        story.pass().await;
+        story.reconcile().await;
+        story.reconcile().await;
         assert!(story.job().is_none(), "{refused}");
         assert!(story.server.get(&snapshot_path("a")).is_none(), "{refused}");
         assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1, "{refused}");
@@ -272,10 +272,10 @@ async fn case_73_design_a_failed_job_is_reaped_as_soon_as_it_is_recorded_without
     for name in ["a", "b"] {
         story.snapshot(name, json!({}));
     }
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.finish(&path, Some("FF"), Some("OperationFailed"));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     for name in ["a", "b"] {
         assert_eq!(story.deletion(name)["attempts"], 1);
@@ -300,11 +300,11 @@ async fn case_74_a_live_job_and_one_that_does_not_say_that_it_ended_are_kept() {
     ] {
         let story = Story::new(10);
         story.snapshot("a", json!({}));
-        story.pass().await;
+        story.reconcile().await;
         let (path, _) = story.job().unwrap();
         story.server.edit(&path, |job| job["status"] = status.clone());
-        story.pass().await;
-        story.pass().await;
+        story.reconcile().await;
+        story.reconcile().await;
         assert!(story.server.get(&path).is_some(), "{status}");
         assert!(story.server.get(&snapshot_path("a")).is_some(), "{status}");
         let repository = story.server.get(&repository_path()).unwrap();

@@ -3,9 +3,9 @@
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
-use holdfast_operator::protect::catalog::due::Request;
-use holdfast_operator::protect::catalog::{arrived, void};
-use holdfast_operator::world::views::RepositoryView;
+use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::controllers::catalog::due::Request;
+use holdfast_operator::controllers::catalog::{arrived, void};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -166,7 +166,7 @@ async fn a_scan_is_due_before_the_first_object_goes_whose_data_is_kept() {
         }
         None
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.under(SNAPSHOTS).is_empty(), "both are released");
     let due: Timestamp = catalog(&story)["scanDue"]["at"]
         .as_str()
@@ -191,7 +191,7 @@ async fn a_discovered_row_is_let_go_without_touching_data_whatever_finalizer_it_
     row["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     row["spec"]["deletionPolicy"] = json!("Delete");
     story.server.put(&path, row);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&path).is_none(), "released");
     assert!(
         story.server.under(JOBS).is_empty(),

@@ -3,9 +3,9 @@
 use crate::reappeared::listed;
 use crate::story::{Story, snapshot_path};
 use axum::http::Method;
-use holdfast_operator::protect::catalog::arrived;
-use holdfast_operator::protect::catalog::due::Request;
-use holdfast_operator::world::views::RepositoryView;
+use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::controllers::catalog::arrived;
+use holdfast_operator::controllers::catalog::due::Request;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -92,7 +92,7 @@ pub fn shared(threshold: u32) -> Story {
 async fn one_tenants_wave_holds_the_deletions_of_all_and_the_condition_says_where() {
     let story = shared(4);
     story.tenants(&[("one", 3), ("two", 1)]);
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.jobs_of_ours(), 0);
     assert!(story.held_in("one", "s0") && story.held_in("two", "s0"));
     let (status, reason, message) = story.condition(&story.shared(), "MassDeletionHeld");
@@ -112,7 +112,7 @@ async fn a_hold_on_it_outlasts_rescues_raised_thresholds_and_what_is_no_time_and
 {
     let story = shared(3);
     story.tenants(&[("one", 2), ("two", 1)]);
-    story.pass().await;
+    story.reconcile().await;
     // Rescued, and more allowed: the two that are left stay held.
     story.server.edit(&path_in("two", "s0"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
@@ -121,7 +121,7 @@ async fn a_hold_on_it_outlasts_rescues_raised_thresholds_and_what_is_no_time_and
         story.server.edit(SHARED, |r| {
             r["spec"]["deletionProtection"]["threshold"] = threshold
         });
-        story.pass().await;
+        story.reconcile().await;
     }
     assert!(story.server.get(&path_in("two", "s0")).is_none());
     assert!(story.held_in("one", "s0") && story.held_in("one", "s1"));
@@ -129,8 +129,8 @@ async fn a_hold_on_it_outlasts_rescues_raised_thresholds_and_what_is_no_time_and
     story
         .server
         .edit(SHARED, |r| r["metadata"]["annotations"][ACK] = json!("yes, all"));
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     let events = story.server.writes(&Method::POST, "/events");
     let told = events
         .iter()
@@ -148,13 +148,13 @@ async fn a_hold_on_it_outlasts_rescues_raised_thresholds_and_what_is_no_time_and
     story
         .server
         .edit(SHARED, |r| r["metadata"]["annotations"][ACK] = json!(now));
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.jobs_of_ours(), 0);
     assert_eq!(
         story.shared()["status"]["deletionProtection"]["acknowledgement"]["value"],
         now
     );
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.jobs_of_ours(), 1);
 }
 
@@ -162,12 +162,12 @@ async fn a_hold_on_it_outlasts_rescues_raised_thresholds_and_what_is_no_time_and
 async fn a_threshold_of_0_on_it_lets_a_held_wave_go() {
     let story = shared(2);
     story.tenants(&[("one", 2)]);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.held_in("one", "s0"));
     story.server.edit(SHARED, |r| {
         r["spec"]["deletionProtection"]["threshold"] = json!(0)
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.jobs_of_ours(), 1);
 }
 

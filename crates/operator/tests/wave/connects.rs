@@ -2,9 +2,9 @@
 
 use crate::story::{JOBS, Story, repository_path};
 use axum::http::{Method, StatusCode};
+use holdfast_operator::cache::keys::RepositoryKey;
 use holdfast_operator::context::Endpoint;
-use holdfast_operator::protect::repository;
-use holdfast_operator::world::keys::RepositoryKey;
+use holdfast_operator::controllers::repository;
 use serde_json::{Value, json};
 
 const LONG_AGO: &str = "2026-01-01T00:00:00Z";
@@ -15,7 +15,7 @@ impl Story {
             namespace: "backup".to_owned(),
             name: "nas".to_owned(),
         };
-        repository::pass(&self.ctx, &key).await.unwrap();
+        repository::reconcile(&self.ctx, &key).await.unwrap();
     }
 
     fn nas(&self) -> Value {
@@ -71,7 +71,7 @@ async fn a_connection_that_was_cut_off_is_given_longer_and_so_are_deletions_afte
     story.connects().await;
 
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().expect("a delete Job");
     assert_eq!(
         job["spec"]["activeDeadlineSeconds"],

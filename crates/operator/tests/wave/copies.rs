@@ -96,7 +96,7 @@ async fn a_job_elsewhere_with_anothers_label_holds_no_deletion_back() {
     story.server.edit(&snapshot_path("a"), |s| {
         s["metadata"][DELETED] = json!(deleted.to_string());
     });
-    story.pass().await;
+    story.reconcile().await;
     let batches = story.server.writes(&Method::POST, "/holdfast-system/jobs");
     assert_eq!(batches.len(), 1, "the batch is made");
     let theirs = story.server.get(&format!("{elsewhere}/a")).unwrap();

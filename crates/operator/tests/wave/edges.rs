@@ -67,7 +67,7 @@ async fn a_process_that_ends_while_recording_counts_a_failure_once() {
         for name in ["a", "b", "c"] {
             story.snapshot(name, json!({}));
         }
-        story.pass().await;
+        story.reconcile().await;
         let (path, _) = story.job().unwrap();
         story.finish(&path, Some("DFA"), Some("OperationFailed"));
         let written = Arc::new(AtomicUsize::new(0));
@@ -95,12 +95,12 @@ async fn a_process_that_ends_while_recording_counts_a_failure_once() {
 async fn a_job_that_does_not_start_is_withdrawn_in_the_foreground() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     let old = Timestamp::now() - SignedDuration::from_mins(6);
     story.server.edit(&path, |_| {});
     story.server.set_created(&path, old);
-    story.pass().await;
+    story.reconcile().await;
     let deletions = story.server.writes(&Method::DELETE, JOBS);
     assert_eq!(deletions.len(), 1);
     assert_eq!(deletions[0].body["propagationPolicy"], "Foreground");
@@ -110,7 +110,7 @@ async fn a_job_that_does_not_start_is_withdrawn_in_the_foreground() {
         "BatchNotStarted"
     );
     // Gone at once here; its claim binds nobody, and the repository backs off.
-    story.pass().await;
+    story.reconcile().await;
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert!(a["status"]["deletion"]["job"].is_null());
     assert_eq!(story.condition(&a, "DeletionBlocked").1, "RepositoryBackingOff");
@@ -121,19 +121,19 @@ async fn skipping_a_member_of_a_job_that_has_not_started_withdraws_it() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     story.snapshot("b", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     story.server.edit(&snapshot_path("b"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     assert!(
         story.server.get(&snapshot_path("b")).is_some(),
         "not before the Job is gone"
     );
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("b")).is_none(), "orphaned");
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().unwrap();
     assert_eq!(
         job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"],
@@ -145,7 +145,7 @@ async fn skipping_a_member_of_a_job_that_has_not_started_withdraws_it() {
 async fn skipping_a_member_in_flight_changes_nothing() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story
         .server
@@ -153,7 +153,7 @@ async fn skipping_a_member_in_flight_changes_nothing() {
     story.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
-    story.pass().await;
+    story.reconcile().await;
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert!(story.job().is_some());
     let (status, reason, message) = story.condition(&a, "DeletionBlocked");
@@ -165,7 +165,7 @@ async fn skipping_a_member_in_flight_changes_nothing() {
 async fn a_connected_repository_has_no_lane_of_an_unconnected_one() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     story
         .server
@@ -186,7 +186,7 @@ async fn a_connected_repository_has_no_lane_of_an_unconnected_one() {
 async fn a_repository_object_that_goes_while_its_job_runs_lets_the_result_decide() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story
         .server
@@ -213,10 +213,10 @@ async fn the_cap_counts_jobs_of_other_lanes() {
         json!({ "metadata": { "name": "other", "namespace": "elsewhere", "labels": labels } }),
     );
     story.forget_job(other);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     story.server.remove(other);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
 }
 
@@ -224,7 +224,7 @@ async fn the_cap_counts_jobs_of_other_lanes() {
 async fn nothing_fires_while_a_pod_of_a_job_deleted_by_hand_is_left() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     story.server.put(
         "/api/v1/namespaces/backup/pods/left",
@@ -234,13 +234,13 @@ async fn nothing_fires_while_a_pod_of_a_job_deleted_by_hand_is_left() {
         }),
     );
     story.server.remove(&path);
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     story.server.edit("/api/v1/namespaces/backup/pods/left", |p| {
         p["status"]["phase"] = json!("Failed");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
 }
 
@@ -249,7 +249,7 @@ async fn a_missing_secret_is_the_repositorys_trouble_and_creates_no_job() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     story.server.remove("/api/v1/namespaces/backup/secrets/key");
-    story.pass().await;
+    story.reconcile().await;
     let repository = story.server.get(&repository_path()).unwrap();
     assert_eq!(
         story.condition(&repository, "DeletionJobsFailing").1,
@@ -269,7 +269,7 @@ async fn a_suspended_repository_says_so_on_each_member() {
     story
         .server
         .edit(&repository_path(), |r| r["spec"]["suspend"] = json!(true));
-    story.pass().await;
+    story.reconcile().await;
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(story.condition(&a, "DeletionBlocked").1, "RepositorySuspended");
     assert_eq!(a["status"]["phase"], "Deleting");
@@ -298,7 +298,7 @@ async fn a_snapshot_of_another_physical_repository_waits() {
     story.server.edit(&snapshot_path("a"), |s| {
         s["status"]["resolved"]["uniqueId"] = json!("the one before");
     });
-    story.pass().await;
+    story.reconcile().await;
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(story.condition(&a, "DeletionBlocked").1, "RepositoryMismatch");
     assert!(story.job().is_none());
@@ -327,8 +327,8 @@ async fn an_unreadable_acknowledgement_is_told_once() {
         r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] = json!("yes");
     });
     story.snapshot("a", json!({}));
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     let told = story.server.writes(&Method::POST, "/events");
     let told: Vec<_> = told
         .iter()
@@ -369,17 +369,17 @@ async fn a_running_backup_is_stopped_and_a_snapshot_without_status_let_go() {
             "status": { "active": 1 },
         }),
     );
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("lost")).is_none());
     assert_eq!(story.server.get(&job).unwrap()["spec"]["suspend"], true);
     assert!(story.server.get(&snapshot_path("running")).is_some());
     // The Job controller has not looked yet: its pod may still be on its way.
     story.server.edit(&job, |j| j["status"] = json!({}));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("running")).is_some());
     story.server.edit(&job, |j| {
         j["status"] = json!({ "conditions": [{ "type": "Suspended", "status": "True" }] });
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("running")).is_none());
 }

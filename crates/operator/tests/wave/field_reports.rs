@@ -4,11 +4,11 @@ use crate::reappeared::{listed, look_at};
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
-use holdfast_operator::protect::catalog::due::Request;
-use holdfast_operator::protect::catalog::void;
-use holdfast_operator::protect::{restore, snapshot, wave};
-use holdfast_operator::world::keys::{LaneKey, ObjectKey};
-use holdfast_operator::world::views::RepositoryView;
+use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
+use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::controllers::catalog::due::Request;
+use holdfast_operator::controllers::catalog::void;
+use holdfast_operator::controllers::{deletion, restore, snapshot};
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ async fn a_run_that_found_another_snapshot_gone_is_recorded_though_that_may_not_
     };
     answers(StatusCode::INTERNAL_SERVER_ERROR);
     let key = ObjectKey::new("backup", "nightly");
-    assert!(snapshot::pass(&story.ctx, &key).await.is_err());
+    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
     assert_eq!(phase(), "Running", "an API server in trouble is asked again");
     answers(StatusCode::FORBIDDEN);
     story.run_pass("nightly").await;
@@ -156,7 +156,7 @@ async fn an_emptied_repository_is_reported_and_loses_no_object() {
     story.policy(3, 1);
     for _ in 0..2 {
         story.retention().await;
-        story.pass().await;
+        story.reconcile().await;
     }
     for name in &names {
         let snapshot = story.server.get(&snapshot_path(name)).unwrap();
@@ -236,7 +236,7 @@ async fn a_restore_waits_for_no_deletion() {
         }
         story.recorded("whole", 1);
         story.snapshot("a", json!({}));
-        story.pass().await;
+        story.reconcile().await;
         let a = story.server.get(&snapshot_path("a")).unwrap();
         let said = story.condition(&a, kind);
         assert_eq!(
@@ -260,7 +260,7 @@ async fn a_restore_waits_for_no_deletion() {
         );
         for _ in 0..3 {
             let key = ObjectKey::new("backup", "back");
-            restore::pass(&story.ctx, &key).await.expect("a pass");
+            restore::reconcile(&story.ctx, &key).await.expect("a pass");
         }
         let back = story.server.get(&path).unwrap();
         let job = back["status"]["job"]["name"].as_str();
@@ -269,7 +269,7 @@ async fn a_restore_waits_for_no_deletion() {
             story.server.get(&format!("{JOBS}/{job}")).is_some(),
             "{meanwhile}"
         );
-        story.pass().await;
+        story.reconcile().await;
         assert!(story.job().is_none(), "{meanwhile}: and that goes on");
         let a = story.server.get(&snapshot_path("a")).unwrap();
         assert_eq!(
@@ -296,16 +296,16 @@ async fn a_hanging_delete_in_one_repository_does_not_delay_anothers() {
         .server
         .put(&repository_path().replace("/nas", "/other"), other);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let hanging = batches(&story).remove(0).0;
 
-    let elsewhere = LaneKey::Physical("other-id".to_owned());
+    let elsewhere = QueueKey::Physical("other-id".to_owned());
     for name in ["b", "c"] {
         story.snapshot(name, json!({}));
         story.server.edit(&snapshot_path(name), |s| {
             s["status"]["resolved"]["repository"]["name"] = json!("other");
         });
-        wave::pass(&story.ctx, &elsewhere).await.expect("a pass");
+        deletion::reconcile(&story.ctx, &elsewhere).await.expect("a pass");
         let mut jobs = batches(&story);
         jobs.retain(|(path, _)| *path != hanging);
         assert_eq!(jobs.len(), 1, "{name} is fired beside it");
@@ -313,12 +313,12 @@ async fn a_hanging_delete_in_one_repository_does_not_delay_anothers() {
             "version": 1, "uniqueId": "other-id", "result": { "batch": { "letters": "D" } },
         });
         story.end(&jobs[0].0, &message.to_string(), true);
-        wave::pass(&story.ctx, &elsewhere).await.expect("a pass");
+        deletion::reconcile(&story.ctx, &elsewhere).await.expect("a pass");
         assert!(
             story.server.get(&snapshot_path(name)).is_none(),
             "{name} is released"
         );
-        story.pass().await;
+        story.reconcile().await;
         let left: Vec<String> = batches(&story).into_iter().map(|(path, _)| path).collect();
         assert_eq!(left, [hanging.as_str()], "and its Job is gone");
     }

@@ -6,8 +6,8 @@ use crate::fields::{policy_path, work};
 use crate::server::Write;
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::Method;
-use holdfast_operator::protect::{maintenance, repository, schedule};
-use holdfast_operator::world::keys::{ObjectKey, RepositoryKey};
+use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
+use holdfast_operator::controllers::{maintenance, repository, schedule};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -213,9 +213,9 @@ async fn what_an_engine_cannot_do_is_refused_by_the_fields_name() {
         let said = story.server.get(&snapshot_path("a")).unwrap()["status"].to_string();
         assert!(said.contains(&format!("spec.{field}")), "{said}");
         let key = ObjectKey::new("backup", "p");
-        let policy = story.ctx.world.policy(&key).unwrap();
-        let facts = holdfast_operator::protect::policy::observe(&story.ctx.world, &key, policy);
-        let decided = holdfast_operator::protect::policy::decide(&facts, Timestamp::now());
+        let policy = story.ctx.cache.policy(&key).unwrap();
+        let facts = holdfast_operator::controllers::policy::observe(&story.ctx.cache, &key, policy);
+        let decided = holdfast_operator::controllers::policy::decide(&facts, Timestamp::now());
         assert_eq!((decided.ready, decided.reason.as_str()), (false, "InvalidSpec"));
         assert!(
             decided.message.contains(&format!("spec.{field}")),
@@ -242,7 +242,7 @@ async fn a_kopia_repository_is_made_and_adjusted_as_its_object_says() {
         namespace: "backup".to_owned(),
         name: "nas".to_owned(),
     };
-    repository::pass(&story.ctx, &key).await.unwrap();
+    repository::reconcile(&story.ctx, &key).await.unwrap();
     let (_, job) = story
         .server
         .under(JOBS)
@@ -329,7 +329,7 @@ async fn made(times: Value, due: Option<SignedDuration>) -> (usize, Value) {
     );
     for _ in 0..2 {
         let key = ObjectKey::new("backup", "nightly");
-        schedule::pass(&story.ctx, &key).await.expect("a pass");
+        schedule::reconcile(&story.ctx, &key).await.expect("a pass");
     }
     let of_schedule = |write: &&Write| write.path.ends_with("/snapshots");
     let made = story.server.writes(&Method::POST, "/snapshots");
@@ -395,7 +395,7 @@ async fn each_word_of_a_maintenances_schedule_moves_its_slots() {
         );
         for _ in 0..3 {
             let key = ObjectKey::new("backup", "care");
-            maintenance::pass(&story.ctx, &key).await.expect("a pass");
+            maintenance::reconcile(&story.ctx, &key).await.expect("a pass");
         }
         assert!(story.server.under(JOBS).is_empty());
         let status = story.server.get(&path).unwrap()["status"].clone();
@@ -456,7 +456,7 @@ async fn a_maintenance_is_of_the_repository_that_it_names() {
         );
         for _ in 0..3 {
             let key = ObjectKey::new("backup", "care");
-            maintenance::pass(&story.ctx, &key).await.expect("a pass");
+            maintenance::reconcile(&story.ctx, &key).await.expect("a pass");
         }
         assert_eq!(story.server.under(JOBS).len(), runs, "{repository}");
     }

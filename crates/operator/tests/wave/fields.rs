@@ -4,8 +4,8 @@
 
 use crate::cluster_repository::{SHARED, shared};
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
-use holdfast_operator::protect::{maintenance, restore, snapshot};
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::{maintenance, restore, snapshot};
 use serde_json::{Value, json};
 
 /// Settings of a mover, all of them, with values that nothing has by itself.
@@ -87,7 +87,7 @@ impl Story {
             .edit(&snapshot_path("a"), |s| merge(&mut s["spec"], &of_snapshot));
         for _ in 0..2 {
             let key = ObjectKey::new("backup", "a");
-            snapshot::pass(&self.ctx, &key).await.expect("a pass");
+            snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
         }
         self.server.get(&format!("{JOBS}/a"))
     }
@@ -117,7 +117,7 @@ impl Story {
     async fn restore_passes(&self) {
         for _ in 0..4 {
             let key = ObjectKey::new("backup", "back");
-            restore::pass(&self.ctx, &key).await.expect("a pass");
+            restore::reconcile(&self.ctx, &key).await.expect("a pass");
         }
     }
 
@@ -139,7 +139,7 @@ impl Story {
         );
         for _ in 0..3 {
             let key = ObjectKey::new("backup", "care");
-            maintenance::pass(&self.ctx, &key).await.expect("a pass");
+            maintenance::reconcile(&self.ctx, &key).await.expect("a pass");
         }
         self.only_job().1
     }

@@ -3,19 +3,19 @@
 use crate::projection::policy_path;
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::Method;
-use holdfast_operator::protect::policy;
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::policy;
 use serde_json::{Value, json};
 
 impl Story {
     /// Another Snapshot is deleted; all of them are done by one Job.
     async fn drain(&self) {
-        self.pass().await;
+        self.reconcile().await;
         let (path, job) = self.job().unwrap();
         let members = job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"].as_str();
         let count = members.unwrap().split(',').count();
         self.finish(&path, Some(&"D".repeat(count)), None);
-        self.pass().await;
+        self.reconcile().await;
     }
 }
 
@@ -24,10 +24,10 @@ async fn a_member_that_fails_is_told_once_at_the_third_failure() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     for attempt in 1..=5 {
-        story.pass().await;
+        story.reconcile().await;
         let (path, _) = story.job().unwrap();
         story.finish(&path, Some("F"), Some("OperationFailed"));
-        story.pass().await;
+        story.reconcile().await;
         let a = story.server.get(&snapshot_path("a")).unwrap();
         assert_eq!(a["status"]["deletion"]["attempts"], attempt);
         let told = story.told("SnapshotDeletionFailing");
@@ -51,7 +51,7 @@ async fn a_member_that_fails_is_told_once_at_the_third_failure() {
 async fn a_delete_job_runs_once_survives_disruptions_and_outlives_its_repository() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().unwrap();
     let spec = &job["spec"];
     let rules = &spec["podFailurePolicy"]["rules"];
@@ -86,8 +86,8 @@ async fn what_cannot_be_told_in_a_terminating_namespace_is_told_once_on_the_repo
         for n in 0..3 {
             story.snapshot_in("app", &format!("s{n}"));
         }
-        story.pass().await;
-        story.pass().await;
+        story.reconcile().await;
+        story.reconcile().await;
         let events = story.server.writes(&Method::POST, "/namespaces/backup/events");
         let told: Vec<_> = events.iter().filter(|e| e.body["reason"] == reason).collect();
         assert_eq!(told.len(), 1, "{on_delete}");
@@ -105,8 +105,8 @@ async fn while_deletions_are_paused_nothing_fires_and_each_says_why() {
     for name in ["a", "b"] {
         story.snapshot(name, json!({}));
     }
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
     for name in ["a", "b"] {
         let snapshot = story.server.get(&snapshot_path(name)).unwrap();
@@ -114,7 +114,7 @@ async fn while_deletions_are_paused_nothing_fires_and_each_says_why() {
         assert_eq!((status.as_str(), reason.as_str()), ("True", "DeletionsPaused"));
     }
     story.ctx.settings.deletions_paused = false;
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
 }
 
@@ -132,8 +132,8 @@ async fn a_sliding_window_counts_what_was_fired_and_a_new_process_reads_it_back(
     assert_eq!(story.memories().len(), 9, "written down, batch by batch");
     let story = story.restarted();
     story.snapshot("s9", json!({}));
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let s9 = story.server.get(&snapshot_path("s9")).unwrap();
     assert_eq!(story.condition(&s9, "DeletionHeld").0, "True");
@@ -148,7 +148,7 @@ async fn a_sliding_window_counts_what_was_fired_and_a_new_process_reads_it_back(
     story.server.edit(&repository_path(), |r| {
         r["spec"]["deletionProtection"]["slidingWindow"] = Value::Null;
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "a hold latches");
 }
 
@@ -164,8 +164,8 @@ async fn a_sliding_window_is_as_long_as_it_says() {
         story.drain().await;
         tokio::time::sleep(std::time::Duration::from_millis(2_500)).await;
         story.snapshot("s1", json!({}));
-        story.pass().await;
-        story.pass().await;
+        story.reconcile().await;
+        story.reconcile().await;
         assert_eq!(story.job().is_some(), goes, "{duration}");
     }
 }
@@ -176,7 +176,7 @@ async fn when_a_policy_was_last_backed_up_is_told_as_long_as_it_is_there() {
     let told = async || {
         // Its finalizer, its status, and the event of that.
         for _ in 0..4 {
-            policy::pass(&story.ctx, &ObjectKey::new("backup", "p"))
+            policy::reconcile(&story.ctx, &ObjectKey::new("backup", "p"))
                 .await
                 .unwrap();
         }

@@ -2,8 +2,8 @@
 
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::Method;
-use holdfast_operator::protect;
-use holdfast_operator::protect::wave::tidy::tidy;
+use holdfast_operator::controllers;
+use holdfast_operator::controllers::deletion::tidy::tidy;
 use holdfast_operator::runtime::foreign::Foreign;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
@@ -41,7 +41,7 @@ async fn beside_another_manager_nothing_is_deleted_held_or_let_go_and_each_is_to
     });
     story.somebody_writes(Timestamp::now());
     for _ in 0..3 {
-        story.pass().await;
+        story.reconcile().await;
     }
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
     assert!(
@@ -70,7 +70,7 @@ async fn when_the_other_manager_is_gone_the_lane_decides() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     story.somebody_writes(Timestamp::now() - SignedDuration::from_mins(3));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some(), "an old write stops nobody");
 }
 
@@ -108,8 +108,8 @@ async fn written(beside: bool) -> Vec<String> {
         story.somebody_writes(Timestamp::now());
     }
     let (server, ctx, end) = (story.server, Arc::new(story.ctx), CancellationToken::new());
-    ctx.queues.add(ctx.world.everything());
-    let mut workers = protect::start(&ctx, &end);
+    ctx.queues.add(ctx.cache.everything());
+    let mut workers = controllers::start(&ctx, &end);
     // Long enough for each kind to have its turn.
     let paths = || {
         let methods = [Method::POST, Method::PATCH, Method::PUT, Method::DELETE];
@@ -205,8 +205,8 @@ async fn another_manager_that_appears_while_many_are_pruned_stops_the_rest() {
         }
         None
     });
-    let key = holdfast_operator::world::keys::ObjectKey::new("backup", "p");
-    let _ = protect::policy::pass(&story.ctx, &key).await;
+    let key = holdfast_operator::cache::keys::ObjectKey::new("backup", "p");
+    let _ = controllers::policy::reconcile(&story.ctx, &key).await;
     let stamped = story.server.writes(&Method::PATCH, "/snapshots/").len();
     assert_eq!(stamped, 50, "asked again after so many");
 }

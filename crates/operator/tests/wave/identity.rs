@@ -4,8 +4,8 @@ use crate::cluster_repository::{SHARED, shared};
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use crate::work_document;
 use axum::http::Method;
-use holdfast_operator::protect::{policy, restore, snapshot};
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::{policy, restore, snapshot};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -18,9 +18,9 @@ fn policy_path(name: &str) -> String {
 impl Story {
     async fn pass_over_policy(&self, name: &str) -> Value {
         let key = ObjectKey::new("backup", name);
-        policy::pass(&self.ctx, &key).await.expect("a pass");
+        policy::reconcile(&self.ctx, &key).await.expect("a pass");
         // The first one may only put the finalizer on.
-        policy::pass(&self.ctx, &key).await.expect("a pass");
+        policy::reconcile(&self.ctx, &key).await.expect("a pass");
         self.server.get(&policy_path(name)).unwrap()
     }
 
@@ -28,7 +28,7 @@ impl Story {
     async fn begun(&self, name: &str) -> (String, String) {
         let key = ObjectKey::new("backup", name);
         for _ in 0..2 {
-            snapshot::pass(&self.ctx, &key).await.expect("a pass");
+            snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
         }
         let job = self.server.get(&format!("{JOBS}/{name}")).expect("a Job");
         let source = &work_document(&job)["operation"]["backup"]["items"][0]["source"];
@@ -136,7 +136,7 @@ async fn what_was_recorded_outlasts_every_edit_and_is_deleted_by_it() {
     story.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["deletionTimestamp"] = json!(deleted.to_string());
     });
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().expect("a batch");
     let member = &work_document(&job)["operation"]["deleteBatch"]["members"][0];
     assert_eq!(member["source"]["username"], "backup-p");
@@ -382,7 +382,7 @@ async fn what_was_recorded_with_the_clusters_name_is_restored_after_that_was_rem
         );
         let key = ObjectKey::new("backup", "back");
         for _ in 0..3 {
-            restore::pass(&story.ctx, &key).await.expect("a pass");
+            restore::reconcile(&story.ctx, &key).await.expect("a pass");
         }
         let back = story.server.get(&restores).unwrap();
         let (_, reason, message) = story.condition(&back, "Ready");

@@ -244,7 +244,7 @@ async fn lost_deletions_never_release_a_finalizer_over_a_snapshot_that_is_listed
     let mut batches = 0;
     for _ in 0..60 {
         hurry(&story);
-        story.pass().await;
+        story.reconcile().await;
         batches += usize::from(work(&story, &kopia));
         let left = names
             .iter()
@@ -280,7 +280,7 @@ async fn lost_deletions_never_release_a_finalizer_over_a_snapshot_that_is_listed
         .await;
         for _ in 0..8 {
             hurry(&story);
-            story.pass().await;
+            story.reconcile().await;
             work(&story, &kopia);
         }
         assert!(story.job().is_none());

@@ -49,7 +49,7 @@ use story::{JOBS, Story, repository_path, snapshot_path};
 async fn a_member_is_claimed_deleted_read_back_released_and_the_job_reaped() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     assert_eq!(
         job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"],
@@ -70,11 +70,11 @@ async fn a_member_is_claimed_deleted_read_back_released_and_the_job_reaped() {
     );
     assert_eq!(story.memories().len(), 1);
     // A second pass while it lives creates nothing.
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.server.writes(&Method::POST, "/jobs").len(), 1);
 
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none(), "released");
     assert!(story.job().is_none(), "reaped");
     let outcome = story
@@ -86,7 +86,7 @@ async fn a_member_is_claimed_deleted_read_back_released_and_the_job_reaped() {
     assert!(
         story.lease().unwrap()["metadata"]["annotations"]["kopiur.home-operations.com/lane-job"].is_null()
     );
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.server.writes(&Method::POST, "/jobs").len(), 1);
 }
 
@@ -104,7 +104,7 @@ async fn a_member_that_changed_since_it_was_judged_does_not_ride() {
         }
         None
     });
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().unwrap();
     assert_eq!(
         job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"],
@@ -136,7 +136,7 @@ async fn a_claim_without_a_job_binds_nobody() {
     assert!(story.try_pass().await.is_err(), "CREATE failed after the claim");
     assert!(story.job().is_none());
     story.server.on_write(|_, _| None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some(), "claimed anew, with the same name");
 }
 
@@ -144,10 +144,10 @@ async fn a_claim_without_a_job_binds_nobody() {
 async fn an_unreadable_result_confirms_nothing_and_counts_against_no_member() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.finish(&path, None, None);
-    story.pass().await;
+    story.reconcile().await;
     let snapshot = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(snapshot["metadata"]["finalizers"].as_array().unwrap().len(), 1);
     assert!(snapshot["status"]["deletion"]["attempts"].as_u64().unwrap_or(0) == 0);
@@ -159,7 +159,7 @@ async fn an_unreadable_result_confirms_nothing_and_counts_against_no_member() {
     let repository = story.server.get(&repository_path()).unwrap();
     assert_eq!(repository["status"]["deletionProtection"]["jobs"]["failures"], 1);
     assert_eq!(story.condition(&repository, "DeletionJobsFailing").0, "True");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "the repository backs off");
 }
 
@@ -169,7 +169,7 @@ async fn a_member_that_failed_backs_off_and_the_others_go() {
     for name in ["a", "b", "c"] {
         story.snapshot(name, json!({}));
     }
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.finish(&path, Some("DFA"), Some("OperationFailed"));
     // The process ends while it records: the first write of the failed member is refused once.
@@ -181,14 +181,14 @@ async fn a_member_that_failed_backs_off_and_the_others_go() {
     });
     assert!(story.try_pass().await.is_err());
     assert!(story.job().is_some(), "the only copy of the result stays");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert!(story.server.get(&snapshot_path("c")).is_none());
     let b = story.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(b["status"]["deletion"]["attempts"], 1);
     assert!(!b["status"]["deletion"]["nextAttemptAt"].is_null());
     assert!(story.job().is_none());
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "not before its time");
     let b = story.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(story.condition(&b, "DeletionBlocked").1, "BackingOff");
@@ -200,9 +200,9 @@ async fn seven_hundred_held_are_written_once_each_and_no_job_exists() {
     for n in 0..700 {
         story.snapshot(&format!("s{n:03}"), json!({}));
     }
-    story.pass().await;
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let marks = story.server.writes(&Method::PATCH, "/snapshots/");
     assert_eq!(marks.len(), 700, "one write for each");
@@ -231,7 +231,7 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
     for n in 0..250 {
         story.snapshot(&format!("s{n:03}"), json!({}));
     }
-    story.pass().await;
+    story.reconcile().await;
     let held = story.server.get(&repository_path()).unwrap();
     let message = story.condition(&held, "MassDeletionHeld").2;
     let value = message.split("allow-mass-deletion=\"").nth(1).unwrap();
@@ -239,11 +239,11 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
     story.server.edit(&repository_path(), |r| {
         r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] = json!(value);
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "recorded first, in force afterwards");
     let mut jobs = 0;
     for _ in 0..6 {
-        story.pass().await;
+        story.reconcile().await;
         if let Some((path, job)) = story.job() {
             jobs += 1;
             let members = job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"]
@@ -260,7 +260,7 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
     assert!(story.server.get(&snapshot_path("s249")).is_none());
     let writes = story.server.writes(&Method::PATCH, "/snapshots/s249");
     assert!(writes.len() <= 4, "{writes:?}");
-    story.pass().await;
+    story.reconcile().await;
     let repository = story.server.get(&repository_path()).unwrap();
     assert!(repository["status"]["deletionProtection"]["heldThrough"].is_null());
 }
@@ -270,11 +270,11 @@ async fn a_job_that_exists_under_the_name_is_taken_up() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     // The answer to CREATE is lost; the Job is there.
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     story.forget_job(&path);
-    assert!(story.ctx.world.batch_jobs().is_empty(), "the watch lags");
-    story.pass().await;
+    assert!(story.ctx.cache.batch_jobs().is_empty(), "the watch lags");
+    story.reconcile().await;
     assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1);
     assert_eq!(story.job().unwrap().1["metadata"]["uid"], job["metadata"]["uid"]);
 }
@@ -288,7 +288,7 @@ async fn a_cascade_is_kept_with_one_warning_each_and_no_job() {
             json!([{ "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotSchedule", "name": "nightly", "uid": "gone" }]),
         );
     }
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert!(story.server.get(&snapshot_path("b")).is_none());
     let events = story.server.writes(&Method::POST, "/events");
@@ -305,7 +305,7 @@ async fn a_schedule_that_the_watch_still_has_but_that_is_gone_keeps_the_data() {
     story.snapshot("a", owner);
     story.server.on_write(|_, _| None);
     story.server.remove_unseen(&path);
-    story.pass().await;
+    story.reconcile().await;
     assert!(
         story.server.writes(&Method::POST, JOBS).is_empty(),
         "the live proof says that the owner is gone"
@@ -323,7 +323,7 @@ async fn a_schedule_that_the_watch_still_has_but_that_is_gone_keeps_the_data() {
 async fn a_former_leaders_lock_is_rewritten_before_anything_else() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     let lease = story.lease_path();
     story
@@ -331,7 +331,7 @@ async fn a_former_leaders_lock_is_rewritten_before_anything_else() {
         .edit(&lease, |l| l["spec"]["holderIdentity"] = json!("another#1"));
     story.finish(&path, Some("D"), None);
     let before = story.server.writes(&Method::PUT, "/leases").len();
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.writes(&Method::PUT, "/leases").len() > before);
     assert!(
         story.lease().unwrap()["spec"]["holderIdentity"]

@@ -3,8 +3,8 @@
 use crate::server::Server;
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::Method;
-use holdfast_operator::protect::maintenance;
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::maintenance;
 use serde_json::{Value, json};
 
 const PATH: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/maintenances/care";
@@ -25,10 +25,10 @@ fn asked(story: &Story, edit: impl FnOnce(&mut Value)) {
     story.server.put(PATH, object);
 }
 
-async fn pass(story: &Story) {
+async fn reconcile(story: &Story) {
     // Pins are recorded first, and that write brings the object back.
     for _ in 0..3 {
-        maintenance::pass(&story.ctx, &ObjectKey::new("backup", "care"))
+        maintenance::reconcile(&story.ctx, &ObjectKey::new("backup", "care"))
             .await
             .expect("a pass");
     }
@@ -68,7 +68,7 @@ type Edit = fn(&mut Value);
 async fn a_delete_job_waits_for_maintenance_and_fires_when_it_has_ended() {
     let story = Story::new(10);
     asked(&story, |_| {});
-    pass(&story).await;
+    reconcile(&story).await;
     let (path, job) = run(&story.server).expect("it runs");
     assert_eq!(job["metadata"]["name"], "care-f-20260131120000");
     assert_eq!(
@@ -81,19 +81,19 @@ async fn a_delete_job_waits_for_maintenance_and_fires_when_it_has_ended() {
         "it has an end of its own"
     );
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     assert_eq!(blocked(&story), "MaintenanceRunning");
 
     // A world that has not heard of it is no excuse.
     story.forget_job(&path);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "asked live");
 
     story.end(&path, &made(Value::Null), true);
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_none(), "its Job went");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
     let object = story.server.get(PATH).unwrap();
     let full = &object["status"]["full"];
@@ -104,7 +104,7 @@ async fn a_delete_job_waits_for_maintenance_and_fires_when_it_has_ended() {
     let text = story.ctx.metrics.text();
     let line = r#"kopiur_maintenance_last_reclaimed_bytes{repo_kind="Repository",repo_name="nas"} 7"#;
     assert!(text.contains(line), "{text}");
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_none(), "asked once, run once");
 }
 
@@ -112,40 +112,40 @@ async fn a_delete_job_waits_for_maintenance_and_fires_when_it_has_ended() {
 async fn maintenance_waits_for_a_delete_job_and_for_one_that_waits() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().expect("a batch");
     asked(&story, |_| {});
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_none());
     assert_eq!(ready(&story), ("True".into(), "DeletionsRunning".into()));
     story.finish(&path, Some("D"), None);
-    story.pass().await;
-    pass(&story).await;
+    story.reconcile().await;
+    reconcile(&story).await;
     // What was deleted is looked for again first.
     assert_eq!(ready(&story), ("True".into(), "SecondLookDue".into()));
     story.server.edit(&repository_path(), |repository| {
         repository["status"]["catalog"]["secondLookAt"] = Value::Null;
     });
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_some());
 
     // A batch that waits has its turn before the next run.
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     asked(&story, |_| {});
-    pass(&story).await;
+    reconcile(&story).await;
     let (path, _) = run(&story.server).expect("a run");
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(blocked(&story), "MaintenanceRunning");
     story.end(&path, &made(Value::Null), true);
-    pass(&story).await;
+    reconcile(&story).await;
     story.server.edit(PATH, |care| {
         care["metadata"]["annotations"][REQUESTED] = json!("2026-02-01T12:00:00Z")
     });
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_none());
     assert_eq!(ready(&story).1, "DeletionsRunning");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
 }
 
@@ -153,10 +153,10 @@ async fn maintenance_waits_for_a_delete_job_and_for_one_that_waits() {
 async fn nothing_is_freed_while_a_wave_is_held() {
     let story = Story::new(1);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "held");
     asked(&story, |_| {});
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_none());
     assert_eq!(ready(&story), ("False".into(), "MassDeletionHeld".into()));
 }
@@ -180,7 +180,7 @@ async fn one_per_repository_in_its_place_and_only_with_fields_that_have_an_effec
     for (edit, reason) in refused {
         let story = Story::new(10);
         asked(&story, edit);
-        pass(&story).await;
+        reconcile(&story).await;
         assert!(run(&story.server).is_none());
         assert_eq!(ready(&story), ("False".into(), reason.into()));
     }
@@ -191,7 +191,7 @@ async fn one_per_repository_in_its_place_and_only_with_fields_that_have_an_effec
         "name": "older", "namespace": "backup", "uid": "u-older", "creationTimestamp": "2025-01-01T00:00:00Z",
     });
     story.server.put(&PATH.replace("care", "older"), older);
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_none());
     assert_eq!(ready(&story).1, "AnotherMaintenance");
 }
@@ -208,7 +208,7 @@ async fn it_runs_on_a_degraded_repository_and_waits_for_one_that_is_away() {
             }]);
         });
         asked(&story, |_| {});
-        pass(&story).await;
+        reconcile(&story).await;
         assert_eq!(run(&story.server).is_some(), runs, "{reason}");
     }
 }
@@ -226,7 +226,7 @@ async fn a_kopia_repository_is_claimed_left_to_its_owner_or_taken_over() {
         asked(&story, |care| {
             care["spec"]["ownership"] = json!({ "owner": "backup/nas", "takeoverPolicy": policy });
         });
-        pass(&story).await;
+        reconcile(&story).await;
         let (path, job) = run(&story.server).expect("a run asks who maintains it");
         let document = job["spec"]["template"]["metadata"]["annotations"].to_string();
         assert!(
@@ -235,7 +235,7 @@ async fn a_kopia_repository_is_claimed_left_to_its_owner_or_taken_over() {
         );
         let answer = json!({ "version": 1, "uniqueId": "id", "result": { "notOwner": { "owner": "they" } } });
         story.end(&path, &answer.to_string(), true);
-        pass(&story).await;
+        reconcile(&story).await;
         assert_eq!(ready(&story), (owned.into(), reason.into()));
         let object = story.server.get(PATH).unwrap();
         assert_eq!(story.condition(&object, "LeaseOwned").0, "False");
@@ -251,12 +251,12 @@ async fn a_kopia_repository_is_claimed_left_to_its_owner_or_taken_over() {
             care["spec"]["ownership"]["takeoverPolicy"] = json!("Force");
             care["metadata"]["annotations"][REQUESTED] = json!("2026-02-01T12:00:00Z");
         });
-        pass(&story).await;
+        reconcile(&story).await;
         let (path, job) = run(&story.server).expect("a run that takes it over");
         let document = job["spec"]["template"]["metadata"]["annotations"].to_string();
         assert!(document.contains(r#"takeOver\":true"#), "{document}");
         story.end(&path, &made(json!("backup/nas")), true);
-        pass(&story).await;
+        reconcile(&story).await;
         let object = story.server.get(PATH).unwrap();
         assert_eq!(story.condition(&object, "LeaseOwned").0, "True");
         assert_eq!(object["status"]["ownership"]["owner"], "backup/nas");
@@ -270,19 +270,19 @@ async fn a_request_that_cannot_be_read_is_told_once_and_a_failure_says_why() {
     asked(&story, |care| {
         care["metadata"]["annotations"][REQUESTED] = json!("soon")
     });
-    pass(&story).await;
+    reconcile(&story).await;
     assert!(run(&story.server).is_none());
     assert_eq!(story.server.writes(&Method::POST, "/events").len(), 1);
     let object = story.server.get(PATH).unwrap();
     assert_eq!(object["status"]["manualRun"]["succeeded"], false);
 
     asked(&story, |_| {});
-    pass(&story).await;
+    reconcile(&story).await;
     let (path, _) = run(&story.server).expect("a run");
     let failure = json!({ "class": "OperationFailed", "message": "the disk is full" });
     let answer = json!({ "version": 1, "uniqueId": "id", "error": failure, "result": "none" });
     story.end(&path, &answer.to_string(), false);
-    pass(&story).await;
+    reconcile(&story).await;
     let object = story.server.get(PATH).unwrap();
     assert_eq!(object["status"]["manualRun"]["message"], "the disk is full");
     assert!(

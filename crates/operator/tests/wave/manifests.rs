@@ -5,8 +5,8 @@
 use crate::cluster_repository::{SHARED, shared};
 use crate::fields::merge;
 use crate::story::{JOBS, Story, snapshot_path};
-use holdfast_operator::protect::{repository as repositories, restore, snapshot};
-use holdfast_operator::world::keys::{ObjectKey, RepositoryKey};
+use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
+use holdfast_operator::controllers::{repository as repositories, restore, snapshot};
 use serde_json::{Value, json};
 
 const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1";
@@ -113,7 +113,7 @@ async fn bootstrap_of(object: Value) -> String {
     let name = object["metadata"]["name"].as_str().unwrap().to_owned();
     let story = described(object);
     let key = RepositoryKey::ClusterRepository { name };
-    repositories::pass(&story.ctx, &key).await.expect("a pass");
+    repositories::reconcile(&story.ctx, &key).await.expect("a pass");
     let mut jobs = story.server.under("/apis/batch/v1/namespaces/backup-system/jobs");
     assert_eq!(jobs.len(), 1, "{jobs:?}");
     reviewed(jobs.remove(0).1)
@@ -136,7 +136,7 @@ async fn backup_to(object: Value) -> String {
     );
     for _ in 0..2 {
         let key = ObjectKey::new("backup", "a");
-        snapshot::pass(&story.ctx, &key).await.expect("a pass");
+        snapshot::reconcile(&story.ctx, &key).await.expect("a pass");
     }
     let job = story.server.get(&format!("{JOBS}/a"));
     reviewed(job.unwrap_or_else(|| panic!("no Job: {:?}", story.server.get(&snapshot_path("a")))))
@@ -234,7 +234,7 @@ async fn a_claim_of_a_storage_class_is_filled_as_root_with_a_copy_of_the_credent
     let passes = async || {
         for _ in 0..6 {
             let key = ObjectKey::new("apps", "wiki");
-            restore::pass(&story.ctx, &key).await.expect("a pass");
+            restore::reconcile(&story.ctx, &key).await.expect("a pass");
         }
     };
     passes().await;

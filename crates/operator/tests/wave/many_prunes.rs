@@ -54,12 +54,13 @@ impl Cluster {
             if !job["status"]["conditions"].is_null() {
                 continue;
             }
-            let lane = job["metadata"]["annotations"]["kopiur.home-operations.com/delete-unique-id"].as_str();
-            *live.entry(lane.unwrap().to_owned()).or_default() += 1;
+            let queue =
+                job["metadata"]["annotations"]["kopiur.home-operations.com/delete-unique-id"].as_str();
+            *live.entry(queue.unwrap().to_owned()).or_default() += 1;
             let uid = job["metadata"]["uid"].as_str().unwrap().to_owned();
             let due = *self.due.entry(uid.clone()).or_insert_with(|| {
                 self.begun += 1;
-                *self.connects.entry(lane.unwrap().to_owned()).or_default() += 1;
+                *self.connects.entry(queue.unwrap().to_owned()).or_default() += 1;
                 now + Duration::from_secs(1) + CONNECT
             });
             if due > now {
@@ -87,8 +88,8 @@ impl Cluster {
                 job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
             });
         }
-        for (lane, live) in live {
-            let most = self.most.entry(lane).or_default();
+        for (queue, live) in live {
+            let most = self.most.entry(queue).or_default();
             *most = live.max(*most);
         }
         if self.single_done.is_none() && !objects.by_path.contains_key(&snapshot_path("single")) {

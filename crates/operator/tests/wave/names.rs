@@ -3,8 +3,8 @@
 
 use crate::cluster_repository::{SHARED, shared};
 use crate::story::{Story, repository_path, snapshot_path};
-use holdfast_operator::protect::policy;
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::policy;
 use serde_json::{Value, json};
 
 const ALLOW: &str = "kopiur.home-operations.com/allow-identity-change";
@@ -19,7 +19,7 @@ impl Story {
     async fn judged(&self, namespace: &str, name: &str) -> Value {
         let key = ObjectKey::new(namespace, name);
         for _ in 0..2 {
-            policy::pass(&self.ctx, &key).await.expect("a pass");
+            policy::reconcile(&self.ctx, &key).await.expect("a pass");
         }
         self.server.get(&policy_in(namespace, name)).unwrap()
     }

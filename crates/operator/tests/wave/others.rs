@@ -4,11 +4,11 @@
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::SnapshotSchedule;
+use holdfast_operator::cache::keys::RepositoryKey;
+use holdfast_operator::cache::views::JobView;
+use holdfast_operator::cache::{Change, Observed};
+use holdfast_operator::controllers::repository;
 use holdfast_operator::jobs::outcome::{self, Read};
-use holdfast_operator::protect::repository;
-use holdfast_operator::world::keys::RepositoryKey;
-use holdfast_operator::world::views::JobView;
-use holdfast_operator::world::{Change, Observed};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -25,7 +25,7 @@ async fn what_was_proven_deleted_is_released_as_deleted_even_without_its_job() {
     story.server.edit(&snapshot_path("a"), |s| {
         s["status"]["deletion"] = json!({ "job": "snapdel-nas-1", "outcome": "Deleted" });
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert!(story.server.writes(&Method::POST, "/events").is_empty());
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
@@ -39,7 +39,7 @@ async fn a_finalizer_that_a_webhook_refuses_to_let_go_keeps_no_other_waiting() {
     story
         .server
         .on_write(|write, _| (write.path == snapshot_path("a")).then_some(StatusCode::FORBIDDEN));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_some());
     assert!(story.job().is_some(), "b rides");
 }
@@ -56,7 +56,7 @@ async fn a_status_that_is_refused_keeps_no_other_from_riding_or_being_held() {
                 .contains("snapshots/a/status")
                 .then_some(StatusCode::UNPROCESSABLE_ENTITY)
         });
-        story.pass().await;
+        story.reconcile().await;
         if held {
             let b = story.server.get(&snapshot_path("b")).unwrap();
             assert_eq!(story.condition(&b, "DeletionHeld").0, "True");
@@ -75,7 +75,7 @@ async fn a_status_that_is_refused_keeps_no_other_from_riding_or_being_held() {
 async fn a_pod_that_does_not_end_is_named_in_a_condition() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     story.server.remove(&path);
     let pod = "/api/v1/namespaces/backup/pods/left";
@@ -91,7 +91,7 @@ async fn a_pod_that_does_not_end_is_named_in_a_condition() {
             "status": { "phase": "Running" },
         }),
     );
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let repository = story.server.get(&repository_path()).unwrap();
     let (status, reason, message) = story.condition(&repository, "DeletionJobsFailing");
@@ -105,9 +105,9 @@ async fn a_schedule_that_only_the_cache_lost_is_not_told_to_be_gone() {
     let path = story.schedule("nightly", "sched");
     let schedule: SnapshotSchedule = serde_json::from_value(story.server.get(&path).unwrap()).unwrap();
     let gone = Change::Gone(Observed::Schedule(Box::new(schedule)));
-    story.ctx.world.apply(gone, Timestamp::now());
+    story.ctx.cache.apply(gone, Timestamp::now());
     story.snapshot("a", owned_by("sched"));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.writes(&Method::POST, "/events").is_empty());
     assert!(story.job().is_some(), "its owner is alive: deleted by hand");
 }
@@ -116,7 +116,7 @@ async fn a_schedule_that_only_the_cache_lost_is_not_told_to_be_gone() {
 async fn one_without_a_pin_is_bound_to_the_repository_that_its_job_works_on() {
     let story = Story::new(10);
     let policy = story.unpinned("a");
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["resolved"]["repository"]["name"], "nas");
@@ -132,7 +132,7 @@ async fn one_without_a_pin_is_bound_to_the_repository_that_its_job_works_on() {
     story.pass_unresolved().await;
     assert!(story.server.get(&snapshot_path("a")).is_some());
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert!(story.server.writes(&Method::POST, "/events").is_empty());
 }
@@ -177,12 +177,12 @@ async fn a_job_that_a_quota_refuses_is_the_repositorys_trouble_in_the_servers_wo
         story.server.on_write(move |write, _| {
             (write.method == Method::POST && write.path.contains(refused)).then_some(StatusCode::FORBIDDEN)
         });
-        story.pass().await;
+        story.reconcile().await;
         let repository = story.server.get(&repository_path()).unwrap();
         let (_, reason, message) = story.condition(&repository, "DeletionJobsFailing");
         assert_eq!(reason, "JobRefused");
         assert!(message.contains("refused by the test"), "{message}");
-        story.pass().await;
+        story.reconcile().await;
         let a = story.server.get(&snapshot_path("a")).unwrap();
         assert_eq!(story.condition(&a, "DeletionBlocked").1, "RepositoryBackingOff");
     }
@@ -193,7 +193,7 @@ async fn a_job_that_a_quota_refuses_is_the_repositorys_trouble_in_the_servers_wo
 async fn a_job_that_only_a_claim_names_still_decides_without_a_repository_object() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.forget_job(&path);
     story.server.remove(&repository_path());
@@ -211,14 +211,14 @@ async fn the_gauges_of_a_repository_object_go_with_it() {
     for name in ["a", "b"] {
         story.snapshot(name, json!({}));
     }
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.ctx.metrics.text().contains("repo_name=\"nas\""));
     story.server.remove(&repository_path());
     let key = RepositoryKey::Repository {
         namespace: "backup".to_owned(),
         name: "nas".to_owned(),
     };
-    repository::pass(&story.ctx, &key).await.unwrap();
+    repository::reconcile(&story.ctx, &key).await.unwrap();
     assert!(!story.ctx.metrics.text().contains("repo_name=\"nas\""));
 }
 
@@ -247,12 +247,12 @@ impl Story {
 async fn one_that_was_never_recorded_to_be_here_is_not_told_to_be_deleted_because_it_is_absent() {
     let story = Story::new(10);
     story.unpinned("a");
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     let document = crate::work_document(&job);
     assert!(document["operation"]["deleteBatch"]["members"][0]["seenHere"].is_null());
     story.finish(&path, Some("N"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "reaped");
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["deletion"]["outcome"], "NeverSeenHere");
@@ -260,7 +260,7 @@ async fn one_that_was_never_recorded_to_be_here_is_not_told_to_be_deleted_becaus
     let memory = &story.memories()[0].1;
     assert!(!memory.to_string().contains("confirmedAt"), "{memory}");
     // Let go as one whose repository nobody knows, with a warning; no Job is tried again.
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1);
     let events = story.server.writes(&Method::POST, "/events");
@@ -280,7 +280,7 @@ async fn one_that_recorded_its_repository_is_told_to_be_seen_here() {
     story.server.edit(&snapshot_path("a"), |s| {
         s["status"]["resolved"]["uniqueId"] = json!("id");
     });
-    story.pass().await;
+    story.reconcile().await;
     let document = crate::work_document(&story.job().unwrap().1);
     assert_eq!(
         document["operation"]["deleteBatch"]["members"][0]["seenHere"],
@@ -296,13 +296,13 @@ async fn where_one_without_a_pin_belongs_is_read_live() {
     story
         .server
         .edit_unseen(&policy, |p| p["spec"]["repository"]["name"] = json!("other"));
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 0);
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert!(a["status"]["resolved"].is_null(), "not pinned to the wrong one");
     // It went: nothing fires either.
     story.server.remove_unseen(&policy);
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 0);
 }
 
@@ -330,7 +330,7 @@ async fn a_watch_that_hangs_in_the_middle_of_a_mass_deletion_fires_nothing() {
     for n in 9..700 {
         story.deleted_unseen(&format!("s{n}"), 3, |_| {});
     }
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let claimed = |n: usize| {
         let s = story.server.get(&snapshot_path(&format!("s{n}"))).unwrap();
@@ -353,7 +353,7 @@ async fn an_unseen_deletion_in_another_repository_stops_nobody() {
     story.deleted_unseen("released", 1, |s| {
         s["metadata"]["finalizers"] = json!(["their/own"])
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
 }
 
@@ -370,7 +370,7 @@ async fn a_deletion_that_the_watch_delivers_a_moment_later_is_counted() {
     });
     passed.unwrap();
     assert!(story.job().is_none());
-    story.pass().await;
+    story.reconcile().await;
     let s0 = story.server.get(&snapshot_path("s0")).unwrap();
     assert_eq!(story.condition(&s0, "DeletionHeld").0, "True");
 }

@@ -5,12 +5,12 @@ use crate::projection::consenting;
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
-use holdfast_operator::protect::catalog::arrived;
-use holdfast_operator::protect::catalog::due::Request;
-use holdfast_operator::protect::snapshot;
-use holdfast_operator::protect::wave::is_deleting;
-use holdfast_operator::world::keys::ObjectKey;
-use holdfast_operator::world::views::RepositoryView;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::controllers::catalog::arrived;
+use holdfast_operator::controllers::catalog::due::Request;
+use holdfast_operator::controllers::deletion::is_deleting;
+use holdfast_operator::controllers::snapshot;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -220,7 +220,7 @@ async fn a_failure_is_counted_once_and_waited_after_and_a_result_outlives_a_cras
         hit.then_some(StatusCode::INTERNAL_SERVER_ERROR)
     });
     let key = ObjectKey::new("backup", "a");
-    assert!(snapshot::pass(&story.ctx, &key).await.is_err());
+    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
     assert!(job(&story).is_some(), "the only copy of the result stays");
     let story = story.restarted();
     story.run_pass("a").await;
@@ -263,14 +263,14 @@ async fn what_stands_on_a_snapshot_whose_new_id_was_lost_waits_for_a_listing() {
         assert_eq!(said(&story, "a"), is("False", "PinJobFailed"));
         assert!(is_scan_due(&story), "a listing is asked for: {message}");
         story.pruned("b", "id-a");
-        story.pass().await;
+        story.reconcile().await;
         assert!(story.job().is_none(), "id-a may not be there any more");
         assert!(
             story.server.get(&snapshot_path("b")).is_some(),
             "and it is not void either"
         );
         scan(&story, before, &[listed("id-a", false, false)]).await;
-        story.pass().await;
+        story.reconcile().await;
         assert!(
             story.job().is_none(),
             "it ended since, and may have read before the mover wrote"
@@ -295,7 +295,7 @@ async fn a_listing_that_came_while_a_pin_job_was_at_work_ends_no_doubt() {
     story.end(&path, &fails(None), false);
     story.run_pass("a").await;
     story.pruned("b", "id-a");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "nobody was told of id-new");
     assert!(is_scan_due(&story), "the next one tells");
 }
@@ -307,18 +307,18 @@ async fn a_prune_that_waits_for_what_a_pin_left_does_not_keep_that_pin_waiting()
     let path = started(&story, "a").await;
     story.pruned("b", "id-a");
     // The lane learns of the pin Job as it is about to fire, and records that it waits.
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     assert!(is_deleting(&story.ctx, "id").await.unwrap());
     story.end(&path, "", false);
     story.run_pass("a").await;
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "id-a is in doubt");
     assert!(!is_deleting(&story.ctx, "id").await.unwrap());
     let path = again(&story, "a").await;
     story.end(&path, &answer("a", "id-a", true, true), true);
     story.run_pass("a").await;
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some(), "the doubt has ended");
 }
 
@@ -434,20 +434,20 @@ async fn a_delete_job_waits_for_a_pin_job_and_finds_the_snapshot_whatever_its_re
     live(&story, "a", wanted);
     let path = started(&story, "a").await;
     delete(&story, "a");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(story.condition(&a, "DeletionBlocked").1, "MaintenanceRunning");
     // A world that has not heard of it is no excuse.
     story.forget_job(&path);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "asked live");
 
     // It wrote a new id, which nobody records any more.
     story.end(&path, &answer("a", "id-new", true, true), true);
     story.run_pass("a").await;
     assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
-    story.pass().await;
+    story.reconcile().await;
     let (path, batch) = story.job().expect("it is no backup that would be read first");
     let text = &batch["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
     let document: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
@@ -458,7 +458,7 @@ async fn a_delete_job_waits_for_a_pin_job_and_finds_the_snapshot_whatever_its_re
         (&json!("id-a"), &json!(START))
     );
     story.finish(&path, Some("S"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(
         story.server.get(&snapshot_path("a")).is_some(),
         "still listed under the other id: not released"
@@ -469,7 +469,7 @@ async fn a_delete_job_waits_for_a_pin_job_and_finds_the_snapshot_whatever_its_re
 async fn a_pin_waits_for_a_delete_job_and_for_another_pin_and_is_not_begun_on_what_is_deleted() {
     let story = Story::new(10);
     story.snapshot("gone", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (batch, _) = story.job().expect("a batch");
     live(&story, "a", wanted);
     story.run_pass("a").await;
@@ -477,14 +477,14 @@ async fn a_pin_waits_for_a_delete_job_and_for_another_pin_and_is_not_begun_on_wh
     assert!(job(&story).is_none());
     assert_eq!(said(&story, "a"), is("False", "DeletionsRunning"));
     story.finish(&batch, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
 
     // Deleted a moment ago, and the watch has not told.
     story.server.edit_unseen(&snapshot_path("a"), |s| {
         s["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     });
     let key = ObjectKey::new("backup", "a");
-    assert!(snapshot::pass(&story.ctx, &key).await.is_err());
+    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
     assert!(job(&story).is_none());
 
     live(&story, "b", wanted);
@@ -590,7 +590,7 @@ async fn what_was_pinned_with_the_repositorys_own_program_is_known_under_its_new
     assert!(a["spec"]["pin"].is_null(), "what a person wants is theirs to say");
     story.run_pass("a").await;
     assert!(job(&story).is_none(), "and nobody takes it back");
-    let seen = story.ctx.world.snapshot(&ObjectKey::new("backup", "a")).unwrap();
+    let seen = story.ctx.cache.snapshot(&ObjectKey::new("backup", "a")).unwrap();
     assert!(seen.is_kept_by_pin());
     assert_eq!(snapshots(&story), 1, "no row of it");
 
@@ -649,15 +649,15 @@ async fn a_prune_of_what_is_pinned_in_the_repository_is_void_and_its_data_stays(
     let story = Story::new(10);
     story.kept("k1");
     story.pruned("a", "id-k1");
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().expect("nobody has heard of the pin");
     story.finish(&path, Some("P"), None);
-    story.pass().await;
+    story.reconcile().await;
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["deletion"]["outcome"], "PruneUnjustified");
     let k1 = story.server.get(&snapshot_path("k1")).unwrap();
     assert!(k1["status"]["conditions"].is_null(), "nothing vanished");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
     assert_eq!(
         story.server.writes(&Method::POST, JOBS).len(),

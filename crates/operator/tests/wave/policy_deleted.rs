@@ -2,8 +2,8 @@
 
 use crate::story::{JOBS, Story, snapshot_path};
 use axum::http::Method;
-use holdfast_operator::protect::policy;
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::policy;
 use serde_json::{Value, json};
 
 const BY: &str = "kopiur.home-operations.com/pruned-by";
@@ -48,7 +48,7 @@ impl Story {
     }
 
     async fn policy_pass(&self) {
-        policy::pass(&self.ctx, &ObjectKey::new("backup", "p"))
+        policy::reconcile(&self.ctx, &ObjectKey::new("backup", "p"))
             .await
             .expect("a pass");
     }
@@ -91,7 +91,7 @@ async fn by_default_the_children_go_and_their_data_stays_with_a_warning_each() {
         assert_eq!(c0["metadata"]["annotations"][BY], "policy-cascade");
         story.policy_pass().await;
         assert!(story.server.get(&policy_path()).is_none(), "{word:?}");
-        story.pass().await;
+        story.reconcile().await;
         assert!(story.server.get(&snapshot_path("c0")).is_none());
         assert!(story.server.writes(&Method::POST, JOBS).is_empty());
         let events = story.server.writes(&Method::POST, "/events");
@@ -108,7 +108,7 @@ async fn with_delete_the_breaker_counts_them_and_a_held_one_keeps_no_policy() {
         story.server.get(&policy_path()).is_none(),
         "not kept by held children"
     );
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
     let c0 = story.server.get(&snapshot_path("c0")).unwrap();
     assert_eq!(c0["metadata"]["annotations"][BY], Value::Null);
@@ -144,7 +144,7 @@ async fn a_stamp_that_was_left_on_a_child_does_not_take_it_past_the_breaker() {
         }),
     );
     story.policy_pass().await;
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
     let s0 = story.server.get(&snapshot_path("s0")).unwrap();
     assert_eq!(story.condition(&s0, "DeletionHeld").0, "True");

@@ -3,8 +3,8 @@
 use crate::cluster_repository::{SHARED, shared};
 use crate::story::{JOBS, Story, snapshot_path};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::protect::{restore, snapshot};
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::{restore, snapshot};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ impl Story {
     pub async fn runs(&self, name: &str) {
         for _ in 0..2 {
             let key = ObjectKey::new("backup", name);
-            snapshot::pass(&self.ctx, &key).await.expect("a pass");
+            snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
         }
     }
 
@@ -469,7 +469,7 @@ async fn a_snapshot_is_deleted_after_the_policy_that_projected_its_credentials_i
     story.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["deletionTimestamp"] = json!(deleted.to_string());
     });
-    story.pass().await;
+    story.reconcile().await;
     let jobs = story
         .server
         .under("/apis/batch/v1/namespaces/holdfast-system/jobs");
@@ -478,7 +478,7 @@ async fn a_snapshot_is_deleted_after_the_policy_that_projected_its_credentials_i
     assert!(job.to_string().contains("\"secretName\":\"key\""));
     assert!(story.copies().is_empty());
     story.finish(path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none(), "released");
 }
 
@@ -508,7 +508,7 @@ pub fn restoring(story: &Story) -> String {
 pub async fn restores(story: &Story) {
     for _ in 0..3 {
         let key = ObjectKey::new("backup", "back");
-        restore::pass(&story.ctx, &key).await.expect("a pass");
+        restore::reconcile(&story.ctx, &key).await.expect("a pass");
     }
 }
 

@@ -3,8 +3,8 @@
 use crate::cluster_repository::{SHARED, shared};
 use crate::story::{Story, repository_path};
 use axum::http::Method;
-use holdfast_operator::protect::repository;
-use holdfast_operator::world::keys::RepositoryKey;
+use holdfast_operator::cache::keys::RepositoryKey;
+use holdfast_operator::controllers::repository;
 use serde_json::{Value, json};
 
 const IN_BACKUP: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/maintenances";
@@ -17,10 +17,10 @@ fn nas() -> RepositoryKey {
     }
 }
 
-async fn pass(story: &Story, key: &RepositoryKey) {
+async fn reconcile(story: &Story, key: &RepositoryKey) {
     // What was made is seen by the next one.
     for _ in 0..3 {
-        repository::pass(&story.ctx, key).await.expect("a pass");
+        repository::reconcile(&story.ctx, key).await.expect("a pass");
     }
 }
 
@@ -56,7 +56,7 @@ fn says(story: &Story, status: &str, reason: &str) {
 #[tokio::test]
 async fn a_repository_that_says_nothing_is_maintained_by_one_that_goes_with_it() {
     let story = kopia(Value::Null);
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     let made = there(&story);
     assert_eq!(made.len(), 1);
     let meta = &made[0]["metadata"];
@@ -75,7 +75,7 @@ async fn a_repository_that_says_nothing_is_maintained_by_one_that_goes_with_it()
     );
 
     let writes = story.server.writes(&Method::PATCH, "/maintenances/").len();
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert_eq!(there(&story), made);
     assert_eq!(
         story.server.writes(&Method::PATCH, "/maintenances/").len(),
@@ -87,7 +87,7 @@ async fn a_repository_that_says_nothing_is_maintained_by_one_that_goes_with_it()
 #[tokio::test]
 async fn what_a_repository_says_of_its_maintenance_reaches_ours_and_an_edit_too() {
     let story = kopia(Value::Null);
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     let whole = json!({
         "schedule": {
             "quick": { "cron": "0 * * * *", "jitter": "10m" },
@@ -101,7 +101,7 @@ async fn what_a_repository_says_of_its_maintenance_reaches_ours_and_an_edit_too(
     story
         .server
         .edit(&repository_path(), |r| r["spec"]["maintenance"] = whole.clone());
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     let spec = there(&story)[0]["spec"].clone();
     assert_eq!(spec["schedule"], whole["schedule"]);
     assert_eq!(spec["failurePolicy"], whole["failurePolicy"]);
@@ -110,7 +110,7 @@ async fn what_a_repository_says_of_its_maintenance_reaches_ours_and_an_edit_too(
     // Somebody edits ours: it says again what the repository says.
     let path = format!("{IN_BACKUP}/holdfast-nas");
     story.server.edit(&path, |m| m["spec"]["schedule"] = Value::Null);
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert_eq!(there(&story)[0]["spec"], spec);
 
     // Where it says no jitter and no time zone itself, those of the schedules count.
@@ -118,7 +118,7 @@ async fn what_a_repository_says_of_its_maintenance_reaches_ours_and_an_edit_too(
         r["spec"]["maintenance"] = json!({ "schedule": { "quick": { "cron": "0 * * * *" } } });
         r["spec"]["scheduleDefaults"] = json!({ "timezone": "Europe/Oslo", "jitter": "5m" });
     });
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert_eq!(
         there(&story)[0]["spec"],
         json!({
@@ -134,7 +134,7 @@ async fn what_a_repository_says_of_its_maintenance_reaches_ours_and_an_edit_too(
     story.server.edit(&repository_path(), |r| {
         r["spec"]["maintenance"] = json!({ "enabled": false });
     });
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert!(there(&story).is_empty(), "disabled, ours goes");
     says(&story, "False", "MaintenanceDisabled");
 }
@@ -142,7 +142,7 @@ async fn what_a_repository_says_of_its_maintenance_reaches_ours_and_an_edit_too(
 #[tokio::test]
 async fn the_maintenance_that_people_made_stays_and_ours_goes() {
     let story = kopia(Value::Null);
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     let theirs = format!("{IN_BACKUP}/care");
     story.server.put(
         &theirs,
@@ -153,14 +153,14 @@ async fn the_maintenance_that_people_made_stays_and_ours_goes() {
         }),
     );
     let before = story.server.get(&theirs);
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert_eq!(there(&story).len(), 1);
     assert_eq!(story.server.get(&theirs), before);
     says(&story, "True", "MaintenanceConfigured");
     story.server.edit(&repository_path(), |r| {
         r["spec"]["maintenance"] = json!({ "enabled": false });
     });
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert_eq!(story.server.get(&theirs), before);
 
     // It goes, and ours is made again.
@@ -168,27 +168,27 @@ async fn the_maintenance_that_people_made_stays_and_ours_goes() {
         .server
         .edit(&repository_path(), |r| r["spec"]["maintenance"] = json!({}));
     story.server.remove(&theirs);
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert_eq!(there(&story)[0]["metadata"]["name"], "holdfast-nas");
 }
 
 #[tokio::test]
 async fn without_a_record_of_who_maintains_it_a_repository_has_to_ask() {
     let story = Story::new(10);
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert!(there(&story).is_empty());
     says(&story, "False", "MaintenanceNotConfigured");
     story.server.edit(&repository_path(), |r| {
         r["spec"]["maintenance"] = json!({ "enabled": true })
     });
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert_eq!(there(&story).len(), 1);
 }
 
 #[tokio::test]
 async fn it_is_made_where_movers_run_and_nowhere_else() {
     let story = kopia(json!({ "namespace": "elsewhere" }));
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     assert!(there(&story).is_empty());
     says(&story, "False", "MaintenanceNamespaceUnresolved");
 
@@ -205,7 +205,7 @@ async fn it_is_made_where_movers_run_and_nowhere_else() {
             r["spec"]["engine"] = json!("Kopia");
             r["spec"]["maintenance"] = json!({ "namespace": namespace });
         });
-        pass(&story, &key).await;
+        reconcile(&story, &key).await;
         assert!(there(&story).is_empty());
         let ours = story.server.under(OURS);
         assert_eq!(!ours.is_empty(), made, "{namespace}");
@@ -251,7 +251,7 @@ async fn a_job_that_only_bears_the_labels_tells_nothing_of_a_repository() {
         let path = format!("/apis/batch/v1/namespaces/{namespace}/jobs/{name}");
         story.server.put(&path, forged(namespace, name));
         story.end(&path, &message.to_string(), true);
-        pass(&story, &nas()).await;
+        reconcile(&story, &nas()).await;
         let status = story.server.get(&repository_path()).unwrap()["status"].clone();
         assert!(status["uniqueId"].is_null(), "{namespace}/{name}: {status}");
     }
@@ -270,7 +270,7 @@ async fn two_objects_over_one_repository_have_one_maintenance() {
         name: "again".to_owned(),
     };
     for key in [nas(), again.clone(), nas(), again] {
-        pass(&story, &key).await;
+        reconcile(&story, &key).await;
     }
     assert_eq!(there(&story).len(), 1);
     for path in [repository_path(), repository_path().replace("nas", "again")] {
@@ -285,6 +285,6 @@ async fn one_that_the_api_server_does_not_take_is_said_in_the_condition() {
         (write.method == Method::POST && write.path.ends_with("/maintenances"))
             .then_some(axum::http::StatusCode::FORBIDDEN)
     });
-    pass(&story, &nas()).await;
+    reconcile(&story, &nas()).await;
     says(&story, "False", "MaintenanceApplyFailed");
 }

@@ -2,8 +2,8 @@
 
 use crate::story::{JOBS, Story, snapshot_path};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::protect::policy;
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::policy;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -70,7 +70,7 @@ async fn what_was_kept_travels_once_for_all_and_external_members_need_none() {
     story.pruned("a", "id-k1,id-k2");
     story.pruned("b", "id-k1,id-k2");
     story.snapshot("c", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let batch = story.batch();
     assert_eq!(batch["kept"], json!([["id-k1", "id-k2"]]));
     let groups: Vec<&Value> = batch["members"]
@@ -96,7 +96,7 @@ async fn the_mover_is_told_what_living_objects_record_of_the_same_run() {
     story
         .server
         .edit(&snapshot_path("a"), |s| s["status"]["timing"] = began(1));
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.batch()["others"], json!(["id-twin"]));
 }
 
@@ -109,7 +109,7 @@ async fn what_was_kept_and_deleted_since_does_not_stop_a_prune() {
     story.pruned("k1", "id-k2");
     // An older operator wrote no ids: what is kept now stands in.
     story.pruned("b", "");
-    story.pass().await;
+    story.reconcile().await;
     let batch = story.batch();
     assert_eq!(batch["kept"], json!([["id-k2"]]));
     assert!(
@@ -128,9 +128,9 @@ async fn a_prune_whose_kept_snapshot_vanished_is_void_and_its_data_stays() {
     story.kept("k2");
     story.pruned("a", "id-k1,id-k2");
     story.pruned("b", "id-k2");
-    story.pass().await;
+    story.reconcile().await;
     story.finish_missing("VD", &["id-k1"]);
-    story.pass().await;
+    story.reconcile().await;
     let k1 = story.server.get(&snapshot_path("k1")).unwrap();
     assert_eq!(story.condition(&k1, "Vanished").0, "True");
     assert!(k1["metadata"]["deletionTimestamp"].is_null());
@@ -139,7 +139,7 @@ async fn a_prune_whose_kept_snapshot_vanished_is_void_and_its_data_stays() {
     assert!(story.server.get(&snapshot_path("b")).is_none(), "b went");
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["deletion"]["outcome"], "PruneUnjustified");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
     assert_eq!(
         story.server.writes(&Method::POST, JOBS).len(),
@@ -158,16 +158,16 @@ async fn a_lane_does_not_wait_for_a_vanished_snapshot_whose_status_is_refused() 
     let story = Story::new(10);
     story.kept("k1");
     story.pruned("a", "id-k1");
-    story.pass().await;
+    story.reconcile().await;
     story.finish_missing("V", &["id-k1"]);
     story.server.on_write(|write, _| {
         let refused = write.path.ends_with("snapshots/k1/status");
         refused.then_some(StatusCode::FORBIDDEN)
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "reaped");
     assert_eq!(story.told("SnapshotVanished").len(), 1);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
     assert_eq!(story.told("SnapshotPruneVoid").len(), 1, "without deleting");
 }
@@ -185,11 +185,11 @@ async fn what_is_known_to_have_vanished_voids_a_prune_before_any_job() {
     });
     story.pruned("a", "id-k1,id-k2");
     story.pruned("b", "id-k2");
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().unwrap();
     let riding = &job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"];
     assert_eq!(riding, "u-b");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert_eq!(story.told("SnapshotPruneVoid").len(), 1);
 }
@@ -198,8 +198,8 @@ async fn what_is_known_to_have_vanished_voids_a_prune_before_any_job() {
 async fn the_last_one_of_a_source_is_never_pruned() {
     let story = Story::new(10);
     story.pruned("a", "id-gone");
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert_eq!(story.told("SnapshotPruneVoid").len(), 1);
@@ -211,18 +211,18 @@ async fn a_missing_id_that_nobody_records_any_more_is_no_reason_to_give_up() {
     story.kept("k1");
     story.kept("k2");
     story.pruned("a", "id-k1,id-k2");
-    story.pass().await;
+    story.reconcile().await;
     // A person deletes k1 and its data by hand while the Job runs.
     story.server.remove(&snapshot_path("k1"));
     story.finish_missing("V", &["id-k1"]);
-    story.pass().await;
+    story.reconcile().await;
     let a = story.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["deletion"]["attempts"], 1);
     assert_eq!(a["status"]["deletion"]["outcome"], "KeptSnapshotMissing");
     story.server.edit(&snapshot_path("a"), |s| {
         s["status"]["deletion"]["nextAttemptAt"] = Value::Null;
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.batch()["kept"], json!([["id-k2"]]));
 }
 
@@ -231,7 +231,7 @@ async fn a_crash_after_the_mark_and_before_the_record_comes_to_the_same_end() {
     let story = Story::new(10);
     story.kept("k1");
     story.pruned("a", "id-k1");
-    story.pass().await;
+    story.reconcile().await;
     story.finish_missing("V", &["id-k1"]);
     let mut died = false;
     story.server.on_write(move |write, _| {
@@ -243,8 +243,8 @@ async fn a_crash_after_the_mark_and_before_the_record_comes_to_the_same_end() {
     let k1 = story.server.get(&snapshot_path("k1")).unwrap();
     assert_eq!(story.condition(&k1, "Vanished").0, "True");
     assert!(story.job().is_some(), "the only copy of the result stays");
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1);
     assert_eq!(story.told("SnapshotVanished").len(), 1);
@@ -264,7 +264,7 @@ async fn a_batch_is_cut_to_what_fits_with_what_its_prunes_stand_on() {
         }
         story.pruned(&format!("s{n:03}"), &kept.join(","));
     }
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().unwrap();
     let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
     let bytes = text.as_str().unwrap().len();
@@ -299,7 +299,7 @@ impl Story {
 
     pub async fn retention(&self) {
         let key = ObjectKey::new("backup", "p");
-        policy::pass(&self.ctx, &key).await.expect("a pass");
+        policy::reconcile(&self.ctx, &key).await.expect("a pass");
     }
 
     pub fn stamped(&self) -> usize {
@@ -465,7 +465,7 @@ async fn an_edit_while_many_are_being_pruned_counts_for_the_rest() {
     });
     let key = ObjectKey::new("backup", "p");
     // Its report conflicts with the edit, or it looks again: the next pass judges anew either way.
-    let _ = policy::pass(&story.ctx, &key).await;
+    let _ = policy::reconcile(&story.ctx, &key).await;
     assert_eq!(story.stamped(), 50, "of 120");
 }
 
@@ -526,7 +526,7 @@ async fn a_prune_that_another_operator_began_is_stamped_anew_and_is_not_held() {
     }
     assert_eq!(story.annotation("newest", AT), Value::Null);
     assert_eq!(story.annotation("by-hand", AT), Value::Null);
-    story.pass().await;
+    story.reconcile().await;
     let (_, job) = story.job().unwrap();
     let members = &job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"];
     // Four are pending and the threshold is three: two of them do not count.
@@ -540,7 +540,7 @@ async fn a_held_one_is_not_stamped_anew_and_a_stamp_that_somebody_else_dated_cou
     for name in ["old1", "old2"] {
         story.begun_elsewhere(name, 50);
     }
-    story.pass().await;
+    story.reconcile().await;
     let held = story.server.get(&snapshot_path("old1")).unwrap();
     assert_eq!(story.condition(&held, "DeletionHeld").0, "True");
     story.policy(1, 1);
@@ -557,7 +557,7 @@ async fn a_held_one_is_not_stamped_anew_and_a_stamp_that_somebody_else_dated_cou
             s["metadata"]["annotations"][AT] = json!(Timestamp::now().to_string());
         });
     }
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
 }
 

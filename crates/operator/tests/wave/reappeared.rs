@@ -3,10 +3,10 @@
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
-use holdfast_operator::protect::catalog::arrived;
-use holdfast_operator::protect::catalog::due::Request;
-use holdfast_operator::protect::wave::tidy::tidy;
-use holdfast_operator::world::views::RepositoryView;
+use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::controllers::catalog::arrived;
+use holdfast_operator::controllers::catalog::due::Request;
+use holdfast_operator::controllers::deletion::tidy::tidy;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -69,11 +69,11 @@ async fn deleted(threshold: u32, count: usize) -> (Story, Vec<String>) {
     for name in &names {
         story.snapshot(name, json!({}));
     }
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.finish(&path, Some(&"D".repeat(count)), None);
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     story.server.edit(&repository_path(), |r| {
         r["spec"]["deletionProtection"]["threshold"] = json!(threshold);
@@ -143,7 +143,7 @@ async fn fewer_than_the_threshold_are_deleted_again_counted_and_watched_on() {
             "kopiur_deleted_snapshots_reappeared_total{repo_kind=\"Repository\",repo_name=\"nas\"} 2"
         )
     );
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().expect("a batch of their own");
     assert_eq!(job["metadata"]["annotations"][AGAIN], "true");
     assert_eq!(
@@ -163,29 +163,29 @@ async fn fewer_than_the_threshold_are_deleted_again_counted_and_watched_on() {
     assert!(message.contains("2 snapshots"), "{message}");
     // It is not withdrawn for want of objects, and nothing else fires beside it.
     story.snapshot("late", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
     // One is still there.
     story.finish(&path, Some("DS"), Some("OperationFailed"));
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(reappeared(&story)["count"], 1);
     assert_eq!(reappeared(&story)["attempts"], 1);
     assert!(!reappeared(&story)["nextAttemptAt"].is_null());
-    story.pass().await;
+    story.reconcile().await;
     let (path, job) = story.job().unwrap();
     assert!(
         job["metadata"]["annotations"][AGAIN].is_null(),
         "the lane's own meanwhile"
     );
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     story.server.edit(&repository_path(), |r| {
         r["status"]["deletionProtection"]["reappeared"]["nextAttemptAt"] = Value::Null;
     });
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert!(reappeared(&story).is_null());
     let (status, reason, _) = story.condition(&repository(&story), "DeletedSnapshotsReappeared");
     assert_eq!((status.as_str(), reason.as_str()), ("False", "DeletedAgain"));
@@ -198,8 +198,8 @@ async fn fewer_than_the_threshold_are_deleted_again_counted_and_watched_on() {
 async fn at_the_threshold_they_are_held_until_a_person_says_so() {
     let (story, names) = deleted(10, 12).await;
     look(&story, &names).await;
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "someone may have rolled the bucket back");
     let (status, reason, message) = story.condition(&repository(&story), "DeletedSnapshotsReappeared");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
@@ -216,7 +216,7 @@ async fn at_the_threshold_they_are_held_until_a_person_says_so() {
     assert_eq!(told.len(), 1, "once");
     // Fewer are left of them: the hold latches.
     look(&story, &names[..3]).await;
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     assert_eq!(reappeared(&story)["held"], true);
     // An acknowledgement from before they were found covers none of them.
@@ -224,8 +224,8 @@ async fn at_the_threshold_they_are_held_until_a_person_says_so() {
     story.server.edit(&repository_path(), |r| {
         r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] = json!(old);
     });
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let (_, _, message) = story.condition(&repository(&story), "DeletedSnapshotsReappeared");
     let value = message.split("allow-mass-deletion=\"").nth(1).unwrap();
@@ -233,8 +233,8 @@ async fn at_the_threshold_they_are_held_until_a_person_says_so() {
     story.server.edit(&repository_path(), |r| {
         r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] = json!(value);
     });
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(story.job().is_some(), "recorded, then in force");
 }
 
@@ -261,8 +261,8 @@ async fn an_id_that_an_object_refers_to_is_forgotten() {
     twin["metadata"]["uid"] = json!("u-twin");
     twin["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-s01");
     story.server.objects().put(&snapshot_path("twin"), twin);
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(
         story
             .server
@@ -277,12 +277,12 @@ async fn an_id_that_an_object_refers_to_is_forgotten() {
 async fn what_nobody_remembers_any_more_is_kept_and_a_scan_is_due() {
     let (story, names) = deleted(2, 2).await;
     look(&story, &names).await;
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     for (path, _) in story.server.under(MAPS) {
         story.server.remove(&path);
     }
-    story.pass().await;
+    story.reconcile().await;
     assert!(reappeared(&story).is_null());
     let now = repository(&story);
     assert_eq!(story.condition(&now, "DeletedSnapshotsReappeared").1, "Forgotten");
@@ -302,14 +302,14 @@ const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/holdfast-system/le
 async fn a_lock_that_names_a_job_that_is_gone_is_cleared_by_the_next_pass() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.server.remove(&path);
     // A repository that waits fires nothing, and clears its lock all the same.
     story
         .server
         .edit(&repository_path(), |r| r["spec"]["suspend"] = json!(true));
-    story.pass().await;
+    story.reconcile().await;
     assert!(
         story.lease().unwrap()["metadata"]["annotations"]["kopiur.home-operations.com/lane-job"].is_null()
     );
@@ -385,7 +385,7 @@ async fn a_lane_with_something_to_do_keeps_its_lock() {
     story.server.edit(&repository_path(), |r| {
         r["spec"]["deletionProtection"]["threshold"] = json!(0)
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
     tidy(&story.ctx, Timestamp::now() + SignedDuration::from_hours(2))
         .await
@@ -405,7 +405,7 @@ async fn where_the_memory_of_a_batch_of_theirs_is_refused_the_pass_goes_on_to_it
     story.server.on_write(|write, _| {
         (write.method == Method::POST && write.path.contains("/configmaps")).then_some(StatusCode::FORBIDDEN)
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let after = repository(&story);
     assert_eq!(story.condition(&after, "DeletionJobsFailing").1, "JobRefused");

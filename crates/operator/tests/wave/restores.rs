@@ -2,8 +2,8 @@
 
 use crate::cluster_repository::{SHARED, shared};
 use crate::story::{JOBS, Story, snapshot_path};
-use holdfast_operator::protect::restore;
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::restore;
 use serde_json::{Value, json};
 
 fn policy_path() -> String {
@@ -34,7 +34,7 @@ impl Story {
     async fn looked_for(&self) -> (String, String, bool) {
         let key = ObjectKey::new("backup", "back");
         for _ in 0..3 {
-            restore::pass(&self.ctx, &key).await.expect("a pass");
+            restore::reconcile(&self.ctx, &key).await.expect("a pass");
         }
         let back = self.server.get(&restore_path()).unwrap();
         let (_, reason, message) = self.condition(&back, "Ready");

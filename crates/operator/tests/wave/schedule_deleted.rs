@@ -2,8 +2,8 @@
 
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::protect::schedule;
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::schedule;
 use serde_json::{Value, json};
 
 const FINALIZER: &str = "kopiur.home-operations.com/schedule-cleanup";
@@ -35,7 +35,7 @@ impl Story {
     }
 
     async fn schedule_pass(&self) {
-        schedule::pass(&self.ctx, &ObjectKey::new("backup", "nightly"))
+        schedule::reconcile(&self.ctx, &ObjectKey::new("backup", "nightly"))
             .await
             .expect("a pass");
     }
@@ -82,7 +82,7 @@ async fn a_tightening_edit_wins_over_the_deletion_right_after_it() {
         // The garbage collector comes now.
         story.scheduled(name, "Retain", true);
     }
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
     let events = story.server.writes(&Method::POST, "/events");
@@ -103,7 +103,7 @@ async fn the_lane_asks_the_schedule_that_is_being_deleted_before_its_children_ar
                 s["spec"]["deletion"] = json!({ "onScheduleDelete": "Retain" });
             });
         }
-        story.pass().await;
+        story.reconcile().await;
         assert!(story.server.writes(&Method::POST, JOBS).is_empty(), "{only_live}");
         assert_eq!(story.server.get(&snapshot_path("a")).is_none(), !only_live);
     }
@@ -117,7 +117,7 @@ async fn a_schedule_of_the_same_name_says_nothing_about_the_children_of_the_one_
     story.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["ownerReferences"][0]["uid"] = json!("before");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some(), "its own word was Delete");
 }
 
@@ -135,7 +135,7 @@ async fn a_loosening_edit_reaches_the_children_too_and_the_breaker_counts_them()
         assert_eq!(story.carries(name), "Delete");
         story.scheduled(name, "Delete", true);
     }
-    story.pass().await;
+    story.reconcile().await;
     let repository = story.server.get(&repository_path()).unwrap();
     assert_eq!(story.condition(&repository, "MassDeletionHeld").0, "True");
     assert!(story.job().is_none());
@@ -216,7 +216,7 @@ async fn failed_runs_beyond_the_limit_go_as_our_own_prunes() {
     );
     assert!(annotations["kopiur.home-operations.com/pruned-at"].is_string());
     // Two at once would be held here, were they anybody else's.
-    story.pass().await;
+    story.reconcile().await;
     for path in [repository_path(), snapshot_path("f0"), snapshot_path("f1")] {
         let object = story.server.get(&path).unwrap();
         let said = object["status"]["conditions"].as_array().into_iter().flatten();

@@ -2,8 +2,8 @@
 
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::protect::{policy, schedule, snapshot};
-use holdfast_operator::world::keys::ObjectKey;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::{policy, schedule, snapshot};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -65,7 +65,7 @@ impl Story {
 
     async fn try_schedule(&self) -> Result<(), holdfast_operator::context::Error> {
         let key = ObjectKey::new("backup", "nightly");
-        schedule::pass(&self.ctx, &key).await.map(drop)
+        schedule::reconcile(&self.ctx, &key).await.map(drop)
     }
 
     /// Children of the schedule, those that are being deleted among them.
@@ -213,7 +213,7 @@ async fn a_replaced_run_is_stopped_and_nothing_of_it_is_deleted() {
         assert_eq!(story.told_schedule("ReplacedActiveRun"), 1);
         story.schedule_now().await;
         assert_eq!(story.children().len(), 2, "the new one is replaced by nothing");
-        story.pass().await;
+        story.reconcile().await;
         if !committed {
             assert_eq!(
                 story.server.get(&job).unwrap()["spec"]["suspend"],
@@ -224,8 +224,8 @@ async fn a_replaced_run_is_stopped_and_nothing_of_it_is_deleted() {
                 j["status"] = json!({ "conditions": [{ "type": "Suspended", "status": "True" }] });
             });
         }
-        story.pass().await;
-        story.pass().await;
+        story.reconcile().await;
+        story.reconcile().await;
         assert!(
             story.server.get(&snapshot_path(&old)).is_none(),
             "it goes ({committed})"
@@ -358,7 +358,7 @@ async fn a_tool_that_makes_a_pruned_snapshot_again_makes_no_loop() {
         });
     }
     let key = ObjectKey::new("backup", "p");
-    policy::pass(&story.ctx, &key).await.expect("a pass");
+    policy::reconcile(&story.ctx, &key).await.expect("a pass");
     let one = story.server.get(&snapshot_path("one")).unwrap();
     assert_eq!(one["metadata"]["annotations"][BY], "retention");
     let policy = story.server.get(&format!("{GROUP}/snapshotpolicies/p")).unwrap();
@@ -385,9 +385,9 @@ async fn a_tool_that_makes_a_pruned_snapshot_again_makes_no_loop() {
         }
         let one = ObjectKey::new("backup", "one");
         for _ in 0..3 {
-            snapshot::pass(&story.ctx, &one).await.expect("a pass");
+            snapshot::reconcile(&story.ctx, &one).await.expect("a pass");
         }
-        policy::pass(&story.ctx, &key).await.expect("a pass");
+        policy::reconcile(&story.ctx, &key).await.expect("a pass");
         runs += story.server.writes(&Method::POST, JOBS).len();
     }
     assert_eq!(runs, 0);
@@ -400,7 +400,7 @@ async fn a_tool_that_makes_a_pruned_snapshot_again_makes_no_loop() {
     story.server.edit(&snapshot_path("one"), |s| {
         s["metadata"]["deletionTimestamp"] = json!(due());
     });
-    story.pass().await;
+    story.reconcile().await;
     story.pass_unresolved().await;
     assert!(story.server.get(&snapshot_path("one")).is_none());
     assert!(story.job().is_none());
@@ -447,7 +447,7 @@ async fn an_empty_or_failed_snapshot_can_always_be_deleted() {
                     r["spec"]["deletionProtection"]["threshold"] = json!(10);
                 });
             }
-            story.pass().await;
+            story.reconcile().await;
             let whole = story.server.get(&snapshot_path("whole")).unwrap();
             assert_eq!(story.condition(&whole, kind).0, "True", "{away}");
         }
@@ -458,7 +458,7 @@ async fn an_empty_or_failed_snapshot_can_always_be_deleted() {
                 .edit(&snapshot_path(name), |s| s["status"] = status.clone());
         }
         for _ in 0..2 {
-            story.pass().await;
+            story.reconcile().await;
             story.pass_unresolved().await;
         }
         for (name, _) in &shapes {
@@ -504,8 +504,8 @@ async fn a_policy_that_says_retain_is_obeyed_by_its_schedules_children() {
                 "repository": { "kind": "Repository", "name": "nas", "namespace": "backup" },
             });
         });
-        story.pass().await;
-        story.pass().await;
+        story.reconcile().await;
+        story.reconcile().await;
         assert_eq!(story.job().is_none(), kept, "{says}: {:?}", story.server.get(&at));
         assert_eq!(
             story.server.get(&at).is_none(),

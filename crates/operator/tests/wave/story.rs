@@ -3,8 +3,11 @@
 use crate::server::Server;
 use clap::Parser;
 use futures::future::BoxFuture;
+use holdfast_operator::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
+use holdfast_operator::cache::views::{JobView, RepositoryView};
+use holdfast_operator::cache::{Change, Observed, World};
 use holdfast_operator::context::{Context, Error, Gates, Queues};
-use holdfast_operator::protect::{snapshot, wave};
+use holdfast_operator::controllers::{deletion, snapshot};
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::events::Events;
 use holdfast_operator::runtime::foreign::Foreign;
@@ -14,9 +17,6 @@ use holdfast_operator::runtime::queue::Next;
 use holdfast_operator::runtime::results::Results;
 use holdfast_operator::runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
 use holdfast_operator::settings::Settings;
-use holdfast_operator::world::keys::{LaneKey, ObjectKey, RepositoryKey};
-use holdfast_operator::world::views::{JobView, RepositoryView};
-use holdfast_operator::world::{Change, Observed, World};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::{Arc, RwLock};
@@ -50,9 +50,9 @@ pub struct Story {
 impl Story {
     pub fn new(threshold: u32) -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let world = World::new();
-        let server = Server::new(Arc::clone(&world));
-        let ctx = Self::process(&server, world);
+        let cache = World::new();
+        let server = Server::new(Arc::clone(&cache));
+        let ctx = Self::process(&server, cache);
         let story = Self { server, ctx };
         for name in ["backup", "holdfast-system"] {
             story.server.put(
@@ -96,12 +96,12 @@ impl Story {
     }
 
     /// A process that knows what the API server has, and nothing else.
-    fn process(server: &Server, world: Arc<World>) -> Context {
+    fn process(server: &Server, cache: Arc<World>) -> Context {
         let client = server.client();
         let leadership = Leadership::always();
         Context {
             client: client.clone(),
-            world,
+            cache,
             settings: Settings::parse_from(["holdfast-operator", "--namespace", "holdfast-system"]),
             clock: Clock::system(),
             leadership: leadership.clone(),
@@ -119,7 +119,7 @@ impl Story {
 
     /// The process ends and another one begins.
     pub fn restarted(self) -> Self {
-        let ctx = Self::process(&self.server, Arc::clone(&self.ctx.world));
+        let ctx = Self::process(&self.server, Arc::clone(&self.ctx.cache));
         Self {
             server: self.server,
             ctx,
@@ -172,7 +172,7 @@ impl Story {
     }
 
     pub async fn try_pass(&self) -> Result<Next, Error> {
-        wave::pass(&self.ctx, &LaneKey::Physical("id".to_owned())).await
+        deletion::reconcile(&self.ctx, &QueueKey::Physical("id".to_owned())).await
     }
 
     /// A Snapshot of the policy `p` that is about to run.
@@ -206,11 +206,13 @@ impl Story {
 
     pub async fn run_pass(&self, name: &str) {
         let key = ObjectKey::new("backup", name);
-        snapshot::pass(&self.ctx, &key).await.expect("a pass");
+        snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
     }
 
     pub async fn pass_unresolved(&self) {
-        wave::pass(&self.ctx, &LaneKey::Unresolved).await.expect("a pass");
+        deletion::reconcile(&self.ctx, &QueueKey::Unresolved)
+            .await
+            .expect("a pass");
     }
 
     pub async fn pass_unconnected(&self) {
@@ -218,7 +220,7 @@ impl Story {
             namespace: "backup".to_owned(),
             name: "nas".to_owned(),
         };
-        wave::pass(&self.ctx, &LaneKey::Unconnected(nas))
+        deletion::reconcile(&self.ctx, &QueueKey::Unconnected(nas))
             .await
             .expect("a pass");
     }
@@ -228,10 +230,10 @@ impl Story {
         let object = self.server.get(&repository_path()).unwrap();
         let view = RepositoryView::namespaced(serde_json::from_value(object).unwrap());
         let gone = Change::Gone(Observed::Repository(Box::new(view)));
-        self.ctx.world.apply(gone, Timestamp::now());
+        self.ctx.cache.apply(gone, Timestamp::now());
     }
 
-    pub async fn pass(&self) -> Next {
+    pub async fn reconcile(&self) -> Next {
         self.try_pass().await.expect("a pass")
     }
 
@@ -313,7 +315,7 @@ impl Story {
     pub fn forget_job(&self, path: &str) {
         let job: JobView = serde_json::from_value(self.server.get(path).unwrap()).unwrap();
         self.ctx
-            .world
+            .cache
             .apply(Change::Gone(Observed::Job(Box::new(job))), Timestamp::now());
     }
 

@@ -2,10 +2,10 @@
 
 use crate::server::{Fate, Server};
 use axum::http::StatusCode;
+use holdfast_operator::cache::World;
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::watch;
-use holdfast_operator::world::World;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,11 +29,11 @@ async fn syncs(defined: bool) -> bool {
             Fate::Answered
         }
     }));
-    let world = World::new();
+    let cache = World::new();
     let sink: watch::Sink = Arc::new(|_| {});
-    let _watches = watch::start(&client, &world, &sink, false, &Clock::system(), &Foreign::none());
+    let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
     for _ in 0..30 {
-        if world.is_synced() {
+        if cache.is_synced() {
             return true;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -43,7 +43,7 @@ async fn a_delete_job_that_the_other_operator_left_is_not_doubled() {
         let story = Story::new(10);
         story.snapshot("a", json!({}));
         let path = story.their_job(name, 1, batch_of);
-        story.pass().await;
+        story.reconcile().await;
         assert_eq!(story.ours(), 0, "{name}");
         let repository = story.server.get(&repository_path()).unwrap();
         assert!(
@@ -55,7 +55,7 @@ async fn a_delete_job_that_the_other_operator_left_is_not_doubled() {
         story.server.edit(&path, |job| {
             job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
         });
-        story.pass().await;
+        story.reconcile().await;
         assert_eq!(story.ours(), 1, "{name}");
         assert!(story.server.get(&snapshot_path("a")).is_some());
     }
@@ -66,7 +66,7 @@ async fn one_that_does_not_end_is_named_and_one_of_another_snapshot_stops_nobody
     let story = Story::new(10);
     story.snapshot("a", json!({}));
     story.their_job("a-delete", 3, None);
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.ours(), 0);
     let repository = story.server.get(&repository_path()).unwrap();
     let (_, reason, message) = story.condition(&repository, "DeletionJobsFailing");
@@ -87,7 +87,7 @@ async fn one_that_does_not_end_is_named_and_one_of_another_snapshot_stops_nobody
     story.server.edit(&batch, |job| {
         job["metadata"]["labels"]["kopiur.home-operations.com/delete-repo"] = json!("nas2-01234567");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.ours(), 1);
 }
 
@@ -111,7 +111,7 @@ async fn one_that_may_delete_something_else_from_the_repository_is_waited_for_as
             if labelled {
                 label(&story, &path);
             }
-            story.pass().await;
+            story.reconcile().await;
             assert_eq!(story.ours(), ours, "{name} {minutes}");
             if minutes == 3 {
                 let repository = story.server.get(&repository_path()).unwrap();
@@ -132,21 +132,21 @@ async fn they_are_looked_for_until_none_was_left() {
     let reads = || story.server.reads("/apis/batch/v1/jobs");
     story.snapshot("a", json!({}));
     let path = story.their_job("b-delete", 11, None);
-    story.pass().await;
+    story.reconcile().await;
     let (ours, _) = story.job().unwrap();
     assert_eq!(reads(), 1);
     story.finish(&ours, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     // One is left, of another Snapshot: it is looked at again, and has ended now.
     story.server.edit(&path, |job| {
         job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
     });
     for (name, looks) in [("c", 2), ("d", 2), ("e", 2)] {
         story.snapshot(name, json!({}));
-        story.pass().await;
+        story.reconcile().await;
         let (ours, _) = story.job().unwrap();
         story.finish(&ours, Some("D"), None);
-        story.pass().await;
+        story.reconcile().await;
         assert_eq!(reads(), looks, "{name}");
     }
 }
@@ -165,7 +165,7 @@ async fn stored_objects_without_the_new_fields_are_protected() {
         story.snapshot(&format!("s{n}"), json!({}));
     }
     story.snapshot("of-a-schedule", owner);
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(
         story.ours(),
         0,
@@ -189,7 +189,7 @@ async fn stored_objects_without_the_new_fields_are_protected() {
     story.server.edit("/api/v1/namespaces/backup", |n| {
         n["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(story.ours(), 0, "a teardown is no wish to delete data");
     assert!(story.server.get(&snapshot_path("a")).is_none());
 }

@@ -4,9 +4,9 @@ use crate::reappeared::look_at;
 use crate::server::Fate;
 use crate::story::{Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::protect::wave::again;
-use holdfast_operator::protect::wave::tidy::tidy;
-use holdfast_operator::world::views::RepositoryView;
+use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::controllers::deletion::again;
+use holdfast_operator::controllers::deletion::tidy::tidy;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -99,7 +99,7 @@ async fn a_writer_that_has_not_started_is_suspended_for_the_batch_and_goes_on_fi
     let story = story(true);
     story.snapshot("a", json!({}));
     backup(&story, |_| {});
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().expect("nobody is waited for");
     assert_eq!(is_suspended(&story), (true, true));
     // The watch tells what the Job controller wrote.
@@ -118,13 +118,13 @@ async fn a_writer_that_has_not_started_is_suspended_for_the_batch_and_goes_on_fi
     let (_, reason, message) = story.condition(&run, "Ready");
     assert_eq!(reason, "DeletionsRunning");
     assert!(message.contains("is suspended"), "{message}");
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(is_suspended(&story), (true, true), "the batch is live");
 
     story.snapshot("b", json!({}));
     story.finish(&path, Some("D"), None);
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert_eq!(is_suspended(&story), (false, false));
     assert!(story.job().is_none());
     assert_eq!(blocked(&story, "b"), "WritersFirst");
@@ -134,7 +134,7 @@ async fn a_writer_that_has_not_started_is_suspended_for_the_batch_and_goes_on_fi
     story.run_pass("nightly").await;
     let run = story.server.get(&snapshot_path("nightly")).unwrap();
     assert_eq!(story.condition(&run, "Ready").1, "Running");
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(blocked(&story, "b"), "WritersRunning");
 }
 
@@ -144,7 +144,7 @@ async fn a_pod_that_waits_for_its_container_has_not_started() {
     story.snapshot("a", json!({}));
     backup(&story, |job| job["status"] = json!({ "active": 1 }));
     pod(&story, json!({ "phase": "Pending" }));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some());
     assert_eq!(is_suspended(&story), (true, true));
 }
@@ -162,7 +162,7 @@ async fn a_writer_that_runs_is_waited_for_and_not_suspended() {
         if let Some(pods) = pods {
             pod(&story, pods);
         }
-        story.pass().await;
+        story.reconcile().await;
         assert!(story.job().is_none());
         assert_eq!(blocked(&story, "a"), "WritersRunning");
         assert_eq!(is_suspended(&story), (false, false));
@@ -174,14 +174,14 @@ async fn one_whose_pod_does_not_go_is_waited_for_as_one_that_runs() {
     let story = story(false);
     story.snapshot("a", json!({}));
     backup(&story, |_| {});
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "its container may have started meanwhile");
     assert_eq!(is_suspended(&story), (true, true));
     assert!(
         story.server.writes(&Method::PATCH, "/snapshots/a").is_empty(),
         "nothing is claimed"
     );
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     assert_eq!(blocked(&story, "a"), "WritersRunning");
     assert_eq!(
@@ -209,11 +209,11 @@ async fn one_that_started_since_the_plan_was_made_is_waited_for_and_not_suspende
         }
         Fate::Answered
     }));
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none(), "it runs");
     assert_eq!(is_suspended(&story), (false, false));
     story.server.edit(NIGHTLY, |_| {});
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     assert_eq!(blocked(&story, "a"), "WritersRunning");
 }
@@ -233,12 +233,12 @@ async fn one_that_may_not_be_suspended_is_waited_for_as_one_that_runs_and_not_fo
     story.snapshot("a", json!({}));
     backup(&story, |_| {});
     refuse_nightly(&story);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let lease = story.lease_path();
     let since = story.server.get(&lease).unwrap()["metadata"]["annotations"][WAITING_SINCE].clone();
     assert!(since.is_string(), "the ten minutes have begun");
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_none());
     let still = story.server.get(&lease).unwrap()["metadata"]["annotations"][WAITING_SINCE].clone();
     assert_eq!(still, since);
@@ -246,7 +246,7 @@ async fn one_that_may_not_be_suspended_is_waited_for_as_one_that_runs_and_not_fo
     story.server.edit(&lease, |l| {
         l["metadata"]["annotations"][WAITING_SINCE] = json!(long_ago);
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.job().is_some(), "beside it");
 }
 
@@ -268,7 +268,7 @@ async fn one_that_may_not_be_resumed_keeps_no_other_waiting() {
         story
             .server
             .on_write(move |write, _| (write.path == refused).then_some(StatusCode::FORBIDDEN));
-        story.pass().await;
+        story.reconcile().await;
         assert_eq!(
             story.server.get(other).unwrap()["spec"]["suspend"],
             false,
@@ -290,13 +290,13 @@ async fn what_a_person_let_go_on_and_suspends_later_stays_suspended() {
             story.run_pass("nightly").await;
         } else {
             story.snapshot("a", json!({}));
-            story.pass().await;
+            story.reconcile().await;
         }
         assert_eq!(is_suspended(&story), (false, false), "by its run: {by_its_run}");
         story
             .server
             .edit(NIGHTLY, |job| job["spec"]["suspend"] = json!(true));
-        story.pass().await;
+        story.reconcile().await;
         assert_eq!(is_suspended(&story), (true, false));
     }
 }
@@ -306,15 +306,15 @@ async fn beside_another_manager_a_suspended_writer_goes_on_when_no_batch_of_ours
     let story = story(true);
     story.snapshot("a", json!({}));
     backup(&story, |_| {});
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     assert_eq!(is_suspended(&story), (true, true));
     story.server.edit(NIGHTLY, |_| {});
     story.somebody_writes(Timestamp::now());
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(is_suspended(&story), (true, true), "the batch is live");
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(is_suspended(&story), (false, false));
 }
 
@@ -322,7 +322,7 @@ async fn beside_another_manager_a_suspended_writer_goes_on_when_no_batch_of_ours
 async fn what_a_crash_left_suspended_goes_on_with_the_next_pass() {
     let story = story(true);
     backup(&story, suspended);
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(is_suspended(&story), (false, false));
     story.server.edit(NIGHTLY, |job| {
         suspended(job);
@@ -331,7 +331,7 @@ async fn what_a_crash_left_suspended_goes_on_with_the_next_pass() {
             .unwrap()
             .remove(SUSPENDED_AT);
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(is_suspended(&story), (true, false), "somebody else did that");
 }
 
@@ -340,21 +340,21 @@ async fn a_suspended_run_that_is_deleted_is_stopped_for_good_and_not_resumed() {
     let story = story(true);
     story.snapshot("a", json!({}));
     backup(&story, |_| {});
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.server.edit(&snapshot_path("nightly"), |run| {
         let now = Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
         run["metadata"]["deletionTimestamp"] = json!(now);
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(
         is_suspended(&story),
         (true, false),
         "no longer for the batch alone"
     );
     story.finish(&path, Some("D"), None);
-    story.pass().await;
-    story.pass().await;
+    story.reconcile().await;
+    story.reconcile().await;
     assert!(
         story.server.get(&snapshot_path("nightly")).is_none(),
         "nothing was recorded"
@@ -369,7 +369,7 @@ async fn a_writer_of_a_repository_without_an_object_is_resumed_by_the_clean_up()
         suspended(job);
         job["metadata"]["annotations"]["kopiur.home-operations.com/writes-to"] = json!("gone");
     });
-    story.pass().await;
+    story.reconcile().await;
     assert_eq!(is_suspended(&story), (true, true), "of another lane");
     tidy(&story.ctx, Timestamp::now()).await.unwrap();
     assert_eq!(is_suspended(&story), (false, false));
@@ -393,16 +393,16 @@ async fn the_first_look_waits_for_the_end_of_the_last_writer_beside_the_batch() 
     let story = story(true);
     story.snapshot("a", json!({}));
     backup(&story, |job| job["status"] = json!({ "active": 1, "ready": 1 }));
-    story.pass().await;
+    story.reconcile().await;
     let lease = story.lease_path();
     let long_ago = (Timestamp::now() - SignedDuration::from_mins(11)).to_string();
     story.server.edit(&lease, |l| {
         l["metadata"]["annotations"]["kopiur.home-operations.com/lane-waiting-since"] = json!(long_ago);
     });
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().expect("beside it");
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     let memory = story.memories().into_iter().next().unwrap().1;
     assert_eq!(memory["data"]["beside"], "j-nightly");
 
@@ -439,10 +439,10 @@ async fn the_first_look_waits_for_the_end_of_the_last_writer_beside_the_batch() 
 async fn a_batch_that_was_alone_is_looked_at_when_its_look_is_due() {
     let story = story(true);
     story.snapshot("a", json!({}));
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story.job().unwrap();
     story.finish(&path, Some("D"), None);
-    story.pass().await;
+    story.reconcile().await;
     let memory = story.memories().into_iter().next().unwrap().1;
     assert!(memory["data"]["beside"].is_null());
     let at = due(&story);

@@ -33,7 +33,7 @@ const CASES: &[(&str, &[u32])] = &[
 ];
 /// Where the tests are that ask a real API server.
 const REAL_TESTS: &[&str] = &[
-    "crates/operator/tests/account",
+    "crates/operator/tests/quota",
     "crates/operator/tests/quota_keys",
     "crates/e2e/tests",
 ];

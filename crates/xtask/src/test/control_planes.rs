@@ -128,7 +128,7 @@ fn on(context: &Context, minor: &str) -> Result<Outcome> {
         anyhow::Ok(cargo::something(how.run(context, &programs, 1)))
     };
     // The ground first, then what stands on it.
-    let mut outcome = asked("operator", &["quota_keys", "account"], &["--show-output"])?;
+    let mut outcome = asked("operator", &["quota_keys", "quota"], &["--show-output"])?;
     // Beside no operator: it makes records by hand.
     outcome.add(asked("cli", &["quota"], &["--show-output"])?);
     outcome.add(asked("operator", &["wave"], &["--show-output", "conformance"])?);

@@ -117,7 +117,7 @@ impl How<'_> {
     /// Runs `programs`, at most so many at once, and counts their tests.
     pub fn run(&self, context: &Context, programs: &[Program], at_once: usize) -> Outcome {
         let next = AtomicUsize::new(0);
-        let lane = || {
+        let queue = || {
             let mut outcome = Outcome::default();
             while let Some(program) = programs.get(next.fetch_add(1, Ordering::Relaxed)) {
                 outcome.add(self.told(context, program));
@@ -126,9 +126,9 @@ impl How<'_> {
         };
         let mut whole = Outcome::default();
         std::thread::scope(|scope| {
-            let lanes: Vec<_> = (0..at_once).map(|_| scope.spawn(lane)).collect();
-            for lane in lanes {
-                match lane.join() {
+            let lanes: Vec<_> = (0..at_once).map(|_| scope.spawn(queue)).collect();
+            for queue in lanes {
+                match queue.join() {
                     Ok(outcome) => whole.add(outcome),
                     Err(_) => whole.failed.push("what runs test programs panicked".to_owned()),
                 }

@@ -364,7 +364,7 @@ fn scenarios(name: &str, context: &Context, programs: Vec<Program>, engine: Engi
         variables.push(("HOLDFAST_E2E_TOOLS_IMAGE", image::tools_reference(prefix)));
         variables.push((
             "HOLDFAST_E2E_STANDIN_IMAGE",
-            format!("{prefix}/holdfast-standin:dev"),
+            format!("{prefix}/holdfast-testkit:dev"),
         ));
     }
     let how = How {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// Where the gate listens.
-const PATH: &str = holdfast_operator::account::gate::PATH;
+const PATH: &str = holdfast_operator::quota::gate::PATH;
 /// Upper bounds of the gate's histogram that tell something about a millisecond, in seconds.
 const BOUNDS: [f64; 8] = [0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.01, 0.1];
 /// Questions under way at once: more would measure how they wait for a processor.

@@ -8,8 +8,9 @@
 use super::scene::{BEFORE, BEFORE_TEXT, DELETED, DELETED_TEXT, LATER, NOW, Scene};
 use super::{Column, Part, Value};
 use crate::deletion::{
-    Cache, Cascade, Fired, HeldCondition, LaneLatch, LiveBatch, NamespaceState, OnNamespaceDelete, OwnMover,
-    Owner, Place, Policy, RecordedAcknowledgement, RepositoryKey, Resolution, Sharing, SlidingWindow, Stamp,
+    Cache, Cascade, Fired, HeldCondition, LiveBatch, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
+    Place, Policy, QueueLatch, RecordedAcknowledgement, RepositoryKey, Resolution, Sharing, SlidingWindow,
+    Stamp,
 };
 use jiff::SignedDuration;
 
@@ -54,13 +55,13 @@ const LANE: Column = Column {
     name: "operator",
     values: &[
         ("knows all", |_| {}),
-        ("caches not filled", |s| s.lane.cache = Cache::Cold),
-        ("another manager is alive", |s| s.lane.foreign_manager = true),
+        ("caches not filled", |s| s.queue.cache = Cache::Cold),
+        ("another manager is alive", |s| s.queue.foreign_manager = true),
     ],
 };
 
 fn ride(scene: &mut Scene, started: bool) {
-    scene.lane.live = Some(LiveBatch {
+    scene.queue.live = Some(LiveBatch {
         job: "snapdel-nas-0".into(),
         repository: super::scene::key(),
         members: scene
@@ -89,7 +90,7 @@ const SKIP: Column = Column {
 
 const UNINSTALL: Column = Column {
     name: "CRD is deleted",
-    values: &[("no", |_| {}), ("yes", |s| s.lane.api_going_away = true)],
+    values: &[("no", |_| {}), ("yes", |s| s.queue.api_going_away = true)],
 };
 
 const RECORDED: Column = Column {
@@ -293,7 +294,7 @@ const THRESHOLD: Column = Column {
         ("0, but not that of an object that went during the hold", |s| {
             s.repository(|r| r.threshold = Some(0));
             let gone = RepositoryKey::ClusterRepository { name: "gone".into() };
-            s.lane.latch = Some(LaneLatch {
+            s.queue.latch = Some(QueueLatch {
                 held_through: None,
                 thresholds: [(gone, super::scene::THRESHOLD)].into(),
             });
@@ -315,7 +316,7 @@ const COUNT: Column = Column {
                         threshold: 2,
                     });
                 });
-                s.lane.fired = vec![Fired {
+                s.queue.fired = vec![Fired {
                     uid: "z".into(),
                     at: DELETED,
                 }];
@@ -338,7 +339,7 @@ const LATCH: Column = Column {
             s.repository(|r| r.held_through = Some(DELETED));
         }),
         ("not after what the lane remembers", |s| {
-            let latch = s.lane.latch.get_or_insert_default();
+            let latch = s.queue.latch.get_or_insert_default();
             latch.held_through = Some(DELETED);
         }),
     ],
@@ -416,7 +417,7 @@ pub(super) const OBSTACLES: &[Value] = &[
     }),
     ("another batch of the lane is live", |s| {
         ride(s, true);
-        s.lane
+        s.queue
             .live
             .iter_mut()
             .for_each(|batch| batch.members = vec!["b".into()]);
@@ -424,7 +425,7 @@ pub(super) const OBSTACLES: &[Value] = &[
     ("its Job has not started", |s| ride(s, false)),
     ("as many Jobs as allowed run in the cluster", |s| {
         s.settings.max_jobs = 1;
-        s.lane.live_jobs_in_cluster = 1;
+        s.queue.live_jobs_in_cluster = 1;
     }),
-    ("a maintenance Job runs", |s| s.lane.maintenance = true),
+    ("a maintenance Job runs", |s| s.queue.maintenance = true),
 ];

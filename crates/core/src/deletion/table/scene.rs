@@ -5,9 +5,9 @@
 //! **Assumes.** The first member is the one the tables are about; the others are only there to be counted.
 
 use crate::deletion::{
-    Cache, Cascade, HeldCondition, Lane, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
-    Place, Plan, Policy, RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing,
-    Stamp, wave,
+    Cache, Cascade, DeletionQueue, HeldCondition, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover,
+    Owner, Place, Plan, Policy, RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings,
+    Sharing, Stamp, wave,
 };
 use jiff::Timestamp;
 
@@ -29,46 +29,46 @@ pub(super) const THRESHOLD: u32 = 3;
 /// A lane, and the settings under which it is decided.
 #[derive(Debug, Clone)]
 pub(super) struct Scene {
-    pub(super) lane: Lane,
+    pub(super) queue: DeletionQueue,
     pub(super) settings: Settings,
 }
 
 impl Scene {
     pub(super) fn plain() -> Self {
         Self {
-            lane: Lane {
+            queue: DeletionQueue {
                 repositories: vec![repository()],
                 members: vec![snapshot("a")],
                 cache: Cache::Synced,
-                ..Lane::default()
+                ..DeletionQueue::default()
             },
             settings: Settings::default(),
         }
     }
 
     pub(super) fn decide(&self) -> Plan {
-        wave(&self.lane, &self.settings, NOW)
+        wave(&self.queue, &self.settings, NOW)
     }
 
     /// The Snapshot the tables are about.
     pub(super) fn member(&self) -> Option<&MemberFacts> {
-        self.lane.members.first()
+        self.queue.members.first()
     }
 
     /// Changes a fact about it.
     pub(super) fn change(&mut self, change: impl Fn(&mut MemberFacts)) {
-        self.lane.members.iter_mut().take(1).for_each(change);
+        self.queue.members.iter_mut().take(1).for_each(change);
     }
 
     /// Changes a fact about its repository.
     pub(super) fn repository(&mut self, change: impl Fn(&mut RepositoryFacts)) {
-        self.lane.repositories.iter_mut().for_each(change);
+        self.queue.repositories.iter_mut().for_each(change);
     }
 
     /// Lets as many others be pending as make the threshold.
     pub(super) fn reach_threshold(&mut self) {
         for uid in ["b", "c"] {
-            self.lane.members.push(MemberFacts {
+            self.queue.members.push(MemberFacts {
                 deleted_at: LATER,
                 ..snapshot(uid)
             });

@@ -5,11 +5,11 @@
 //! have written it. Without a consent the copy goes.
 
 use super::{Consent, Hold, Projection, consent, ensure, is_ours, name};
+use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::protect::snapshot::allows;
+use crate::controllers::snapshot::allows;
 use crate::runtime::write::{self, WriteError};
-use crate::world::keys::{ObjectKey, RepositoryKey};
-use crate::world::views::{JobView, RepositoryView};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -61,7 +61,7 @@ pub enum Followed {
 /// # Errors
 /// What is missing, in a sentence.
 pub fn permitted(ctx: &Context, view: &RepositoryView, namespace: &str) -> Result<(), String> {
-    let labels = ctx.world.namespace_view(namespace).map(|n| n.labels);
+    let labels = ctx.cache.namespace_view(namespace).map(|n| n.labels);
     let listed = view.allowed.as_ref();
     if !listed.is_some_and(|allowed| allows(allowed, namespace, &labels.unwrap_or_default())) {
         return Err(format!(
@@ -87,7 +87,7 @@ pub async fn follow(ctx: &Context, job: &JobView, user: &User<'_>) -> Result<Fol
     if !user.has(job) {
         return Ok(Followed::Without);
     }
-    let view = ctx.world.repository(repository);
+    let view = ctx.cache.repository(repository);
     let same = |view: &RepositoryView| user.unique_id.is_none() || view.unique_id() == user.unique_id;
     let refused = match view.as_deref() {
         _ if !user.asked => {

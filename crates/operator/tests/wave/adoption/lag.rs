@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 /// The world sees the policy like this.
 fn show(story: &Story, policy: &SnapshotPolicy) {
     let seen = Change::Set(Observed::Policy(Box::new(policy.clone())));
-    story.ctx.world.apply(seen, Timestamp::now());
+    story.ctx.cache.apply(seen, Timestamp::now());
 }
 
 impl Story {
@@ -32,11 +32,11 @@ async fn a_policy_that_is_seen_as_it_was_before_an_adoption_prunes_nothing_of_wh
     let story = Story::new(10);
     story.full_policy();
     story.all_scheduled();
-    let before = story.ctx.world.policy(&ObjectKey::new("backup", "p")).unwrap();
+    let before = story.ctx.cache.policy(&ObjectKey::new("backup", "p")).unwrap();
     story.scanned(&listing(12)).await;
     assert_eq!(story.of_origin("adopted").len(), 12);
     show(&story, &before);
-    let _ = policy::pass(&story.ctx, &ObjectKey::new("backup", "p")).await;
+    let _ = policy::reconcile(&story.ctx, &ObjectKey::new("backup", "p")).await;
     assert_eq!(story.stamps(), 0);
 }
 
@@ -51,7 +51,7 @@ async fn a_policy_is_judged_as_it_is_after_it_asked_for_a_scan() {
     story.server.edit(&policy_path(), |p| {
         p["spec"]["retention"] = json!({ "keepLatest": 1 })
     });
-    let world = Arc::clone(&story.ctx.world);
+    let cache = Arc::clone(&story.ctx.cache);
     story.server.on_write(move |write, objects| {
         if !write.path.contains("/repositories/") {
             return None;
@@ -60,7 +60,7 @@ async fn a_policy_is_judged_as_it_is_after_it_asked_for_a_scan() {
             p["status"]["adoption"] = json!({ "underWay": Timestamp::now().to_string() });
         });
         let now = serde_json::from_value(objects.by_path[&policy_path()].clone()).unwrap();
-        world.apply(Change::Set(Observed::Policy(Box::new(now))), Timestamp::now());
+        cache.apply(Change::Set(Observed::Policy(Box::new(now))), Timestamp::now());
         Some(StatusCode::CONFLICT)
     });
     story.adopter_pass().await;
@@ -76,7 +76,7 @@ async fn retention_goes_on_only_when_what_was_taken_over_is_seen() {
     let story = Story::new(10);
     story.full_policy();
     let hidden = Arc::new(Mutex::new(true));
-    let (hides, world) = (Arc::clone(&hidden), Arc::clone(&story.ctx.world));
+    let (hides, cache) = (Arc::clone(&hidden), Arc::clone(&story.ctx.cache));
     story.server.after_write(move |write, objects| {
         if !*hides.lock().unwrap() || !write.path.starts_with(SNAPSHOTS) {
             return;
@@ -85,7 +85,7 @@ async fn retention_goes_on_only_when_what_was_taken_over_is_seen() {
             if path.starts_with(SNAPSHOTS) && object["metadata"]["labels"][ORIGIN] == "adopted" {
                 let view = serde_json::from_value(object.clone()).unwrap();
                 let gone = Change::Gone(Observed::Snapshot(Box::new(view)));
-                world.apply(gone, Timestamp::now());
+                cache.apply(gone, Timestamp::now());
             }
         }
     });
@@ -117,7 +117,7 @@ async fn retention_that_runs_between_two_writes_of_an_adoption_prunes_nothing() 
         let mut passes = 0;
         while !over.get() {
             // One that meets a write of the scan ends in a conflict.
-            let _ = policy::pass(&story.ctx, &ObjectKey::new("backup", "p")).await;
+            let _ = policy::reconcile(&story.ctx, &ObjectKey::new("backup", "p")).await;
             passes += 1;
             tokio::task::yield_now().await;
         }

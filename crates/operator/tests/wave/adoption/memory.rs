@@ -25,7 +25,7 @@ async fn what_two_listings_a_day_apart_lack_is_forgotten_and_nothing_sooner() {
     story.adopter(json!({}));
     let begun = long_ago();
     story.retained_since("a", begun);
-    story.pass().await;
+    story.reconcile().await;
     let hours = |n| Timestamp::now() + SignedDuration::from_hours(n);
     let found = [listed("id-a", begun)];
     // A replica that lags, a bucket that was rolled back: it is there again.
@@ -44,7 +44,7 @@ async fn what_was_let_go_is_known_under_another_id() {
     story.adopter(json!({}));
     let begun = long_ago();
     story.retained_since("a", begun);
-    story.pass().await;
+    story.reconcile().await;
     // Whole seconds are what some objects know.
     let renamed = listed("another", begun + SignedDuration::from_millis(3));
     let untagged = ListedSnapshot {
@@ -75,7 +75,7 @@ async fn a_memory_that_is_gone_is_not_taken_for_one_that_never_was() {
         story.adopter(json!({}));
         let begun = long_ago();
         story.retained_since("a", begun);
-        story.pass().await;
+        story.reconcile().await;
         let maps = story.server.under(KEPT).into_iter();
         let maps = maps.filter(|(path, _)| path.contains("holdfast-kept-"));
         for (path, _) in maps {
@@ -111,7 +111,7 @@ async fn the_label_by_which_a_map_is_found_is_restored_with_the_next_entry() {
     let story = Story::new(10);
     story.adopter(json!({}));
     story.retained("a");
-    story.pass().await;
+    story.reconcile().await;
     let (path, _) = story
         .server
         .under(KEPT)
@@ -126,7 +126,7 @@ async fn the_label_by_which_a_map_is_found_is_restored_with_the_next_entry() {
     story
         .server
         .edit(&snapshot_path("a"), |s| s["metadata"]["uid"] = json!("another"));
-    story.pass().await;
+    story.reconcile().await;
     let map = story.server.get(&path).unwrap();
     assert!(map["metadata"]["labels"]["kopiur.home-operations.com/kept-memory"].is_string());
 }
@@ -137,7 +137,7 @@ async fn that_something_is_not_remembered_stays_known_when_the_repository_is_mad
     story.adopter(json!({}));
     story.retained("a");
     story.refuses_the_memory_of_a(StatusCode::FORBIDDEN);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     story.server.on_write(|_, _| None);
     let mut repository = story.server.get(&repository_path()).unwrap();
@@ -156,7 +156,7 @@ async fn that_something_is_not_remembered_stays_known_when_the_repository_is_mad
     story.scanned(&[]).await;
     story.scanned(&[]).await;
     let lease = story.lease().unwrap();
-    assert!(lease["metadata"]["annotations"][LANE_INCOMPLETE].is_null());
+    assert!(lease["metadata"]["annotations"][QUEUE_INCOMPLETE].is_null());
     story.scanned(&[listed("later", long_ago())]).await;
     assert_eq!(story.of_origin("adopted").len(), 1);
 }
@@ -195,13 +195,13 @@ async fn an_error_that_lasts_counts_as_a_refusal() {
     story.adopter(json!({}));
     story.retained("a");
     story.refuses_the_memory_of_a(StatusCode::INTERNAL_SERVER_ERROR);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_some());
     let ago = Timestamp::now() - SignedDuration::from_mins(6);
     story.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["deletionTimestamp"] = json!(ago.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
     });
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none());
     let repository = story.server.get(&repository_path()).unwrap();
     assert_eq!(story.condition(&repository, INCOMPLETE).0, "True");
@@ -214,7 +214,7 @@ async fn what_goes_with_the_interface_does_not_wait_for_an_error_of_a_moment() {
     story.retained("a");
     story.interface_goes();
     story.refuses_the_memory_of_a(StatusCode::INTERNAL_SERVER_ERROR);
-    story.pass().await;
+    story.reconcile().await;
     assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
 }
 
@@ -224,7 +224,7 @@ async fn a_person_may_accept_that_something_is_not_remembered() {
     story.adopter(json!({}));
     story.retained("a");
     story.refuses_the_memory_of_a(StatusCode::FORBIDDEN);
-    story.pass().await;
+    story.reconcile().await;
     story.server.on_write(|_, _| None);
     story.policy_made_again();
     let found = [listed("id-a", long_ago())];
@@ -247,7 +247,7 @@ async fn a_person_may_accept_that_something_is_not_remembered() {
     let said = story.condition(&repository, INCOMPLETE);
     assert_eq!((said.0.as_str(), said.1.as_str()), ("False", "Accepted"));
     let lease = story.lease().unwrap();
-    assert!(lease["metadata"]["annotations"][LANE_INCOMPLETE].is_null());
+    assert!(lease["metadata"]["annotations"][QUEUE_INCOMPLETE].is_null());
     assert_eq!(story.condition(&story.adopter_now(), "AdoptionHeld").0, "False");
 }
 

@@ -315,15 +315,19 @@ async fn leases(r: &mut Runner, all: &str) {
         }
         lease
     };
-    let lane = format!("{all}/lane");
+    let queue = format!("{all}/lane");
     let first = r.post("create a lease", all, lease("a", None)).await;
     r.post("somebody else creates it too", all, lease("b", None))
         .await;
-    r.put("replace at its version", &lane, lease("b", Some(version(&first))))
-        .await;
+    r.put(
+        "replace at its version",
+        &queue,
+        lease("b", Some(version(&first))),
+    )
+    .await;
     r.put(
         "a former holder replaces at the old one",
-        &lane,
+        &queue,
         lease("a", Some(version(&first))),
     )
     .await;
@@ -333,7 +337,7 @@ async fn leases(r: &mut Runner, all: &str) {
         lease("a", Some(version(&first))),
     )
     .await;
-    r.delete("delete the lease", &lane, json!({})).await;
+    r.delete("delete the lease", &queue, json!({})).await;
 }
 
 async fn jobs(r: &mut Runner, all: &str) {

@@ -13,9 +13,9 @@ pub mod refusal;
 use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
+use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
+use holdfast_operator::cache::{Change as Seen, Kind, NamespaceView, Observed, World};
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::world::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::world::{Change as Seen, Kind, NamespaceView, Observed, World};
 use jiff::{SignedDuration, Timestamp};
 use lists::Query;
 use objects::{Change, Event, Objects};
@@ -75,7 +75,7 @@ struct Inner {
     reads: Mutex<Vec<String>>,
     hook: Mutex<Option<Hook>>,
     after: Mutex<Option<After>>,
-    world: Option<Arc<World>>,
+    cache: Option<Arc<World>>,
     changed: watch::Sender<()>,
     /// Watches tell an event after so many further requests.
     lag: usize,
@@ -88,12 +88,12 @@ const LAG_TIME: Duration = Duration::from_millis(100);
 
 impl Server {
     /// A server whose writes a world sees at once.
-    pub fn new(world: Arc<World>) -> Self {
+    pub fn new(cache: Arc<World>) -> Self {
         for kind in Kind::ALL {
-            world.apply(Seen::ListBegins(kind), Timestamp::now());
-            world.apply(Seen::ListEnds(kind), Timestamp::now());
+            cache.apply(Seen::ListBegins(kind), Timestamp::now());
+            cache.apply(Seen::ListEnds(kind), Timestamp::now());
         }
-        let server = Self::with(Some(world), Clock::system(), 0);
+        let server = Self::with(Some(cache), Clock::system(), 0);
         server.objects().nothing_below = true;
         server
     }
@@ -103,14 +103,14 @@ impl Server {
         Self::with(None, clock, lag)
     }
 
-    fn with(world: Option<Arc<World>>, clock: Clock, lag: usize) -> Self {
+    fn with(cache: Option<Arc<World>>, clock: Clock, lag: usize) -> Self {
         Self(Arc::new(Inner {
             objects: Mutex::new(Objects::new(clock)),
             log: Mutex::default(),
             reads: Mutex::default(),
             hook: Mutex::default(),
             after: Mutex::default(),
-            world,
+            cache,
             changed: watch::Sender::new(()),
             lag,
             noticed: Mutex::default(),
@@ -242,7 +242,7 @@ impl Server {
 
     fn tell(&self, path: &str, object: &Value, gone: bool) {
         self.notify();
-        let Some(world) = &self.0.world else {
+        let Some(cache) = &self.0.cache else {
             return;
         };
         let Some(observed) = observe(path, object) else {
@@ -254,7 +254,7 @@ impl Server {
             Seen::Set(observed)
         };
         let seen = Timestamp::now() - SignedDuration::from_secs(60);
-        world.apply(change, seen);
+        cache.apply(change, seen);
     }
 
     async fn judged(&self, request: Request<Body>, judge: &Judge) -> Response {

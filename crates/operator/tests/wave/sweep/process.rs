@@ -1,6 +1,6 @@
 //! One operator process: its client, its world, its watches, its workers, and its death.
 //!
-//! **Promises.** The code that runs is the operator's own: `runtime::watch` feeds the world, `protect::start` takes
+//! **Promises.** The code that runs is the operator's own: `runtime::watch` feeds the world, `controllers::start` takes
 //! keys from the queues. Only lanes and policies get keys; the other controllers have nothing to do in these
 //! stories. A process that is dead asks nothing any more, and nothing of it is left to the next.
 
@@ -10,8 +10,9 @@ use crate::server::{Fate, Judge, Server};
 use axum::http::{Method, StatusCode};
 use clap::Parser;
 use futures::future::BoxFuture;
+use holdfast_operator::cache::{Dirty, World};
 use holdfast_operator::context::{Context, Gates, Queues};
-use holdfast_operator::protect;
+use holdfast_operator::controllers;
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::events::Events;
 use holdfast_operator::runtime::foreign::Foreign;
@@ -21,7 +22,6 @@ use holdfast_operator::runtime::results::Results;
 use holdfast_operator::runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
 use holdfast_operator::runtime::watch;
 use holdfast_operator::settings::Settings;
-use holdfast_operator::world::{Dirty, World};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use tokio::sync::Notify;
@@ -122,7 +122,7 @@ impl Process {
         shape: &Shape,
     ) -> Self {
         let client = server.client_with(judge(server, trace, fault));
-        let world = World::new();
+        let cache = World::new();
         let leadership = Leadership::always();
         let mut settings = Settings::parse_from(["holdfast-operator", "--namespace", "holdfast-system"]);
         settings.max_concurrent_delete_jobs = shape.cap;
@@ -130,7 +130,7 @@ impl Process {
         settings.reconcile_concurrency = 2;
         let ctx = Arc::new(Context {
             client: client.clone(),
-            world: Arc::clone(&world),
+            cache: Arc::clone(&cache),
             settings,
             clock: clock.clone(),
             leadership: leadership.clone(),
@@ -146,11 +146,11 @@ impl Process {
         });
         let queues = Arc::clone(&ctx);
         let sink: watch::Sink = Arc::new(move |mut dirty| {
-            dirty.retain(|d| matches!(d, Dirty::Lane(_) | Dirty::Policy(_)));
+            dirty.retain(|d| matches!(d, Dirty::DeletionQueue(_) | Dirty::Policy(_)));
             queues.queues.add(dirty);
         });
-        let watches = watch::start(&client, &world, &sink, false, clock, &Foreign::none());
-        Self([watches, protect::start(&ctx, &CancellationToken::new())])
+        let watches = watch::start(&client, &cache, &sink, false, clock, &Foreign::none());
+        Self([watches, controllers::start(&ctx, &CancellationToken::new())])
     }
 
     /// Ends it, whatever it was doing.

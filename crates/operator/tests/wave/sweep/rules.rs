@@ -221,8 +221,8 @@ impl Rules {
             of(objects, "jobs").filter(|(_, j)| j["metadata"]["labels"][OP] == "snapshot-delete-batch")
         {
             if !is_true(job, "Complete") && !is_true(job, "Failed") {
-                let lane = text(annotated(job, UNIQUE_ID));
-                live.entry(lane)
+                let queue = text(annotated(job, UNIQUE_ID));
+                live.entry(queue)
                     .or_default()
                     .insert(text(&job["metadata"]["uid"]));
             }
@@ -230,14 +230,14 @@ impl Rules {
         for (_, pod) in of(objects, "pods") {
             let job = text(&pod["metadata"]["labels"]["batch.kubernetes.io/controller-uid"]);
             let ended = ["Succeeded", "Failed"].contains(&text(&pod["status"]["phase"]));
-            if let (false, Some(lane)) = (ended, self.jobs.get(job)) {
-                live.entry(lane).or_default().insert(job);
+            if let (false, Some(queue)) = (ended, self.jobs.get(job)) {
+                live.entry(queue).or_default().insert(job);
             }
         }
-        for (lane, jobs) in live {
+        for (queue, jobs) in live {
             if jobs.len() > 1 {
                 self.broken
-                    .push(format!("two live batches over {lane}: {jobs:?}"));
+                    .push(format!("two live batches over {queue}: {jobs:?}"));
             }
         }
     }
@@ -250,15 +250,15 @@ impl Rules {
             if self.jobs.contains_key(&uid) {
                 continue;
             }
-            let lane = text(annotated(job, UNIQUE_ID)).to_owned();
-            self.jobs.insert(uid, lane.clone());
+            let queue = text(annotated(job, UNIQUE_ID)).to_owned();
+            self.jobs.insert(uid, queue.clone());
             if !annotated(job, AGAIN).is_null() {
                 self.again(objects, path, job);
                 continue;
             }
             let members: Vec<&str> = text(annotated(job, MEMBERS)).split(',').collect();
             for member in &members {
-                if let Err(why) = self.may_ride(objects, &lane, member) {
+                if let Err(why) = self.may_ride(objects, &queue, member) {
                     self.break_(format!("{path} was created with {member}: {why}"));
                 }
             }
@@ -290,7 +290,7 @@ impl Rules {
     }
 
     /// Promises 1 and 2, at the moment of CREATE.
-    fn may_ride(&self, objects: &Objects, lane: &str, uid: &str) -> Result<(), String> {
+    fn may_ride(&self, objects: &Objects, queue: &str, uid: &str) -> Result<(), String> {
         let found = of(objects, "snapshots").find(|(_, s)| s["metadata"]["uid"] == uid);
         let (_, snapshot) = found.ok_or("there is no such Snapshot")?;
         if !deleting(snapshot) {
@@ -299,7 +299,7 @@ impl Rules {
         if let Some(why) = kept(objects, snapshot) {
             return Err(format!("its data is kept: {why}"));
         }
-        let Some(threshold) = Self::threshold(objects, lane) else {
+        let Some(threshold) = Self::threshold(objects, queue) else {
             return Ok(());
         };
         if is_covered(objects, snapshot) {
@@ -314,7 +314,7 @@ impl Rules {
         let wave = of(objects, "snapshots")
             .filter(|(path, s)| path.starts_with(GROUP) && deleting(s) && !is_fresh_prune(s))
             .filter(|(_, s)| kept(objects, s).is_none() && !is_covered(objects, s))
-            .filter(|(_, s)| repository(objects, s).is_some_and(|r| r["status"]["uniqueId"] == lane))
+            .filter(|(_, s)| repository(objects, s).is_some_and(|r| r["status"]["uniqueId"] == queue))
             .count();
         if u64::try_from(wave).unwrap_or(u64::MAX) >= threshold {
             return Err(format!("a wave of {wave} at a threshold of {threshold}"));

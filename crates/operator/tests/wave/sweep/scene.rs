@@ -20,7 +20,7 @@ pub const OP: &str = "kopiur.home-operations.com/op";
 pub const UNIQUE_ID: &str = "kopiur.home-operations.com/delete-unique-id";
 pub const AGAIN: &str = "kopiur.home-operations.com/delete-reappeared";
 pub const MEMBERS: &str = "kopiur.home-operations.com/delete-members";
-const LANE_JOB: &str = "kopiur.home-operations.com/lane-job";
+const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 
 /// When every story begins, seconds since 1970.
 pub const BEGIN: i64 = 1_800_000_000;
@@ -300,7 +300,7 @@ pub fn end(objects: &Objects, model: &Model) -> Value {
             }),
             // A name of a Job that is not there binds nobody: the process died between reaping and saying so.
             "leases" => {
-                let named = object["metadata"]["annotations"][LANE_JOB]
+                let named = object["metadata"]["annotations"][QUEUE_JOB]
                     .as_str()
                     .unwrap_or_default();
                 let (namespace, name) = named.split_once('/').unwrap_or_default();
