@@ -13,7 +13,7 @@ use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_core::deletion::{Decision, DeletionQueue, Plan, RepositoryPlan, Settings, wave};
 use holdfast_operator::cache::keys::QueueKey;
 use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::cache::{Change, Kind, NamespaceView, Observed, World};
+use holdfast_operator::cache::{Cache, Change, Kind, NamespaceView, Observed};
 use holdfast_operator::controllers::deletion::foresee::{self, Unread};
 use jiff::{SignedDuration, Timestamp};
 
@@ -107,8 +107,8 @@ impl Cluster {
     }
 
     /// The operator's picture of this cluster, complete.
-    pub fn cache(&self, now: Timestamp) -> Result<Arc<World>> {
-        let cache = World::new();
+    pub fn cache(&self, now: Timestamp) -> Result<Arc<Cache>> {
+        let cache = Cache::new();
         let set = |observed| {
             cache.apply(Change::Set(observed), now);
         };

@@ -6,7 +6,7 @@
 #[allow(dead_code)]
 mod stand_in;
 
-use holdfast_engine::kopia::{Cache, Kept};
+use holdfast_engine::kopia::{CacheSync, Kept};
 use holdfast_engine::{Engine, ErrorClass, Password, SourceIdentity};
 use stand_in::{StandIn, policy, recorded, says};
 
@@ -50,7 +50,7 @@ fn what_reads_connects_read_only_and_sees_the_storage_as_it_is() {
 #[test]
 fn the_program_is_told_how_much_it_may_keep() {
     let stand_in = StandIn::new();
-    let cache = Cache {
+    let cache = CacheSync {
         directory: None,
         contents: Kept { usual: 3, most: 4 },
         metadata: Kept { usual: 5, most: 6 },

@@ -6,7 +6,7 @@
 use crate::places::Places;
 use crate::plan::Ids;
 use crate::{backup, batch, list, location, maintain, pin, restore};
-use holdfast_engine::kopia::{Cache, Format, Kept, Kopia};
+use holdfast_engine::kopia::{CacheSync, Format, Kept, Kopia};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, EngineError, ErrorClass, Listing, Password, Repository, SourceIdentity};
 use holdfast_protocol::letters::{self, Letter};
@@ -139,7 +139,7 @@ fn engine(repository: &RepositoryAccess, places: &Places) -> Box<dyn Engine> {
         EngineKind::Kopia => {
             let kept = |[usual, most]: [u32; 2]| Kept { usual, most };
             let sizes = repository.cache.unwrap_or_default();
-            let kopia = Kopia::default().keeping(Cache {
+            let kopia = Kopia::default().keeping(CacheSync {
                 directory: repository.cache.map(|_| places.cache.clone()),
                 contents: kept(sizes.contents),
                 metadata: kept(sizes.metadata),

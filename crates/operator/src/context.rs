@@ -2,7 +2,7 @@
 
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{Dirty, World};
+use crate::cache::{Cache, Dirty};
 use crate::runtime::clock::Clock;
 use crate::runtime::events::{Events, Published};
 use crate::runtime::foreign::Foreign;
@@ -24,7 +24,7 @@ pub struct Context {
     /// Client with the operator's rights.
     pub client: kube::Client,
     /// What is observed.
-    pub cache: Arc<World>,
+    pub cache: Arc<Cache>,
     /// What the operator was told.
     pub settings: Settings,
     /// What time it is.

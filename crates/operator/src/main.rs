@@ -2,7 +2,7 @@
 
 use anyhow::Context as _;
 use clap::Parser;
-use holdfast_operator::cache::World;
+use holdfast_operator::cache::Cache;
 use holdfast_operator::context::{Context, Endpoint, Gates, Queues};
 use holdfast_operator::controllers;
 use holdfast_operator::quota::gate::{self, Gate};
@@ -56,7 +56,7 @@ async fn main() -> anyhow::Result<()> {
     // Ends after the workers have: what they had begun must not arrive after the next leader's first look.
     let abdicate = CancellationToken::new();
     let leadership = Leadership::standby();
-    let cache = World::new();
+    let cache = Cache::new();
     let identity = leader::identity(&settings.pod_name);
     let reviews = Reviews::new(Arc::new(KubeReviewer::new(client.clone())));
     let ctx = Arc::new(Context {

@@ -8,7 +8,7 @@ use clap::Parser as _;
 use holdfast_api::{Repository, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_operator::cache::keys::QueueKey;
 use holdfast_operator::cache::views::{RepositoryView, SnapshotView};
-use holdfast_operator::cache::{Change, Kind, NamespaceView, Observed, World};
+use holdfast_operator::cache::{Cache, Change, Kind, NamespaceView, Observed};
 use holdfast_operator::context::{Context, Gates, Queues};
 use holdfast_operator::controllers::deletion;
 use holdfast_operator::runtime::clock::Clock;
@@ -120,7 +120,7 @@ fn context() -> Result<Arc<Context>> {
         events: Events::new(client.clone(), "bench"),
         client,
         clock: Clock::system(),
-        cache: World::new(),
+        cache: Cache::new(),
         settings: Settings::parse_from(["bench"]),
         results: Results::new(reviews, leadership.clone()),
         leadership,
@@ -135,7 +135,7 @@ fn context() -> Result<Arc<Context>> {
 }
 
 /// A synced world of one repository and `size` Snapshots.
-fn fill(cache: &World, size: usize) -> Result<()> {
+fn fill(cache: &Cache, size: usize) -> Result<()> {
     let now = Timestamp::now();
     for kind in Kind::ALL {
         cache.apply(Change::ListBegins(kind), now);
@@ -171,7 +171,7 @@ fn fill(cache: &World, size: usize) -> Result<()> {
     Ok(())
 }
 
-fn set(cache: &World, object: Observed) {
+fn set(cache: &Cache, object: Observed) {
     cache.apply(Change::Set(object), Timestamp::now());
 }
 

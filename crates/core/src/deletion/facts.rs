@@ -29,7 +29,7 @@ pub struct DeletionQueue {
     /// when an object of the lane has a [`SlidingWindow`].
     pub fired: Vec<Fired>,
     /// Whether every cache these facts come from has been filled once.
-    pub cache: Cache,
+    pub cache: CacheSync,
     /// Another manager of this API group is alive: nothing is decided (`docs/design.md` 3.8).
     pub foreign_manager: bool,
     /// The CRD of Snapshot itself is being deleted (`docs/design.md` 3.3 rule 2).
@@ -74,7 +74,7 @@ pub struct SlidingWindow {
 
 /// Whether the caches have been filled. A cold cache is unknown, never zero (`docs/design.md` 3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Cache {
+pub enum CacheSync {
     /// Every watch the facts come from has delivered its first list.
     Synced,
     /// At least one has not.

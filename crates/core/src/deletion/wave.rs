@@ -10,7 +10,7 @@ use super::ack::{self, Acknowledgement};
 use super::batch::{self, Candidate, after};
 use super::breaker::{self, Breaker};
 use super::facts::{
-    Cache, DeletionQueue, LiveBatch, MemberFacts, OnNamespaceDelete, RepositoryFacts, RepositoryKey,
+    CacheSync, DeletionQueue, LiveBatch, MemberFacts, OnNamespaceDelete, RepositoryFacts, RepositoryKey,
     Resolution,
 };
 use super::guard::{self, Context, Guarded};
@@ -37,7 +37,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
         );
     }
     match queue.cache {
-        Cache::Cold => {
+        CacheSync::Cold => {
             return undecided(
                 &members,
                 &repositories,
@@ -45,7 +45,7 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
                 after(now, settings.recheck),
             );
         }
-        Cache::Synced => {}
+        CacheSync::Synced => {}
     }
 
     let facts = QueueFacts::new(queue, repositories, settings);

@@ -105,7 +105,7 @@ fn case_27_the_repository_condition_follows_the_hold() {
 #[test]
 fn case_28_cold_caches_decide_nothing_and_are_looked_at_again_in_fifteen_seconds() {
     let mut cold = queue(members(3, 100));
-    cold.cache = Cache::Cold;
+    cold.cache = CacheSync::Cold;
     cold.members.push(prune("p", 100));
     cold.repositories[0].held_through = Some(t(5));
     let plan = decide(&cold);
@@ -122,7 +122,7 @@ fn case_28_cold_caches_decide_nothing_and_are_looked_at_again_in_fifteen_seconds
         None,
         "a lane nobody filled is cold"
     );
-    assert_eq!(DeletionQueue::default().cache, Cache::Cold);
+    assert_eq!(DeletionQueue::default().cache, CacheSync::Cold);
 }
 
 #[test]

@@ -100,7 +100,7 @@ fn case_11_an_unpinned_member_counts_in_every_lane_it_may_resolve_to() {
 
     let nowhere = DeletionQueue {
         members: vec![unpinned],
-        cache: Cache::Synced,
+        cache: CacheSync::Synced,
         ..DeletionQueue::default()
     };
     assert_eq!(
@@ -368,7 +368,7 @@ fn case_39_a_torn_down_namespace_with_an_unresolvable_repository_orphans_whateve
             };
             let nowhere = DeletionQueue {
                 members: vec![gone],
-                cache: Cache::Synced,
+                cache: CacheSync::Synced,
                 ..DeletionQueue::default()
             };
             assert_eq!(
@@ -568,7 +568,7 @@ fn a_repository_that_is_gone_for_good_orphans_and_one_that_cannot_be_read_waits(
             pin: None,
             ..member("a", 100)
         }],
-        cache: Cache::Synced,
+        cache: CacheSync::Synced,
         ..DeletionQueue::default()
     };
     assert_eq!(

@@ -231,7 +231,7 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                     members,
                     unplaced,
                     live,
-                    cache: if cold { Cache::Cold } else { Cache::Synced },
+                    cache: if cold { CacheSync::Cold } else { CacheSync::Synced },
                     foreign_manager: foreign,
                     ..DeletionQueue::default()
                 }
@@ -352,7 +352,7 @@ proptest! {
     fn promise_1_what_fires_had_every_right_to(queue in any_queue()) {
         let plan = decide(&queue);
         let Some(batch) = &plan.fire else { return Ok(()) };
-        prop_assert!(queue.live.is_none() && queue.cache == Cache::Synced && !queue.foreign_manager);
+        prop_assert!(queue.live.is_none() && queue.cache == CacheSync::Synced && !queue.foreign_manager);
         prop_assert!(queue.repositories.iter().all(|r| r.connected && !r.suspend));
         prop_assert!(!batch.members.is_empty() && batch.members.len() <= 200 && batch.job_name.len() <= 63);
         for uid in &batch.members {

@@ -1,7 +1,7 @@
 //! Builders: a lane at a fixed time, with members that would be deleted unless a test says otherwise.
 
 use holdfast_core::deletion::{
-    Cache, Cascade, Decision, DeletionQueue, HeldCondition, LiveBatch, MemberFacts, NamespaceState,
+    CacheSync, Cascade, Decision, DeletionQueue, HeldCondition, LiveBatch, MemberFacts, NamespaceState,
     OnNamespaceDelete, OwnMover, Owner, Place, Plan, Policy, RecordedAcknowledgement, RecordedSnapshot,
     RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, Stamp, Verdict, wave,
 };
@@ -98,7 +98,7 @@ pub fn queue(members: Vec<MemberFacts>) -> DeletionQueue {
     DeletionQueue {
         repositories: vec![repository(nas())],
         members,
-        cache: Cache::Synced,
+        cache: CacheSync::Synced,
         ..DeletionQueue::default()
     }
 }

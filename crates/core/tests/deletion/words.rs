@@ -188,7 +188,7 @@ fn a_repository_that_holds_nothing_says_how_near_it_is_or_that_there_is_no_break
         Some("The breaker is switched off: threshold is 0.")
     );
     let mut cold = queue(members(4, 0));
-    cold.cache = Cache::Cold;
+    cold.cache = CacheSync::Cold;
     assert_eq!(says(&cold), None);
 }
 
@@ -309,7 +309,7 @@ fn a_plan_says_the_lanes_threshold_and_none_where_nothing_is_decided() {
     let off = queue_with_threshold(0, members(1, 0));
     assert_eq!(decide(&off).threshold(), Some(0));
     let mut cold = queue(members(1, 0));
-    cold.cache = Cache::Cold;
+    cold.cache = CacheSync::Cold;
     assert_eq!(decide(&cold).threshold(), None);
 }
 

@@ -9,8 +9,8 @@ use super::facts::{batch, batch_name, queue, time};
 use super::model::{Clearing, Model, Slip};
 use super::oracle;
 use super::world::{
-    Act, Cache, Job, Life, MEMBERS, Mask, Object, Pass, Phase, Process, Recording, Repository, State, bit,
-    has, owned, pin,
+    Act, CacheSync, Job, Life, MEMBERS, Mask, Object, Pass, Phase, Process, Recording, Repository, State,
+    bit, has, owned, pin,
 };
 use std::sync::atomic::Ordering;
 
@@ -142,7 +142,7 @@ impl Model {
         }
         if self.slip == Slip::BlindClaim {
             // What is claimed is what is there.
-            let current = Cache::list(state);
+            let current = CacheSync::list(state);
             if !oracle::may_delete(state, self.skew, &current, member) {
                 pass.unjustified |= bit(member);
             }

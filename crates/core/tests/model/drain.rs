@@ -9,7 +9,7 @@
 use super::facts::{members, queue, time};
 use super::model::{Action, Model};
 use super::oracle::covered;
-use super::world::{Cache, MEMBERS, Note, Phase, REPOSITORIES, State, has, sharer};
+use super::world::{CacheSync, MEMBERS, Note, Phase, REPOSITORIES, State, has, sharer};
 use holdfast_core::deletion::Wait;
 use std::sync::atomic::Ordering;
 
@@ -83,7 +83,7 @@ pub fn ends_well(model: &Model, state: &State) -> bool {
 /// Everything pending is held, marked and not covered, and its repository says so; or it waits for a held one that
 /// records the same snapshot, and says that.
 fn says_why(model: &Model, state: &State) -> bool {
-    let cache = Cache::list(state);
+    let cache = CacheSync::list(state);
     let queue = queue(&cache, &state.repositories, state.schedule, &state.jobs);
     let plan = (model.decide)(&queue, &model.settings, time(state.clock));
     let mut held = 0;

@@ -6,7 +6,7 @@
 //! **Assumes.** Everything that the model leaves out is fine: namespaces live, repositories connected.
 
 use super::world::{
-    Cache, Job, Life, MEMBERS, Note, Phase, REPOSITORIES, Record, Repository, Schedule, bit, done, has,
+    CacheSync, Job, Life, MEMBERS, Note, Phase, REPOSITORIES, Record, Repository, Schedule, bit, done, has,
     has_old_stamp, keeps_on_cascade, owned, pin, sharer, snapshot,
 };
 use super::world::{JobName, Mask};
@@ -15,7 +15,7 @@ use holdfast_core::deletion::{
     OwnMover, Owner, Place, Policy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts,
     RepositoryKey, Resolution, Settings, Sharing, Stamp,
 };
-use holdfast_core::deletion::{Cache as CacheState, ack};
+use holdfast_core::deletion::{CacheSync as CacheState, ack};
 use jiff::{SignedDuration, Timestamp};
 
 const EPOCH: i64 = 1_800_000_000;
@@ -117,7 +117,7 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
     }
 }
 
-fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFacts {
+fn member(index: usize, cache: &CacheSync, schedule: Schedule, at: u8) -> MemberFacts {
     let object = &cache.objects[index];
     let (stamp, pruned_at) = match (object.pruned, has_old_stamp(index)) {
         (true, _) => (Stamp::Retention, Some(time(at))),
@@ -177,7 +177,7 @@ fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFact
 
 /// The lane as a process sees it: repository objects and schedule as given (cached, or read live), members as cached.
 pub fn queue(
-    cache: &Cache,
+    cache: &CacheSync,
     repositories: &[Repository; REPOSITORIES],
     schedule: Schedule,
     jobs: &[Option<Job>; 2],

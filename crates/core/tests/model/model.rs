@@ -10,8 +10,8 @@ use super::facts::settings;
 use super::promises;
 use super::watch::VIEWS;
 use super::world::{
-    Broken, Budget, Cache, Lease, Life, MEMBERS, Mask, Note, Phase, Process, REPOSITORIES, Schedule, State,
-    bit, has,
+    Broken, Budget, CacheSync, Lease, Life, MEMBERS, Mask, Note, Phase, Process, REPOSITORIES, Schedule,
+    State, bit, has,
 };
 use holdfast_core::deletion::{DeletionQueue, Plan, Settings, wave};
 use jiff::Timestamp;
@@ -322,7 +322,7 @@ impl stateright::Model for Model {
                 state.budget.crashes -= 1;
                 state.leader = Process {
                     term: state.leader.term + 1,
-                    cache: Cache::list(&state),
+                    cache: CacheSync::list(&state),
                     pass: None,
                 };
             }
@@ -332,7 +332,7 @@ impl stateright::Model for Model {
                 let cache = if behind {
                     self.before(&state)
                 } else {
-                    Cache::list(&state)
+                    CacheSync::list(&state)
                 };
                 state.leader = Process {
                     term: state.leader.term + 1,

@@ -6,8 +6,8 @@
 //! changed since is not claimed.
 
 use super::world::{
-    Cache, Life, MEMBERS, Mask, Note, Object, REPOSITORIES, Schedule, State, bit, has, keeps_on_cascade, pin,
-    sharer,
+    CacheSync, Life, MEMBERS, Mask, Note, Object, REPOSITORIES, Schedule, State, bit, has, keeps_on_cascade,
+    pin, sharer,
 };
 
 /// A recorded acknowledgement covers a member deleted at this moment: the person's value is not before it, and it
@@ -53,7 +53,7 @@ fn wave(state: &State, skew: u8) -> usize {
 }
 
 /// Promise 1: whether the data of a member may be deleted.
-pub fn may_delete(state: &State, skew: u8, cache: &Cache, member: usize) -> bool {
+pub fn may_delete(state: &State, skew: u8, cache: &CacheSync, member: usize) -> bool {
     let object = &cache.objects[member];
     let Some(at) = object.deleting() else {
         return false;
@@ -77,7 +77,7 @@ pub fn may_delete(state: &State, skew: u8, cache: &Cache, member: usize) -> bool
 }
 
 /// Promise 2: a member that was held fires only by an acknowledgement or by threshold 0.
-pub fn may_leave_hold(state: &State, skew: u8, cache: &Cache, member: usize) -> bool {
+pub fn may_leave_hold(state: &State, skew: u8, cache: &CacheSync, member: usize) -> bool {
     !has(state.was_held, member)
         || threshold(state).is_none()
         || cache.objects[member]

@@ -5,7 +5,9 @@
 //! **Assumes.** Conditions other than `DeletionHeld`, events and metrics decide nothing.
 
 use super::facts::{self, batch_name, index_of, tick};
-use super::world::{Act, Cache, JobName, MEMBERS, Pass, Phase, Recording, State, Step, bit, done, has, pin};
+use super::world::{
+    Act, CacheSync, JobName, MEMBERS, Pass, Phase, Recording, State, Step, bit, done, has, pin,
+};
 use holdfast_core::deletion::{AcknowledgementChange, HeldChange, LatchChange, Plan};
 
 /// The steps of a pass that decides.
@@ -53,7 +55,7 @@ pub const SETTLES: [Step; 11] = [
 ];
 
 /// Keeps of a plan what is carried out later.
-pub fn remember(pass: &mut Pass, plan: &Plan, state: &State, cache: &Cache) {
+pub fn remember(pass: &mut Pass, plan: &Plan, state: &State, cache: &CacheSync) {
     let riding = state
         .jobs
         .iter()
@@ -107,7 +109,7 @@ pub fn remember(pass: &mut Pass, plan: &Plan, state: &State, cache: &Cache) {
 }
 
 /// Whether a step would send a request.
-pub fn has_work(pass: &Pass, cache: &Cache, step: Step) -> bool {
+pub fn has_work(pass: &Pass, cache: &CacheSync, step: Step) -> bool {
     let fires = match pass.act {
         Act::Fire(name) => name.members,
         Act::Nothing | Act::Withdraw(_) => 0,

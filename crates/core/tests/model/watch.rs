@@ -6,7 +6,7 @@
 
 use super::model::Model;
 use super::world::{
-    Cache, Life, MEMBERS, Mask, Note, Object, REPOSITORIES, Repository, Schedule, State, bit,
+    CacheSync, Life, MEMBERS, Mask, Note, Object, REPOSITORIES, Repository, Schedule, State, bit,
 };
 
 pub const ALL: Mask = (1 << MEMBERS) - 1;
@@ -17,7 +17,7 @@ pub const SCHEDULE_OLD: Mask = 4;
 /// What is left as it was known before when a pass begins: every mix of kinds, for watches are not ordered.
 pub const VIEWS: [Mask; 8] = [0, 1, 2, 3, 4, 5, 6, 7];
 
-impl Cache {
+impl CacheSync {
     /// A fresh list.
     pub fn list(state: &State) -> Self {
         let mut cache = Self {
@@ -65,7 +65,7 @@ impl Cache {
 
 impl Model {
     /// What there is before anything happens.
-    pub fn beginning(&self) -> Cache {
+    pub fn beginning(&self) -> CacheSync {
         let object = Object {
             life: Life::Live,
             skip: false,
@@ -89,7 +89,7 @@ impl Model {
         if self.appears {
             objects[3].life = Life::Gone;
         }
-        Cache {
+        CacheSync {
             objects,
             current: (1 << MEMBERS) - 1,
             first_seen: [0; MEMBERS],
@@ -100,7 +100,7 @@ impl Model {
     }
 
     /// The beginning, as a process knows it whose watches have not moved since.
-    pub fn before(&self, state: &State) -> Cache {
+    pub fn before(&self, state: &State) -> CacheSync {
         let mut cache = self.beginning();
         let changed = |mask: Mask, (index, same): (usize, bool)| if same { mask } else { mask & !bit(index) };
         let same = (0..MEMBERS).map(|m| (m, cache.objects[m] == state.objects[m]));

@@ -185,7 +185,7 @@ pub struct Lease {
 
 /// What a process knows from its watches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Cache {
+pub struct CacheSync {
     pub objects: [Object; MEMBERS],
     /// Whose copy is the stored one.
     pub current: Mask,
@@ -200,7 +200,7 @@ pub struct Cache {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Process {
     pub term: u8,
-    pub cache: Cache,
+    pub cache: CacheSync,
     pub pass: Option<Pass>,
 }
 

@@ -6,7 +6,7 @@
 //! **Assumes.** The member looked at is [`MEMBER`]; the others are there to be counted or to share its snapshot.
 
 use holdfast_core::deletion::{
-    Cache, Cascade, DeletionQueue, Fired, HeldCondition, LiveBatch, MemberFacts, NamespaceState,
+    CacheSync, Cascade, DeletionQueue, Fired, HeldCondition, LiveBatch, MemberFacts, NamespaceState,
     OnNamespaceDelete, OwnMover, Owner, Place, Policy, QueueLatch, RecordedAcknowledgement, RecordedSnapshot,
     RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing, SlidingWindow, Stamp,
 };
@@ -422,7 +422,12 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
             3 => Some(live(false, false)),
             _ => Some(live(false, true)),
         },
-        cache: [Cache::Synced, Cache::Cold, Cache::Synced, Cache::Cold][at(Axis::DeletionQueue)],
+        cache: [
+            CacheSync::Synced,
+            CacheSync::Cold,
+            CacheSync::Synced,
+            CacheSync::Cold,
+        ][at(Axis::DeletionQueue)],
         foreign_manager: at(Axis::DeletionQueue) >= 2,
         api_going_away: at(Axis::Uninstall) == 1,
         live_jobs_in_cluster: [9, 2, 3][at(Axis::Cap)],

@@ -7,8 +7,8 @@
 use super::columns::{Asker, Columns, Home, certain, covered, latched, resolved};
 use super::rows::{Says, the_row};
 use holdfast_core::deletion::{
-    Cache, DeleteReason, DeletionQueue, HeldReason, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover,
-    Owner, RepositoryKey, Rule, Settings, Verdict, Wait,
+    CacheSync, DeleteReason, DeletionQueue, HeldReason, MemberFacts, NamespaceState, OnNamespaceDelete,
+    OwnMover, Owner, RepositoryKey, Rule, Settings, Verdict, Wait,
 };
 use jiff::Timestamp;
 
@@ -73,9 +73,9 @@ pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Ve
 /// Why nothing at all is decided in the lane.
 fn nothing_is_decided(queue: &DeletionQueue) -> Option<Wait> {
     match (queue.foreign_manager, queue.cache) {
-        (true, Cache::Synced | Cache::Cold) => Some(Wait::ForeignManager),
-        (false, Cache::Cold) => Some(Wait::CacheCold),
-        (false, Cache::Synced) => None,
+        (true, CacheSync::Synced | CacheSync::Cold) => Some(Wait::ForeignManager),
+        (false, CacheSync::Cold) => Some(Wait::CacheCold),
+        (false, CacheSync::Synced) => None,
     }
 }
 

@@ -7,7 +7,7 @@
 
 use super::compare::Decide;
 use holdfast_core::deletion::{
-    Cache, DeletionQueue, HeldCondition, MemberFacts, OnNamespaceDelete, OwnMover, Owner, Place, Plan,
+    CacheSync, DeletionQueue, HeldCondition, MemberFacts, OnNamespaceDelete, OwnMover, Owner, Place, Plan,
     Policy, RecordedAcknowledgement, Resolution, Rule, Settings, Sharing, Stamp, wave,
 };
 use jiff::{SignedDuration, Timestamp};
@@ -46,7 +46,7 @@ pub const WRONG: &[Wrong] = &[
     (
         "a cold cache is taken for an empty one",
         Rule::DeletionQueue,
-        |l, s, n| with_queue(l, s, n, |queue| queue.cache = Cache::Synced),
+        |l, s, n| with_queue(l, s, n, |queue| queue.cache = CacheSync::Synced),
     ),
     (
         "a started Job is taken for one that has not",

@@ -17,7 +17,7 @@ pub struct Kept {
 
 /// See the module.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Cache {
+pub struct CacheSync {
     /// Where; `None` for a directory of the connection's own, which goes with it.
     pub directory: Option<PathBuf>,
     /// Contents of files.
@@ -26,7 +26,7 @@ pub struct Cache {
     pub metadata: Kept,
 }
 
-impl Cache {
+impl CacheSync {
     /// Arguments of `repository connect` and `repository create`.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
         [

@@ -29,7 +29,7 @@ use crate::{
     Password, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity, TAG_CLUSTER,
     TAG_SNAPSHOT, request,
 };
-pub use cache::{Cache, Kept};
+pub use cache::{CacheSync, Kept};
 use classify::Doing;
 pub use command::PROGRAM_VARIABLE;
 use command::{Call, Ended, Session, View};
@@ -45,7 +45,7 @@ use std::path::{Path, PathBuf};
 /// Most ids that are named in one call.
 const IDS_PER_CALL: usize = 200;
 
-/// What every connection is made with, beside the sizes of its [`Cache`]: nothing from a cache that another process could
+/// What every connection is made with, beside the sizes of its [`CacheSync`]: nothing from a cache that another process could
 /// have outdated, and a name that is the same in every Job (the program ties maintenance to it).
 const CONNECTION: [&str; 5] = [
     "--max-list-cache-duration=0s",
@@ -60,7 +60,7 @@ const CONNECTION: [&str; 5] = [
 pub struct Kopia {
     program: Option<PathBuf>,
     /// None: as much as the program likes.
-    cache: Option<Cache>,
+    cache: Option<CacheSync>,
     format: Format,
 }
 
@@ -76,7 +76,7 @@ impl Kopia {
 
     /// The same, keeping this much of repositories.
     #[must_use]
-    pub fn keeping(self, cache: Cache) -> Self {
+    pub fn keeping(self, cache: CacheSync) -> Self {
         Self {
             cache: Some(cache),
             ..self
@@ -92,7 +92,7 @@ impl Kopia {
 
 struct Connection {
     session: Session,
-    cache: Option<Cache>,
+    cache: Option<CacheSync>,
     format: Format,
     at: Location,
     unique_id: String,
@@ -219,7 +219,7 @@ impl Connection {
             }
         }
         arguments.extend(CONNECTION.map(Into::into));
-        arguments.extend(self.cache.iter().flat_map(Cache::arguments));
+        arguments.extend(self.cache.iter().flat_map(CacheSync::arguments));
         arguments
     }
 

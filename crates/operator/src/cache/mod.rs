@@ -43,7 +43,7 @@ pub enum Dirty {
 
 /// See the module.
 #[derive(Default)]
-pub struct World {
+pub struct Cache {
     state: RwLock<State>,
 }
 
@@ -58,7 +58,7 @@ pub enum NamespaceKnown {
     Absent,
 }
 
-impl World {
+impl Cache {
     /// An empty, cold world.
     #[must_use]
     pub fn new() -> Arc<Self> {

@@ -1,4 +1,4 @@
-//! The indexes behind [`super::World`].
+//! The indexes behind [`super::Cache`].
 
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::views::{JobView, RepositoryView, SnapshotView};

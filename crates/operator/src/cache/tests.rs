@@ -2,7 +2,7 @@
 
 use super::keys::{ObjectKey, QueueKey, RepositoryKey};
 use super::views::{RepositoryView, SnapshotView};
-use super::{Change, Dirty, Kind, Observed, ResolvedTo, World};
+use super::{Cache, Change, Dirty, Kind, Observed, ResolvedTo};
 use holdfast_api::shared::LabelSelector;
 use holdfast_api::{Repository, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
@@ -110,8 +110,8 @@ fn queue(id: &str) -> QueueKey {
 }
 
 /// A synced world with repository `r` (unique id `u`) and policy `p`.
-fn cache() -> std::sync::Arc<World> {
-    let cache = World::new();
+fn cache() -> std::sync::Arc<Cache> {
+    let cache = Cache::new();
     for kind in Kind::ALL {
         cache.apply(Change::ListBegins(kind), at(0));
         let object = match kind {
@@ -134,7 +134,7 @@ fn cache() -> std::sync::Arc<World> {
     cache
 }
 
-fn names(cache: &World, key: &QueueKey) -> Vec<String> {
+fn names(cache: &Cache, key: &QueueKey) -> Vec<String> {
     let mut names: Vec<String> = cache
         .pending(key)
         .into_iter()
@@ -146,7 +146,7 @@ fn names(cache: &World, key: &QueueKey) -> Vec<String> {
 
 #[test]
 fn a_world_without_every_first_list_is_cold() {
-    let cache = World::new();
+    let cache = Cache::new();
     for kind in Kind::ALL {
         assert!(!cache.is_synced(), "cold before the list of {kind:?} ended");
         cache.apply(Change::ListBegins(kind), at(0));
@@ -267,7 +267,7 @@ fn a_member_whose_repository_object_is_gone_is_unresolved_once_the_list_is_known
         at(1),
     );
     assert_eq!(names(&cache, &QueueKey::Unresolved), ["s"]);
-    let cold = World::new();
+    let cold = Cache::new();
     cold.apply(
         Change::Set(snapshot(&Snap {
             pin: Some("gone"),
@@ -536,7 +536,7 @@ fn the_indexes_equal_a_world_built_from_scratch_after_any_history() {
         assert_eq!(names(&cache, &queue), names(&fresh, &queue));
     }
     let policy = ObjectKey::new("a", "p");
-    let of = |w: &World| {
+    let of = |w: &Cache| {
         w.snapshots_of_policy(&policy)
             .iter()
             .map(|s| s.key())
@@ -544,6 +544,6 @@ fn the_indexes_equal_a_world_built_from_scratch_after_any_history() {
     };
     assert_eq!(of(&cache), of(&fresh));
     assert_eq!(of(&cache).len(), truth.len());
-    let children = |w: &World| w.snapshots_of_schedule("sched-1").len();
+    let children = |w: &Cache| w.snapshots_of_schedule("sched-1").len();
     assert_eq!(children(&cache), children(&fresh));
 }

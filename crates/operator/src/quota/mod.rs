@@ -28,7 +28,7 @@ use crate::runtime::leader::Leadership;
 use crate::runtime::metrics::Metrics;
 use crate::runtime::queue::Queue;
 use book::{Book, Touched};
-use cache::{Change, Dirty, Kind, Observed, World};
+use cache::{Cache, Change, Dirty, Kind, Observed};
 use holdfast_api::{Artifact, names};
 use holdfast_core::quota::gate::Knowledge;
 use holdfast_core::quota::unaccounted::Unaccounted;
@@ -61,7 +61,7 @@ pub struct Account {
     /// Tells machines how much happened.
     pub metrics: Arc<Metrics>,
     /// What is observed.
-    pub cache: Arc<World>,
+    pub cache: Arc<Cache>,
     /// Whether the watches still tell what happens.
     pub pulse: Arc<Pulse>,
     /// The ledger.
@@ -96,7 +96,7 @@ impl Account {
             leadership,
             events,
             metrics,
-            cache: World::new(),
+            cache: Cache::new(),
             pulse: Arc::default(),
             book: Book::default(),
             arrears: Arrears::default(),

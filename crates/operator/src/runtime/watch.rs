@@ -8,7 +8,7 @@
 
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView, SnapshotView};
-use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed, World};
+use crate::cache::{Cache, Change, Dirty, Kind, NamespaceView, Observed};
 use crate::runtime::clock::Clock;
 use crate::runtime::foreign::Foreign;
 use futures::StreamExt;
@@ -32,7 +32,7 @@ pub type Sink = Arc<dyn Fn(BTreeSet<Dirty>) + Send + Sync>;
 /// Starts all watches; none of them ends by itself.
 pub fn start(
     client: &Client,
-    cache: &Arc<World>,
+    cache: &Arc<Cache>,
     sink: &Sink,
     streaming_lists: bool,
     clock: &Clock,
@@ -97,7 +97,7 @@ fn named(meta: &ObjectMeta) -> ObjectKey {
 
 struct Spawn<'a> {
     client: &'a Client,
-    cache: &'a Arc<World>,
+    cache: &'a Arc<Cache>,
     sink: &'a Sink,
     clock: &'a Clock,
     foreign: &'a Foreign,

@@ -5,7 +5,7 @@
 use crate::server::{Fate, Server};
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::cache::World;
+use holdfast_operator::cache::Cache;
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::queue::Next;
@@ -137,7 +137,7 @@ async fn is_synced(lists: StatusCode) -> bool {
             Fate::Answered
         }
     }));
-    let cache = World::new();
+    let cache = Cache::new();
     let sink: watch::Sink = Arc::new(|_| {});
     let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
     for _ in 0..20 {

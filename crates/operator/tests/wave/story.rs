@@ -5,7 +5,7 @@ use clap::Parser;
 use futures::future::BoxFuture;
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use holdfast_operator::cache::views::{JobView, RepositoryView};
-use holdfast_operator::cache::{Change, Observed, World};
+use holdfast_operator::cache::{Cache, Change, Observed};
 use holdfast_operator::context::{Context, Error, Gates, Queues};
 use holdfast_operator::controllers::{deletion, snapshot};
 use holdfast_operator::runtime::clock::Clock;
@@ -50,7 +50,7 @@ pub struct Story {
 impl Story {
     pub fn new(threshold: u32) -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let cache = World::new();
+        let cache = Cache::new();
         let server = Server::new(Arc::clone(&cache));
         let ctx = Self::process(&server, cache);
         let story = Self { server, ctx };
@@ -96,7 +96,7 @@ impl Story {
     }
 
     /// A process that knows what the API server has, and nothing else.
-    fn process(server: &Server, cache: Arc<World>) -> Context {
+    fn process(server: &Server, cache: Arc<Cache>) -> Context {
         let client = server.client();
         let leadership = Leadership::always();
         Context {

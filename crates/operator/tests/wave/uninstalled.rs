@@ -2,7 +2,7 @@
 
 use crate::server::{Fate, Server};
 use axum::http::StatusCode;
-use holdfast_operator::cache::World;
+use holdfast_operator::cache::Cache;
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::watch;
@@ -29,7 +29,7 @@ async fn syncs(defined: bool) -> bool {
             Fate::Answered
         }
     }));
-    let cache = World::new();
+    let cache = Cache::new();
     let sink: watch::Sink = Arc::new(|_| {});
     let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
     for _ in 0..30 {

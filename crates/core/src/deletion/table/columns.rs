@@ -8,7 +8,7 @@
 use super::scene::{BEFORE, BEFORE_TEXT, DELETED, DELETED_TEXT, LATER, NOW, Scene};
 use super::{Column, Part, Value};
 use crate::deletion::{
-    Cache, Cascade, Fired, HeldCondition, LiveBatch, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
+    CacheSync, Cascade, Fired, HeldCondition, LiveBatch, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
     Place, Policy, QueueLatch, RecordedAcknowledgement, RepositoryKey, Resolution, Sharing, SlidingWindow,
     Stamp,
 };
@@ -55,7 +55,7 @@ const LANE: Column = Column {
     name: "operator",
     values: &[
         ("knows all", |_| {}),
-        ("caches not filled", |s| s.queue.cache = Cache::Cold),
+        ("caches not filled", |s| s.queue.cache = CacheSync::Cold),
         ("another manager is alive", |s| s.queue.foreign_manager = true),
     ],
 };

@@ -5,9 +5,9 @@
 //! **Assumes.** The first member is the one the tables are about; the others are only there to be counted.
 
 use crate::deletion::{
-    Cache, Cascade, DeletionQueue, HeldCondition, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover,
-    Owner, Place, Plan, Policy, RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution, Settings,
-    Sharing, Stamp, wave,
+    CacheSync, Cascade, DeletionQueue, HeldCondition, MemberFacts, NamespaceState, OnNamespaceDelete,
+    OwnMover, Owner, Place, Plan, Policy, RecordedSnapshot, RepositoryFacts, RepositoryKey, Resolution,
+    Settings, Sharing, Stamp, wave,
 };
 use jiff::Timestamp;
 
@@ -39,7 +39,7 @@ impl Scene {
             queue: DeletionQueue {
                 repositories: vec![repository()],
                 members: vec![snapshot("a")],
-                cache: Cache::Synced,
+                cache: CacheSync::Synced,
                 ..DeletionQueue::default()
             },
             settings: Settings::default(),

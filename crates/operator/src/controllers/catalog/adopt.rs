@@ -8,7 +8,7 @@
 
 use super::adopted;
 use super::known::{Doubt, Word};
-use crate::cache::World;
+use crate::cache::Cache;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::controllers::deletion::kept::LetGo;
@@ -58,7 +58,7 @@ impl Claimant {
 
 /// The policies of a repository object that adopt from it.
 #[must_use]
-pub fn claimants(cache: &World, repository: &RepositoryView) -> Vec<Claimant> {
+pub fn claimants(cache: &Cache, repository: &RepositoryView) -> Vec<Claimant> {
     let policies = cache.policies_naming(&repository.key).into_iter();
     let those = policies.filter(|policy| {
         policy.metadata.deletion_timestamp.is_none()

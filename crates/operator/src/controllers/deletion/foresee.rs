@@ -11,7 +11,7 @@ use super::observe;
 use super::proven::{Proven, missing_job};
 pub use super::records::WORDS;
 use super::records::recorded;
-use crate::cache::World;
+use crate::cache::Cache;
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use holdfast_core::deletion::{DeletionQueue, Owner, RepositoryPlan};
@@ -32,7 +32,7 @@ pub struct Unread {
 
 /// The facts about a lane. `home` is the operator's namespace.
 #[must_use]
-pub fn queue(cache: &World, home: &str, key: &QueueKey, unread: &Unread) -> DeletionQueue {
+pub fn queue(cache: &Cache, home: &str, key: &QueueKey, unread: &Unread) -> DeletionQueue {
     let mut proven = Proven {
         repositories: unread.repositories.clone(),
         policies: unread.policies.clone(),

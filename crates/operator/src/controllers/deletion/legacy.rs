@@ -14,7 +14,7 @@
 
 use super::lease;
 use super::observe::Observed;
-use crate::cache::World;
+use crate::cache::Cache;
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
@@ -86,7 +86,7 @@ pub async fn running(
 }
 
 /// Whether a Job may delete from a lane's repository: unless its form says that it works on another one.
-fn may_be_of(cache: &World, queue: &QueueKey, repositories: &[&RepositoryKey], job: &JobView) -> bool {
+fn may_be_of(cache: &Cache, queue: &QueueKey, repositories: &[&RepositoryKey], job: &JobView) -> bool {
     let place = job.key().namespace;
     if job.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH) {
         let Some(label) = job.label(names::DELETE_REPO_LABEL) else {

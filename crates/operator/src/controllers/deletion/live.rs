@@ -12,7 +12,7 @@ use super::observe::Observed;
 use super::proven::Proven;
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, ScheduleView, SnapshotView};
-use crate::cache::{NamespaceKnown, ResolvedTo, World};
+use crate::cache::{Cache, NamespaceKnown, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::runtime::read;
 use holdfast_api::{ClusterRepository, Repository, SnapshotPolicy, names};
@@ -77,7 +77,7 @@ impl Untold {
         })
     }
 
-    fn is_known(&self, cache: &World) -> bool {
+    fn is_known(&self, cache: &Cache) -> bool {
         cache
             .snapshot(&self.snapshot)
             .is_some_and(|known| known.is_pending_deletion() && known.uid() == self.uid)
@@ -96,7 +96,7 @@ impl Live {
 
     /// The schedule that owns a Snapshot, and what it says about the data.
     #[must_use]
-    pub fn owner(&self, cache: &World, proven: &Proven, view: &SnapshotView) -> (Owner, Option<Cascade>) {
+    pub fn owner(&self, cache: &Cache, proven: &Proven, view: &SnapshotView) -> (Owner, Option<Cascade>) {
         let Some((uid, name)) = view.schedule_owner() else {
             return (facts::owner(None, None), None);
         };
@@ -118,7 +118,7 @@ impl Live {
 
     /// Where a Snapshot's data is: where it is pinned to, else where its policy leads to.
     #[must_use]
-    pub fn resolve(&self, cache: &World, view: &SnapshotView) -> ResolvedTo {
+    pub fn resolve(&self, cache: &Cache, view: &SnapshotView) -> ResolvedTo {
         let policy = view.policy().filter(|_| !view.is_pinned());
         match policy.and_then(|key| self.policies.get(&key)) {
             Some(Some(policy)) => cache.resolve_through(policy),
@@ -130,7 +130,7 @@ impl Live {
 
     /// Another Snapshot of the lane that is not being deleted and records the same snapshot.
     #[must_use]
-    pub fn sharer(&self, cache: &World, queue: &QueueKey, id: &str, but: &ObjectKey) -> Option<ObjectKey> {
+    pub fn sharer(&self, cache: &Cache, queue: &QueueKey, id: &str, but: &ObjectKey) -> Option<ObjectKey> {
         match &self.recorders {
             Some((ids, recorders)) if ids.contains(id) => recorders
                 .iter()
@@ -143,7 +143,7 @@ impl Live {
 
     /// A namespace.
     #[must_use]
-    pub fn namespace(&self, cache: &World, name: &str) -> NamespaceKnown {
+    pub fn namespace(&self, cache: &Cache, name: &str) -> NamespaceKnown {
         match self.namespaces.get(name) {
             Some(read) => *read,
             None => cache.namespace(name),

@@ -13,13 +13,15 @@ use super::member;
 use super::proven::{Proven, missing_job};
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView, SnapshotView};
-use crate::cache::{Pending, ResolvedTo, World};
+use crate::cache::{Cache, Pending, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::controllers::maintenance;
 use crate::controllers::snapshot::pins;
 use crate::jobs::{outcome, parse_repository};
 use holdfast_api::names;
-use holdfast_core::deletion::{Cache, DeletionQueue, LiveBatch, MemberFacts, OwnMover, Resolution, Sharing};
+use holdfast_core::deletion::{
+    CacheSync, DeletionQueue, LiveBatch, MemberFacts, OwnMover, Resolution, Sharing,
+};
 use jiff::Timestamp;
 use kube::api::Api;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -185,7 +187,7 @@ fn belongs(ctx: &Context, key: &QueueKey, job: &JobView) -> bool {
 /// namespace.
 #[must_use]
 pub fn queue(
-    cache: &World,
+    cache: &Cache,
     home: &str,
     key: &QueueKey,
     jobs: &[BatchJob],
@@ -227,9 +229,9 @@ pub fn queue(
         fired: proven.fired.clone(),
         live: live_batch(jobs),
         cache: if cache.is_synced() {
-            Cache::Synced
+            CacheSync::Synced
         } else {
-            Cache::Cold
+            CacheSync::Cold
         },
         foreign_manager: false,
         api_going_away: proven.api_going_away,
@@ -271,7 +273,7 @@ fn replace(
 
 /// Whether a maintenance or a pin Job of the physical repository has not ended, as the world has it; right before a batch fires it
 /// is asked live.
-fn is_maintained(cache: &World, key: &QueueKey) -> bool {
+fn is_maintained(cache: &Cache, key: &QueueKey) -> bool {
     match key {
         QueueKey::Physical(id) => !cache
             .jobs(|job| maintenance::works_on(job, id) || pins::works_on(job, id))
@@ -311,7 +313,7 @@ fn live_batch(jobs: &[BatchJob]) -> Option<LiveBatch> {
 }
 
 struct Gather<'a> {
-    cache: &'a World,
+    cache: &'a Cache,
     home: &'a str,
     key: &'a QueueKey,
     proven: &'a Proven,

@@ -5,7 +5,7 @@
 
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, ScheduleView, SnapshotView};
-use crate::cache::{Pending, ResolvedTo, World};
+use crate::cache::{Cache, Pending, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::runtime::read;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
@@ -114,7 +114,7 @@ pub async fn prove(ctx: &Context, pending: &[Pending]) -> Result<Proven, Error> 
 }
 
 /// The backup Job that a Snapshot without an id names and the world does not have.
-pub fn missing_job(cache: &World, snapshot: &SnapshotView) -> Option<ObjectKey> {
+pub fn missing_job(cache: &Cache, snapshot: &SnapshotView) -> Option<ObjectKey> {
     let named = snapshot.status.as_ref()?.job.as_ref()?;
     if snapshot.snapshot_id().is_some() || !cache.jobs_of_snapshot(snapshot).is_empty() {
         return None;

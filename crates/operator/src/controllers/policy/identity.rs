@@ -9,7 +9,7 @@
 //! **Assumes.** What another policy has in force stands in its status; of two that ask at once, the older one wins as soon
 //! as both have it there.
 
-use crate::cache::World;
+use crate::cache::Cache;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use holdfast_api::policy::ResolvedIdentity;
@@ -102,7 +102,7 @@ pub fn recorded_namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) ->
 
 /// Whether snapshots that the policy made in this repository bear this name: then we recorded it there, and nobody typed it.
 #[must_use]
-pub fn is_borne(cache: &World, key: &ObjectKey, view: &RepositoryView, named: &Named) -> bool {
+pub fn is_borne(cache: &Cache, key: &ObjectKey, view: &RepositoryView, named: &Named) -> bool {
     bearers(cache, key, view).any(|(_, borne)| borne == *named)
 }
 
@@ -114,7 +114,7 @@ fn cluster(view: &RepositoryView) -> Option<&str> {
 ///
 /// # Errors
 /// [`Refused`].
-pub fn of(cache: &World, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Resolved, Refused> {
+pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Resolved, Refused> {
     let repository = policy.spec.repository.as_ref();
     let repository = repository.and_then(|reference| keys::resolve(reference, &key.namespace));
     let view = repository.as_ref().and_then(|key| cache.repository(key));
@@ -148,7 +148,7 @@ pub fn of(cache: &World, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
 }
 
 /// Whether namespaces share the physical repository: a ClusterRepository is one of its objects.
-fn is_shared(cache: &World, view: &RepositoryView) -> bool {
+fn is_shared(cache: &Cache, view: &RepositoryView) -> bool {
     let of_cluster = |key: &RepositoryKey| matches!(key, RepositoryKey::ClusterRepository { .. });
     let queue = cache.queue_of(&view.key);
     of_cluster(&view.key)
@@ -162,7 +162,7 @@ fn is_shared(cache: &World, view: &RepositoryView) -> bool {
 ///
 /// # Errors
 /// [`Refused`]: it has none, and never had one.
-pub fn for_restore(cache: &World, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Named, Refused> {
+pub fn for_restore(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Named, Refused> {
     of(cache, key, policy)
         .map(|resolved| resolved.in_force.named().clone())
         .or_else(|refused| {
@@ -245,7 +245,7 @@ fn may_keep(key: &ObjectKey, view: Option<&RepositoryView>, named: &Named) -> bo
 /// The identity that the policy's snapshots in this repository bear, if it has any there: the recorded one, else that of
 /// the newest.
 fn borne_there(
-    cache: &World,
+    cache: &Cache,
     key: &ObjectKey,
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
@@ -263,7 +263,7 @@ fn borne_there(
 
 /// What the policy's own snapshots in a repository bear, and when each was begun.
 fn bearers(
-    cache: &World,
+    cache: &Cache,
     key: &ObjectKey,
     view: &RepositoryView,
 ) -> impl Iterator<Item = (Option<jiff::Timestamp>, Named)> {
@@ -348,7 +348,7 @@ fn path(policy: &SnapshotPolicy) -> Option<String> {
 /// The policy that has this identity and path in the same physical repository. Who had all three first has them, by the
 /// status or by its snapshots; where namespaces share the repository, nobody has a name of another's namespace before that.
 fn taken(
-    cache: &World,
+    cache: &Cache,
     (key, policy): (&ObjectKey, &SnapshotPolicy),
     (repository, view): (&RepositoryKey, Option<&RepositoryView>),
     wanted: &Recorded,
@@ -373,7 +373,7 @@ fn taken(
 }
 
 /// Whether the policy's own snapshots there bear this name, of this path.
-fn is_borne_at(cache: &World, key: &ObjectKey, view: Option<&RepositoryView>, wanted: &Recorded) -> bool {
+fn is_borne_at(cache: &Cache, key: &ObjectKey, view: Option<&RepositoryView>, wanted: &Recorded) -> bool {
     let Some(view) = view else {
         return false;
     };

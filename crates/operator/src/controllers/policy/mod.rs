@@ -22,7 +22,7 @@ pub mod identity;
 #[cfg(test)]
 mod tests;
 
-use crate::cache::World;
+use crate::cache::Cache;
 use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
@@ -105,7 +105,7 @@ pub fn source_of(named: &Named, claim: &str) -> Source {
 /// What a policy claims in its repository: also what another policy has already, for then neither may take over what
 /// belongs to no object. None: it names no claim, or its specs say no name.
 #[must_use]
-pub fn source(cache: &World, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<Source> {
+pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<Source> {
     let claim = policy.spec.sources.first()?.pvc.as_ref()?;
     let named = match identity::of(cache, key, policy) {
         Ok(resolved) => resolved.in_force.named().clone(),
@@ -117,7 +117,7 @@ pub fn source(cache: &World, key: &ObjectKey, policy: &SnapshotPolicy) -> Option
 
 /// What a decision about a policy rests on.
 #[must_use]
-pub fn observe(cache: &World, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
+pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
     let repository = policy.spec.repository.as_ref();
     let repository = repository.and_then(|r| crate::cache::keys::resolve(r, &key.namespace));
     let snapshots = cache.snapshots_of_policy(key);
@@ -136,7 +136,7 @@ pub fn observe(cache: &World, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> F
 }
 
 /// The strictest threshold of the lanes that the policy and its Snapshots point to.
-fn threshold(cache: &World, repository: Option<&RepositoryKey>, snapshots: &[Arc<SnapshotView>]) -> u32 {
+fn threshold(cache: &Cache, repository: Option<&RepositoryKey>, snapshots: &[Arc<SnapshotView>]) -> u32 {
     let pins: BTreeSet<RepositoryKey> = snapshots.iter().filter_map(|s| s.pin()).collect();
     let lanes: BTreeSet<QueueKey> = pins
         .iter()

@@ -3,7 +3,7 @@
 use super::access::Why;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
-use crate::cache::{ResolvedTo, World};
+use crate::cache::{Cache, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::controllers::policy;
 use holdfast_api::restore::{Resolution, ResolvedRestore};
@@ -148,7 +148,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
 /// Whether the operator itself recorded this name in that repository; else somebody typed it, on the Restore or, by its
 /// specs, on the policy.
 #[must_use]
-pub fn is_recorded(cache: &World, restore: &Restore, view: &RepositoryView, named: &Named) -> bool {
+pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, named: &Named) -> bool {
     let source = &restore.spec.source;
     match (&source.snapshot_ref, &source.from_policy) {
         (Some(_), _) => true,

@@ -1,7 +1,7 @@
 //! Account's picture of the cluster: projected objects and the indexes that decisions read.
 //!
 //! **Promises.** Each watch event is applied in time that does not grow with the number of objects, and names what
-//! has to be looked at again. A kind that is not installed is no error. [`World::is_complete`] says whether every list
+//! has to be looked at again. A kind that is not installed is no error. [`Cache::is_complete`] says whether every list
 //! that a figure rests on has arrived; until then nothing is published and nothing is taken for deleted.
 //!
 //! **Assumes.** One watch per kind feeds it. Records are not here but in [`super::book`].
@@ -23,12 +23,12 @@ use tokio::sync::watch;
 use views::{BackupView, JobView, NamespaceView, QuotaView, StrategyRef, StrategyView};
 
 /// See the module.
-pub struct World {
+pub struct Cache {
     state: RwLock<State>,
     complete: watch::Sender<bool>,
 }
 
-impl World {
+impl Cache {
     /// An empty, cold world.
     #[must_use]
     pub fn new() -> Arc<Self> {

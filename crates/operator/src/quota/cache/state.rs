@@ -1,4 +1,4 @@
-//! The indexes behind [`super::World`].
+//! The indexes behind [`super::Cache`].
 
 use super::views::{
     BackupView, ClassView, DriverPhase, DriverView, JobView, NamespaceView, QuotaView, RequestView,

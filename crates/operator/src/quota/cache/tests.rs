@@ -44,7 +44,7 @@ fn kinds(kinds: &[Kind]) -> Installed {
 }
 
 /// A whole list of a kind.
-fn list(cache: &World, kind: Kind, objects: Vec<Observed>) -> BTreeSet<Dirty> {
+fn list(cache: &Cache, kind: Kind, objects: Vec<Observed>) -> BTreeSet<Dirty> {
     let mut dirty = cache.apply(Change::ListBegins(kind.clone()));
     for object in objects {
         dirty.extend(cache.apply(Change::Set(object)));
@@ -53,8 +53,8 @@ fn list(cache: &World, kind: Kind, objects: Vec<Observed>) -> BTreeSet<Dirty> {
     dirty
 }
 
-fn complete() -> Arc<World> {
-    let cache = World::new();
+fn complete() -> Arc<Cache> {
+    let cache = Cache::new();
     for kind in [Kind::Quota, Kind::Namespace] {
         list(&cache, kind, Vec::new());
     }
@@ -281,7 +281,7 @@ fn kept(view: &BackupView) -> usize {
 fn of_ten_thousand_large_backups_in_one_namespace_little_is_kept_and_what_they_share_once() {
     const COUNT: usize = 10_000;
     let filler = "x".repeat(8 << 10);
-    let cache = World::new();
+    let cache = Cache::new();
     cache.apply(Change::Installed(kinds(&[Kind::Backup])));
     cache.apply(Change::ListBegins(Kind::Backup));
     let mut shown = 0;

@@ -14,7 +14,7 @@ use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::cache::{Change as Seen, Kind, NamespaceView, Observed, World};
+use holdfast_operator::cache::{Cache, Change as Seen, Kind, NamespaceView, Observed};
 use holdfast_operator::runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
 use lists::Query;
@@ -75,7 +75,7 @@ struct Inner {
     reads: Mutex<Vec<String>>,
     hook: Mutex<Option<Hook>>,
     after: Mutex<Option<After>>,
-    cache: Option<Arc<World>>,
+    cache: Option<Arc<Cache>>,
     changed: watch::Sender<()>,
     /// Watches tell an event after so many further requests.
     lag: usize,
@@ -88,7 +88,7 @@ const LAG_TIME: Duration = Duration::from_millis(100);
 
 impl Server {
     /// A server whose writes a world sees at once.
-    pub fn new(cache: Arc<World>) -> Self {
+    pub fn new(cache: Arc<Cache>) -> Self {
         for kind in Kind::ALL {
             cache.apply(Seen::ListBegins(kind), Timestamp::now());
             cache.apply(Seen::ListEnds(kind), Timestamp::now());
@@ -103,7 +103,7 @@ impl Server {
         Self::with(None, clock, lag)
     }
 
-    fn with(cache: Option<Arc<World>>, clock: Clock, lag: usize) -> Self {
+    fn with(cache: Option<Arc<Cache>>, clock: Clock, lag: usize) -> Self {
         Self(Arc::new(Inner {
             objects: Mutex::new(Objects::new(clock)),
             log: Mutex::default(),

@@ -10,7 +10,7 @@ use crate::server::{Fate, Judge, Server};
 use axum::http::{Method, StatusCode};
 use clap::Parser;
 use futures::future::BoxFuture;
-use holdfast_operator::cache::{Dirty, World};
+use holdfast_operator::cache::{Cache, Dirty};
 use holdfast_operator::context::{Context, Gates, Queues};
 use holdfast_operator::controllers;
 use holdfast_operator::runtime::clock::Clock;
@@ -122,7 +122,7 @@ impl Process {
         shape: &Shape,
     ) -> Self {
         let client = server.client_with(judge(server, trace, fault));
-        let cache = World::new();
+        let cache = Cache::new();
         let leadership = Leadership::always();
         let mut settings = Settings::parse_from(["holdfast-operator", "--namespace", "holdfast-system"]);
         settings.max_concurrent_delete_jobs = shape.cap;
