@@ -300,7 +300,7 @@ fn pages_name_figures_that_are_exported() {
 #[test]
 fn the_page_about_counting_lists_every_figure_of_account() {
     let prefix = "cozystack_backup_quota_";
-    let text = std::fs::read_to_string(checkout().join("docs/account.md")).expect("the page");
+    let text = std::fs::read_to_string(checkout().join("docs/quota.md")).expect("the page");
     let (_, rest) = text
         .split_once(&format!("Metrics begin with `{prefix}`."))
         .expect("the list of metrics");

@@ -22,7 +22,7 @@ pub fn page() -> Generated {
         "{MARKDOWN_HEAD}# Account: reasons and drivers
 
 One word for each reason. The same word is in the record, the event, the metric's label and a heading on this page. How
-storage is counted as a whole is in [account.md](../account.md).
+storage is counted as a whole is in [quota.md](../quota.md).
 "
     );
     section(

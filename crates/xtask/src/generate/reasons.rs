@@ -20,7 +20,7 @@ pub fn page() -> Generated {
         "{MARKDOWN_HEAD}# Conditions and reasons
 
 One word for each reason. The same word is the condition's reason, the event's reason, the metric's label and a heading.
-On this page are the conditions, and the reasons of deletions; [protect.md](../protect.md) has how deletion works as a whole.
+On this page are the conditions, and the reasons of deletions; [deletion-protection.md](../deletion-protection.md) has how deletion works as a whole.
 The other reasons are on pages of their own: of a [repository](repository-reasons.md), a
 [SnapshotPolicy](policy-reasons.md), a [SnapshotSchedule](schedule-reasons.md), a [backup](backup-reasons.md), a
 [Restore](restore-reasons.md), a [Maintenance](maintenance-reasons.md), and of the [account](account-reasons.md) of storage.

@@ -30,7 +30,7 @@ What becomes of a Snapshot that is being deleted. Made by asking the decision it
 through every combination of its facts, and each combination is in exactly one of its rows. A row that goes on leads
 to the next table. An empty cell means that the fact makes no difference there. The words are explained in
 [conditions and reasons](conditions-and-reasons.md), and how deletion works as a whole in
-[protect.md](../protect.md).
+[deletion-protection.md](../deletion-protection.md).
 ",
         grouped(combinations)
     );

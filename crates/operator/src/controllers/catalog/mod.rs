@@ -1,5 +1,5 @@
 //! The catalog: what is in a repository and belongs to no object is seen again, as Snapshots with origin
-//! `discovered` (`docs/protect.md`, "Where kept data reappears").
+//! `discovered` (`docs/deletion-protection.md`, "Where kept data reappears").
 //!
 //! **Promises.** Rows are records and nothing else: none is ever a reason to delete data, and deleting one deletes
 //! none. A void listing changes nothing. Each scan ends with a record in the repository's status: how many rows
