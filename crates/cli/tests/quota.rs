@@ -1,7 +1,8 @@
-//! `quota` and what is below it, as people run it: the built program, a real API server, users with rights of their own.
+//! Runs the built `kubectl holdfast quota` commands against a real API server as users with different RBAC
+//! roles.
 //!
-//! No operator runs: records and published figures are made by hand. Runs where `HOLDFAST_E2E_CONTROL_PLANE` names a
-//! kubeconfig; elsewhere each test says that it was skipped.
+//! No operator runs; the tests create Artifacts and quota status directly. They are skipped unless
+//! `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig.
 
 mod lab;
 
@@ -13,7 +14,7 @@ use serde_json::{Value, json};
 
 const MI: i64 = 1 << 20;
 
-/// The one namespace that was asked for.
+/// The only namespace in a report.
 fn only(told: &Value) -> &Value {
     let all = told["namespaces"].as_array().expect("a list");
     assert_eq!(all.len(), 1, "{told}");
@@ -21,7 +22,7 @@ fn only(told: &Value) -> &Value {
 }
 
 #[tokio::test]
-async fn who_may_read_the_records_is_told_of_each_and_a_tenant_what_is_published() {
+async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
     let Some(lab) = Lab::new("told").await else { return };
     let kept = lab.record("kept", 3 * MI, false).await;
     let left = lab.record("left", 2 * MI, true).await;
@@ -91,7 +92,7 @@ async fn who_may_read_the_records_is_told_of_each_and_a_tenant_what_is_published
 }
 
 #[tokio::test]
-async fn capabilities_are_told_with_who_declared_them_and_what_may_not_be_read_is_said() {
+async fn capabilities_show_origin_and_note_missing_permissions() {
     let Some(lab) = Lab::new("capabilities").await else {
         return;
     };
@@ -129,11 +130,11 @@ async fn capabilities_are_told_with_who_declared_them_and_what_may_not_be_read_i
     assert!(error.contains("deletoin"), "{error}");
     assert!(of(&declared)["error"].is_null());
 
-    // What is built in is no secret; whether something overrides it is not known.
+    // Built-in capabilities need no permission; annotations do.
     let found = lab.user(Rights::None).await.json(&["quota", "capabilities"]);
     let notes = found["notes"].to_string();
     assert!(
-        notes.contains("you may not list etcds.strategy.backups.cozystack.io"),
+        notes.contains("no permission to list etcds.strategy.backups.cozystack.io"),
         "{notes}"
     );
     assert!(!found.to_string().contains(&declared), "{found:#}");
@@ -141,7 +142,7 @@ async fn capabilities_are_told_with_who_declared_them_and_what_may_not_be_read_i
 }
 
 #[tokio::test]
-async fn only_with_the_verb_and_a_yes_a_record_is_written_off_once() {
+async fn write_off_requires_verb_and_confirmation_and_is_idempotent() {
     let Some(lab) = Lab::new("write-off").await else {
         return;
     };
@@ -153,7 +154,7 @@ async fn only_with_the_verb_and_a_yes_a_record_is_written_off_once() {
         record.status.expect("a status")
     };
 
-    // May patch the status, and lacks the one verb.
+    // This user can patch the status but lacks the `write-off` verb.
     let command = ["quota", "write-off", left.as_str(), "--yes", "-o", "json"];
     let refused = lab.user(Rights::Patcher).await.run(&command);
     assert_eq!((refused.code, refused.out.as_str()), (3, ""), "{}", refused.error);
@@ -164,7 +165,7 @@ async fn only_with_the_verb_and_a_yes_a_record_is_written_off_once() {
 
     let accountant = lab.user(Rights::Accountant).await;
     let asked = accountant.run(&["quota", "write-off", &left]);
-    assert_eq!(asked.code, 4, "nobody said yes: {}", asked.error);
+    assert_eq!(asked.code, 4, "not confirmed: {}", asked.error);
     assert_eq!(state().await.state, ArtifactState::Retained);
     let refused = accountant.run(&["quota", "write-off", &left, &kept, "--yes"]);
     assert_eq!(refused.code, 1, "{}", refused.error);
@@ -188,7 +189,7 @@ async fn only_with_the_verb_and_a_yes_a_record_is_written_off_once() {
         (&again["already"], &again["writtenOff"]),
         (&json!([left]), &json!([]))
     );
-    assert_eq!(state().await, after, "a second time changes nothing");
+    assert_eq!(state().await, after, "repeating the operation changes nothing");
 
     let told = accountant.json(&["quota"]);
     let namespace = only(&told);

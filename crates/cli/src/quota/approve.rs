@@ -1,7 +1,8 @@
-//! `quota approve`: an administrator lets a listing release what it misses, where so much waits for a person.
+//! `kubectl holdfast quota approve`: frees the quota of a large set of backups that are missing from a
+//! bucket.
 //!
-//! **Promises.** What is approved is the token that was shown, which stands for exactly those artifacts: if others are
-//! missed meanwhile, nothing is released and it waits anew.
+//! The approval carries a token that identifies exactly the artifacts shown. If the set changes in the
+//! meantime, no quota is freed and a new approval is needed.
 
 use anyhow::Result;
 use holdfast_api::ledger::scope::scope;
@@ -18,21 +19,21 @@ use std::collections::BTreeMap;
 
 use super::rights::{self, Right};
 use super::{artifacts, json, render, sums};
-use crate::connect::{Asked, Connection, list};
+use crate::connect::{Connection, RequestInfo, list};
 use crate::style::{Style, ago, bytes};
 use crate::waves::Output;
-use crate::{MANAGER, ask};
+use crate::{MANAGER, prompt};
 
 /// Arguments of `quota approve`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The BackupStore whose listing waits.
+    /// Name of the BackupStore that is waiting for approval.
     #[arg(value_name = "STORE")]
     store: String,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
@@ -50,7 +51,7 @@ const RIGHTS: [Right; 2] = [
     },
 ];
 
-/// What was done, for programs.
+/// The JSON output.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Answer<'a> {
@@ -63,7 +64,7 @@ struct Answer<'a> {
 /// Runs `quota approve`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let api: Api<BackupStore> = Api::all(connection.client.clone());
-    let asked = |verb| Asked {
+    let asked = |verb| RequestInfo {
         verb,
         plural: "backupstores",
         name: Some(&args.store),
@@ -79,7 +80,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         .and_then(|status| status.pending_release.as_ref());
     let Some(pending) = pending else {
         return match args.output {
-            Output::Table => Ok(format!("Nothing waits in the store {}.\n", args.store)),
+            Output::Table => Ok(format!("BackupStore {} has nothing to approve.\n", args.store)),
             Output::Json => json(&Answer {
                 approved: false,
                 store: &args.store,
@@ -87,9 +88,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             }),
         };
     };
-    rights::need(connection, "approve this release", &args.store, &RIGHTS).await?;
+    rights::require_permissions(connection, "approve freeing this quota", &args.store, &RIGHTS).await?;
     eprint!("{}", shown(connection, &store, pending).await);
-    ask::confirm(&question(&args.store, pending, Timestamp::now()), args.yes)?;
+    prompt::confirm(&question(&args.store, pending, Timestamp::now()), args.yes)?;
     let annotations = BTreeMap::from([(names::APPROVE_RELEASE, &pending.token)]);
     let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
     let params = PatchParams {
@@ -106,7 +107,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             release: Some(pending),
         }),
         Output::Table => Ok(format!(
-            "{} the release of {} ({}) in the store {}. The operator carries it out; watch it:\n    {}\n",
+            "{} freeing the quota of {} ({}) in BackupStore {}. To follow the progress, run:\n    {}\n",
             style.good("Approved"),
             artifacts(pending.records),
             bytes(pending.bytes),
@@ -116,13 +117,14 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 }
 
-/// The artifacts by name, where they may be read and are still those that wait.
+/// A table of the artifacts awaiting approval, or a note if they are unreadable or have changed.
 async fn shown(connection: &Connection, store: &BackupStore, pending: &PendingRelease) -> String {
     let (Ok(artifacts), Ok(scope)) = (
         list::<Artifact>(&Api::all(connection.client.clone())).await,
         scope(store),
     ) else {
-        return "The artifacts cannot be shown; their number and bytes are the operator's.\n".to_owned();
+        return "Cannot list the affected Artifacts. The totals below come from the BackupStore's status.\n"
+            .to_owned();
     };
     let ledger = Ledger::of(artifacts.iter().map(convert::record));
     match waiting(&ledger, &scope).filter(|held| held.token == pending.token) {
@@ -135,14 +137,18 @@ async fn shown(connection: &Connection, store: &BackupStore, pending: &PendingRe
                 .collect();
             render::largest(&items)
         }
-        None => "What waits is changing; this approves only what the operator showed last.\n".to_owned(),
+        None => "The set of missing artifacts has changed. This approval covers only the set in the \
+         BackupStore's status.\n"
+            .to_owned(),
     }
 }
 
-/// What a yes means.
+/// The confirmation prompt.
 pub fn question(store: &str, pending: &PendingRelease, now: Timestamp) -> String {
     format!(
-        "The store {store} does not have these {} ({}) any more ({}, since {}). If that is right, they are not charged any more; if the store's address, prefix or rights are wrong, say no and correct those.",
+        "The bucket of BackupStore {store} no longer contains {} ({}) ({}, since {}). Approving stops \
+         counting the missing data against quota. If the endpoint, prefix or credentials are wrong, \
+         answer no and fix the BackupStore.",
         artifacts(pending.records),
         bytes(pending.bytes),
         pending.reason,

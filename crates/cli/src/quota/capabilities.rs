@@ -1,4 +1,5 @@
-//! `quota capabilities`: what is in force for each installed strategy, and who says so.
+//! `kubectl holdfast quota capabilities`: shows how each installed backup strategy deletes, sizes and prunes
+//! data.
 
 use anyhow::Result;
 use comfy_table::{Table, presets};
@@ -10,27 +11,27 @@ use kube::discovery::{ApiResource, Scope};
 use serde::Serialize;
 
 use super::json;
-use crate::connect::{Asked, Connection};
+use crate::connect::{Connection, RequestInfo};
 use crate::style::Style;
 use crate::waves::Output;
 
 /// Arguments of `quota capabilities`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Another group of strategies, besides the platform's; may be repeated.
+    /// Additional API group to search for backup strategies. Can be repeated.
     #[arg(long = "group", value_name = "API GROUP")]
     groups: Vec<String>,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
-/// Everything there is to tell.
+/// The output of the command.
 #[derive(Debug, Default, Serialize)]
 pub struct Found {
-    /// Each strategy.
+    /// The installed strategies.
     pub strategies: Vec<Strategy>,
-    /// What could not be read, in sentences.
+    /// Messages about data that could not be read.
     pub notes: Vec<String>,
 }
 
@@ -42,33 +43,33 @@ pub struct Strategy {
     pub group: String,
     /// Kind.
     pub kind: String,
-    /// Name; absent: the kind is installed and has no object.
+    /// Name; absent if the CRD is installed but has no objects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// What deleting a Backup does to the bytes.
+    /// The effect of deleting a Backup on the stored data.
     pub deletion: &'static str,
-    /// Who says how large an artifact is.
+    /// The source of artifact sizes.
     pub size: &'static str,
     /// Whether the driver deletes artifacts by itself.
     pub pruning: &'static str,
     /// Whether each Backup has an artifact of its own.
     pub identity: &'static str,
-    /// Whether bytes are added after the Backup is there.
+    /// Whether the artifact keeps growing after the Backup is Ready.
     pub grows_after_ready: bool,
     /// Whether artifacts can be listed.
     pub enumerable: &'static str,
     /// `builtIn`, `annotation` or `unknown`.
     pub from: &'static str,
-    /// Why the annotation is not in force.
+    /// Why the capabilities annotation is ignored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// What the built-in row rests on.
+    /// The driver behaviour that justifies the built-in values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evidence: Option<&'static str>,
 }
 
 impl Strategy {
-    /// What is in force for a strategy with this annotation.
+    /// Resolves the capabilities of a strategy with the given annotation.
     pub fn of(group: &str, kind: &str, name: Option<&str>, annotation: Option<&str>) -> Self {
         let (in_force, error) = in_force(names::STRATEGY_GROUP, group, kind, annotation);
         let Capabilities {
@@ -109,9 +110,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 }
 
-/// Every kind of a group and its objects.
+/// Adds the strategies of every kind in an API group.
 async fn of_group(connection: &Connection, group: &str, found: &mut Found) -> Result<()> {
-    let asked = Asked {
+    let asked = RequestInfo {
         verb: "get",
         plural: "API groups",
         name: None,
@@ -120,11 +121,11 @@ async fn of_group(connection: &Connection, group: &str, found: &mut Found) -> Re
     let discovered = match kube::discovery::group(&connection.client, group).await {
         Ok(discovered) => discovered,
         Err(kube::Error::Api(status)) if status.code == 404 => {
-            found.notes.push(format!("no kind of {group} is installed"));
+            found.notes.push(format!("API group {group} is not installed"));
             return Ok(());
         }
         Err(kube::Error::Discovery(_)) => {
-            found.notes.push(format!("no kind of {group} is installed"));
+            found.notes.push(format!("API group {group} is not installed"));
             return Ok(());
         }
         Err(error) => return Err(asked.failed(error)),
@@ -134,7 +135,7 @@ async fn of_group(connection: &Connection, group: &str, found: &mut Found) -> Re
     for (resource, reach) in kinds {
         match reach.scope {
             Scope::Cluster => objects(connection, group, &resource, found).await?,
-            // Strategies are of the cluster; anything else in the group is none.
+            // Strategies are cluster-scoped.
             Scope::Namespaced => {}
         }
     }
@@ -148,7 +149,7 @@ async fn objects(
     found: &mut Found,
 ) -> Result<()> {
     let api: Api<DynamicObject> = Api::all_with(connection.client.clone(), resource);
-    let asked = Asked {
+    let asked = RequestInfo {
         verb: "list",
         plural: &resource.plural,
         name: None,
@@ -159,9 +160,10 @@ async fn objects(
     loop {
         let page = match api.list_metadata(&params).await {
             Ok(page) => page,
-            Err(error) if Asked::forbidden(&error) => {
+            Err(error) if RequestInfo::forbidden(&error) => {
                 found.notes.push(format!(
-                    "you may not list {}.{group}: whether an annotation overrides what is built in is not known",
+                    "no permission to list {}.{group}: showing built-in capabilities, which an \
+                     annotation may override",
                     resource.plural
                 ));
                 break;
@@ -199,11 +201,11 @@ fn strategy(group: &str, kind: &str, object: &PartialObjectMeta<DynamicObject>) 
     )
 }
 
-/// What follows from which column.
-const INFORMS: &str = "DELETION decides what happens to the figure when a Backup goes, IDENTITY whether a run without a \
-Backup may have written over what is charged already. The other columns inform people: no figure depends on them.";
+/// Explains which columns affect usage.
+const INFORMS: &str = "DELETION determines whether deleting a Backup can free quota. IDENTITY determines whether a run may \
+ overwrite data that is already counted. The other columns do not affect usage.";
 
-/// For people.
+/// Renders the report as a table.
 pub fn table(found: &Found, style: Style) -> String {
     let mut text = String::new();
     if !found.strategies.is_empty() {
@@ -237,7 +239,7 @@ pub fn table(found: &Found, style: Style) -> String {
     for one in &found.strategies {
         if let Some(error) = &one.error {
             text.push_str(&format!(
-                "\n{} {} {}: the annotation {} is not in force: {error}\n",
+                "\n{} {} {}: ignoring invalid annotation {}: {error}\n",
                 style.bad("error:"),
                 one.kind,
                 one.name.as_deref().unwrap_or_default(),

@@ -1,25 +1,25 @@
-//! What would free space.
+//! Groups a namespace's stored backups by the action that would free their quota.
 //!
-//! **Promises.** Deleting a Backup is never named as a way by itself where its driver deletes no bytes.
+//! Deleting a Backup is suggested as sufficient only if its driver also deletes the data.
 
 use holdfast_core::quota::{Deletion, Reason, Record, State};
 use serde::Serialize;
 
-/// Most artifacts that are named.
+/// Maximum number of artifact names per suggestion.
 const NAMED: usize = 3;
 
-/// A way to free space, its word in the JSON output.
+/// An action that frees quota. Variant names appear in the JSON output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Way {
-    /// Their driver has been asked, and has not said that it is done.
+    /// The driver has not confirmed a requested deletion yet.
     WaitForDriver,
-    /// Their driver failed, or says nothing.
+    /// The driver's deletion failed or timed out.
     LookAtDriver,
-    /// No Backup refers to them, and nobody will delete them.
+    /// No Backup references the data, and the driver will not delete it.
     DeleteBytes,
-    /// Their driver deletes the bytes of a deleted Backup.
+    /// The driver deletes the data when the Backup is deleted.
     DeleteBackups,
-    /// Their driver does not: first the Backups, then the bytes.
+    /// The Backups and then the data must be deleted separately.
     DeleteBackupsAndBytes,
 }
 
@@ -35,22 +35,26 @@ impl Way {
     fn sentence(self) -> &'static str {
         match self {
             Self::WaitForDriver => {
-                "being deleted by their driver: they are free when it says so; after a day without word they count as retained"
+                "the backup driver is deleting the data; quota is freed when the driver confirms the \
+                 deletion"
             }
             Self::LookAtDriver => {
-                "their deletion failed, or nobody says whether it was done: look at the driver's own objects, then delete the bytes or have them written off"
+                "the backup driver failed to delete the data or did not confirm the deletion: check \
+                 the driver, delete the data, then write the artifacts off"
             }
             Self::DeleteBytes => {
-                "no Backup refers to them, and their driver deletes nothing: delete the bytes in the store (two complete listings free them), or have them written off"
+                "the Backups are deleted but the driver keeps their data: delete the data from the \
+                 bucket (quota is freed after two complete listings), or write the artifacts off"
             }
-            Self::DeleteBackups => "Backups refer to them: delete those, and their driver deletes the bytes",
+            Self::DeleteBackups => "delete the Backups; the backup driver then deletes their data",
             Self::DeleteBackupsAndBytes => {
-                "Backups refer to them: deleting those alone frees nothing, because their driver deletes no bytes; delete the Backups, then the bytes in the store"
+                "delete the Backups, then their data in the bucket; with this driver, deleting \
+                 Backups alone frees no quota"
             }
         }
     }
 
-    /// What would free this record's bytes; `None`: it is not charged, or nothing would.
+    /// The action that frees this record's quota; `None` if it is uncharged or cannot be freed.
     pub fn of(record: &Record) -> Option<Self> {
         match record.state {
             State::PendingPurge => Some(Self::WaitForDriver),
@@ -83,25 +87,25 @@ impl Way {
     }
 }
 
-/// What one way would free.
+/// The quota that one action would free.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Frees {
-    /// The way.
+    /// The action.
     pub way: Way,
-    /// Artifacts.
+    /// Number of artifacts.
     pub artifacts: u64,
-    /// Their bytes, as far as they are known.
+    /// Sum of the known sizes in bytes.
     pub bytes: i64,
-    /// How many of them have no known size.
+    /// Number of artifacts of unknown size.
     pub unreported: u64,
-    /// In words.
+    /// Instructions for the user.
     pub how: &'static str,
-    /// The largest.
+    /// Names of the largest artifacts.
     pub names: Vec<String>,
 }
 
-/// What would free space of these records, ways that need least first.
+/// Groups records by the action that frees them, least disruptive first.
 pub fn ways<'a>(records: impl Iterator<Item = &'a Record> + Clone) -> Vec<Frees> {
     let mut all = Vec::new();
     for way in Way::ALL {
@@ -130,7 +134,7 @@ pub fn ways<'a>(records: impl Iterator<Item = &'a Record> + Clone) -> Vec<Frees>
     all
 }
 
-/// As the output has it.
+/// Converts a length to the output's integer type.
 pub fn count(number: usize) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }

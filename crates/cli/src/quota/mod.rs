@@ -1,7 +1,7 @@
-//! `quota`: what backups occupy, what limits it, what would free it, and what an administrator may decide.
+//! `kubectl holdfast quota`: shows backup storage usage and limits, and lets administrators free quota.
 //!
-//! **Promises.** Figures come from the ledger's records; who may not read those sees what is published in the
-//! namespace's own ResourceQuotas, and is told so. What cannot be read is said, never counted as nothing.
+//! Usage is computed from Artifact objects. Users who cannot list them see the totals published in their
+//! namespace's ResourceQuotas. Unreadable data is reported as unknown, never as zero.
 
 mod approve;
 mod capabilities;
@@ -27,25 +27,27 @@ use crate::waves::Output;
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
-    /// All namespaces.
+    /// Show usage in all namespaces.
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Tells what each installed strategy's driver is taken to do with bytes, and who says so.
+    /// Show how each installed backup strategy deletes, sizes and prunes its data.
     Capabilities(capabilities::Args),
-    /// Stops charging for artifacts that no Backup refers to. Deletes no bytes. Needs the verb write-off.
+    /// Stop counting the data of deleted Backups against quota. Deletes no data. Requires the write-off RBAC
+    /// verb.
     WriteOff(write_off::Args),
-    /// Lets a listing release what it misses, where that waits for an administrator. Needs the verb write-off.
+    /// Free the quota of backups that a BackupStore reports as missing from its bucket. Requires the
+    /// write-off RBAC verb.
     Approve(approve::Args),
 }
 
-/// Runs `quota` and what is below it.
+/// Runs `quota` or one of its subcommands.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     match &args.command {
         Some(Command::Capabilities(args)) => capabilities::run(connection, args, style).await,
@@ -71,9 +73,9 @@ fn artifacts(count: impl Into<u64>) -> String {
     }
 }
 
-/// For programs.
+/// Formats the output of `-o json`.
 fn json(value: &impl Serialize) -> Result<String> {
-    let text = serde_json::to_string_pretty(value).context("the answer cannot be written as JSON")?;
+    let text = serde_json::to_string_pretty(value).context("cannot serialize the output as JSON")?;
     Ok(format!("{text}\n"))
 }
 

@@ -1,7 +1,6 @@
-//! The part of a cluster that `quota` reads.
+//! Fetches the ResourceQuotas, Artifacts, BackupStores and Namespaces for `kubectl holdfast quota`.
 //!
-//! **Promises.** Nothing that may not be read is an error, except the ResourceQuotas themselves: a note says what is
-//! left out.
+//! Only permission to list ResourceQuotas is required. Any other missing permission produces a note.
 
 use std::collections::BTreeSet;
 
@@ -14,33 +13,33 @@ use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
 use kube::Api;
 use kube::core::PartialObjectMeta;
 
-use crate::connect::{Asked, Connection, list, scoped};
+use crate::connect::{Connection, RequestInfo, list, scoped};
 
-/// The names of the two dimensions.
+/// The ResourceQuota keys of the two backup limits.
 pub const DIMENSIONS: Dimensions<'static> = Dimensions {
     size: names::QUOTA_SIZE,
     count: names::QUOTA_COUNT,
 };
 
-/// See the module.
+/// The cluster state that the report is built from.
 #[derive(Debug, Default)]
 pub struct Cluster {
-    /// Every record; `None`: they may not be read.
+    /// All ledger records; `None` if listing is forbidden.
     pub ledger: Option<Ledger>,
-    /// Quotas with a key of ours, or one that looks like it, by namespace.
+    /// ResourceQuotas with backup-related keys, each with its namespace.
     pub quotas: Vec<(String, Quota)>,
-    /// Namespaces there are; `None`: they may not be read.
+    /// Existing namespaces; `None` if listing is forbidden.
     pub live: Option<BTreeSet<String>>,
-    /// Stores that are listed; `None`: they may not be read.
+    /// All BackupStores; `None` if listing is forbidden.
     pub stores: Option<Vec<BackupStore>>,
-    /// What could not be read, in sentences.
+    /// Messages about data that could not be read.
     pub notes: Vec<String>,
 }
 
-/// Reads what a question about `namespace` (none: all) needs.
+/// Fetches the state for one namespace, or for all if `namespace` is `None`.
 pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cluster> {
     let mut cluster = Cluster::default();
-    let asked = Asked {
+    let asked = RequestInfo {
         verb: "list",
         plural: "resourcequotas",
         name: None,
@@ -50,7 +49,7 @@ pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cl
         .await
         .map_err(|error| asked.failed(error))?;
     cluster.quotas = quotas.iter().filter_map(quota).collect();
-    // All of them, whatever the namespace: one is also charged for what others left behind.
+    // List all records, because a namespace is also charged for its deleted children.
     cluster.ledger = cluster
         .records(connection)
         .await?
@@ -62,7 +61,7 @@ pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cl
         .all(
             connection,
             "namespaces",
-            "what namespaces that are gone left behind",
+            "backups inherited from deleted namespaces",
         )
         .await?;
     cluster.live = live.map(|all| all.into_iter().filter_map(|one| one.metadata.name).collect());
@@ -73,9 +72,10 @@ impl Cluster {
     async fn records(&mut self, connection: &Connection) -> Result<Option<Vec<Artifact>>> {
         match list::<Artifact>(&Api::all(connection.client.clone())).await {
             Ok(all) => Ok(Some(all)),
-            Err(error) if Asked::forbidden(&error) => {
+            Err(error) if RequestInfo::forbidden(&error) => {
                 self.notes.push(
-                    "you may not read the records (list artifacts, which the ClusterRole holdfast-accountant carries): what is shown is what the ResourceQuotas publish, without the single artifacts"
+                    "showing only the totals from ResourceQuota status; details require permission to \
+                     list artifacts, which the ClusterRole holdfast-accountant grants"
                         .to_owned(),
                 );
                 Ok(None)
@@ -84,7 +84,7 @@ impl Cluster {
         }
     }
 
-    /// Every object of a kind of the cluster's own; `None`, with a note, where that is not allowed.
+    /// Lists a cluster-scoped kind. Returns `None` and adds a note if that is forbidden.
     async fn all<K>(
         &mut self,
         connection: &Connection,
@@ -101,11 +101,11 @@ impl Cluster {
         let asked = asked_all(plural);
         match list::<K>(&Api::all(connection.client.clone())).await {
             Ok(all) => Ok(Some(all)),
-            Err(error) if Asked::forbidden(&error) => {
-                // Without the records it would be the second note about one missing role.
+            Err(error) if RequestInfo::forbidden(&error) => {
+                // Avoid a second note about the same missing role.
                 if self.ledger.is_some() {
                     self.notes
-                        .push(format!("{what} are left out: {:#}", asked.failed(error)));
+                        .push(format!("{what} are not shown: {:#}", asked.failed(error)));
                 }
                 Ok(None)
             }
@@ -114,8 +114,8 @@ impl Cluster {
     }
 }
 
-fn asked_all(plural: &str) -> Asked<'_> {
-    Asked {
+fn asked_all(plural: &str) -> RequestInfo<'_> {
+    RequestInfo {
         verb: "list",
         plural,
         name: None,
@@ -123,7 +123,7 @@ fn asked_all(plural: &str) -> Asked<'_> {
     }
 }
 
-/// What is read of a ResourceQuota; `None`: nothing in it concerns backups.
+/// Extracts a ResourceQuota's namespace and limits; `None` if it has no backup-related key.
 pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
     let spec = object.spec.as_ref()?;
     let strings = |all: &Option<

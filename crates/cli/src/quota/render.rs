@@ -1,4 +1,4 @@
-//! How quotas are shown to people.
+//! Renders the backup storage report of `kubectl holdfast quota` as text tables.
 
 use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
@@ -8,11 +8,11 @@ use super::frees::{Frees, Way};
 use super::sums::{From, Item, Namespace, Store, Told};
 use crate::style::{Style, ago, bytes};
 
-/// A table for each namespace together; for one that was asked for, what it is made of too.
+/// Renders the overview table, plus a breakdown if a single namespace was requested.
 pub fn text(told: &Told, only: Option<&str>, now: Timestamp, style: Style) -> String {
     let mut text = String::new();
     if told.namespaces.is_empty() {
-        text.push_str("No backup storage is recorded or limited in any namespace.\n");
+        text.push_str("No namespace has backup storage usage or limits.\n");
     } else {
         text.push_str(&overview(&told.namespaces));
     }
@@ -33,7 +33,8 @@ pub fn text(told: &Told, only: Option<&str>, now: Timestamp, style: Style) -> St
     }
     for store in told.stores.iter().filter(|store| store.waiting_records > 0) {
         text.push_str(&format!(
-            "\n{} the store {} does not have {} ({}) any more, and so large a release waits for an administrator:\n    {}\n",
+            "\n{} the bucket of BackupStore {} no longer contains {} ({}). An administrator must \
+             approve freeing this quota:\n    {}\n",
             style.waits("waiting:"),
             store.name,
             artifacts(store.waiting_records),
@@ -105,32 +106,35 @@ fn details(namespace: &Namespace, style: Style) -> String {
     if size == Some(true) || count == Some(true) {
         text.push_str(&format!(
             "\n{}\n",
-            style.bad("The limit is reached: where it is enforced, no new BackupJob is admitted.")
+            style.bad("The limit is reached. If quota enforcement is enabled, new BackupJobs are rejected.")
         ));
     }
     match namespace.from {
         From::Nowhere => {
-            text.push_str("\nNothing is published yet.\n");
+            text.push_str("\nNo backup usage has been published for this namespace yet.\n");
             return text;
         }
         From::Ledger | From::Breakdown => {}
     }
     let parts = &namespace.parts;
-    text.push_str(&format!("\n{}\n", style.strong("What is charged")));
+    text.push_str(&format!("\n{}\n", style.strong("Usage breakdown")));
     let mut table = plain(&["", ""]);
     for (what, value) in [
-        ("attributed: Backups refer to it", bytes(parts.attributed)),
-        ("retained: no Backup refers to it any more", bytes(parts.retained)),
-        ("  of it pending purge", bytes(parts.pending_purge)),
+        ("attributed: data of existing Backups", bytes(parts.attributed)),
+        ("retained: data that no Backup references", bytes(parts.retained)),
+        ("  of which pending deletion", bytes(parts.pending_purge)),
         (
-            "  of it or of the above stranded, from namespaces that are gone",
+            "inherited from deleted namespaces (included above)",
             bytes(parts.stranded),
         ),
         ("artifacts of unknown size", parts.unreported.to_string()),
-        ("runs under way (not in used)", parts.in_flight.to_string()),
         (
-            "unaccounted: no record explains it (not charged)",
-            parts.unaccounted.map_or_else(|| "not told".to_owned(), bytes),
+            "running backups (not included in usage)",
+            parts.in_flight.to_string(),
+        ),
+        (
+            "unaccounted: data of no known backup (not charged)",
+            parts.unaccounted.map_or_else(|| "not measured".to_owned(), bytes),
         ),
         ("written off (not charged)", bytes(parts.written_off)),
     ] {
@@ -139,18 +143,18 @@ fn details(namespace: &Namespace, style: Style) -> String {
     if let Some(column) = table.column_mut(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    // The empty header is no line of its own.
+    // Drop the empty header row.
     let shown = table.trim_fmt();
     text.push_str(&format!("{}\n", shown.trim_start_matches('\n')));
     if !namespace.largest.is_empty() {
         text.push_str(&format!(
             "\n{}\n{}",
-            style.strong("The largest artifacts"),
+            style.strong("Largest artifacts"),
             largest(&namespace.largest)
         ));
     }
     if !namespace.frees.is_empty() {
-        text.push_str(&format!("\n{}\n", style.strong("What would free space")));
+        text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
         for one in &namespace.frees {
             text.push_str(&frees(one, style));
         }
@@ -162,7 +166,7 @@ fn size(item: &Item) -> String {
     item.bytes.map_or_else(|| "unknown".to_owned(), bytes)
 }
 
-/// Artifacts with their sizes, states and places.
+/// A table of artifacts with their size, state and location.
 pub fn largest(items: &[Item]) -> String {
     let mut table = plain(&[
         "ARTIFACT",
@@ -235,9 +239,5 @@ fn stores(stores: &[Store], now: Timestamp, style: Style) -> String {
             store.last_error.clone().unwrap_or_else(|| "-".to_owned()),
         ]);
     }
-    format!(
-        "\n{}\n{}\n",
-        style.strong("Stores that are listed"),
-        table.trim_fmt()
-    )
+    format!("\n{}\n{}\n", style.strong("BackupStores"), table.trim_fmt())
 }

@@ -1,4 +1,4 @@
-//! Asking the API server who asks, and what they may do, to name a missing right kindly.
+//! Checks the current user's RBAC permissions before a quota change, so that errors can name the missing one.
 
 use anyhow::{Result, anyhow};
 use holdfast_api::names;
@@ -7,16 +7,16 @@ use k8s_openapi::api::authorization::v1::ResourceAttributes;
 use kube::Api;
 use kube::api::PostParams;
 
-use crate::connect::{Asked, Connection};
+use crate::connect::{Connection, RequestInfo};
 
-/// A verb on a kind of the ledger.
+/// An RBAC verb on a resource in the ledger API group.
 #[derive(Debug, Clone, Copy)]
 pub struct Right {
     /// `write-off`, `patch`.
     pub verb: &'static str,
-    /// Plural.
+    /// Plural resource name.
     pub plural: &'static str,
-    /// `status`, or nothing.
+    /// The subresource, such as `status`.
     pub subresource: Option<&'static str>,
 }
 
@@ -30,10 +30,10 @@ impl Right {
     }
 }
 
-/// Who asks, as the API server knows them.
+/// The current username, from a SelfSubjectReview.
 pub async fn who(connection: &Connection) -> Result<String> {
     let api: Api<SelfSubjectReview> = Api::all(connection.client.clone());
-    let asked = Asked {
+    let asked = RequestInfo {
         verb: "create",
         plural: "selfsubjectreviews",
         name: None,
@@ -47,11 +47,20 @@ pub async fn who(connection: &Connection) -> Result<String> {
         .status
         .and_then(|status| status.user_info)
         .and_then(|user| user.username)
-        .ok_or_else(|| anyhow!("the cluster does not say who you are; nothing was changed"))
+        .ok_or_else(|| {
+            anyhow!(
+                "cannot determine your username: the SelfSubjectReview returned none; nothing was changed"
+            )
+        })
 }
 
-/// Fails with a sentence that names the first right that is missing on `name`.
-pub async fn need(connection: &Connection, what: &str, name: &str, rights: &[Right]) -> Result<()> {
+/// Fails with the first permission that the user lacks on the object `name`.
+pub async fn require_permissions(
+    connection: &Connection,
+    what: &str,
+    name: &str,
+    rights: &[Right],
+) -> Result<()> {
     let rights = rights.iter().map(|right| {
         let attributes = ResourceAttributes {
             group: Some(names::LEDGER_GROUP.to_owned()),
@@ -63,13 +72,15 @@ pub async fn need(connection: &Connection, what: &str, name: &str, rights: &[Rig
         };
         (attributes, missing(what, name, *right))
     });
-    connection.need(rights).await
+    connection.require_permissions(rights).await
 }
 
-/// The sentence.
+/// The error message for a missing permission.
 pub fn missing(what: &str, name: &str, right: Right) -> String {
     format!(
-        "you may not {what}: you lack the verb {} on {} {name}. The ClusterRole holdfast-accountant carries it; somebody who administers the cluster can do it or give you the role:\n  kubectl create clusterrolebinding backup-accountants --clusterrole=holdfast-accountant --user=YOU",
+        "cannot {what}: you lack the verb {} on {} {name}. Ask a cluster administrator to run the \
+         command or to grant you the ClusterRole holdfast-accountant:\n  kubectl create \
+         clusterrolebinding backup-accountants --clusterrole=holdfast-accountant --user=YOU",
         right.verb,
         right.resource(),
     )

@@ -1,7 +1,6 @@
-//! What is told of each namespace: the records added up beside the limits.
+//! Builds the per-namespace report of backup storage usage and limits for `kubectl holdfast quota`.
 //!
-//! **Promises.** The sums are the operator's own (`holdfast_core::quota`): one rule for who is charged for what a
-//! namespace that is gone left behind, one for what counts.
+//! Totals use the same code as the operator (`holdfast_core::quota`), so the two always agree.
 
 use std::collections::BTreeSet;
 
@@ -18,108 +17,108 @@ use serde_json::Value;
 use super::frees::{self, Frees};
 use super::read::{Cluster, DIMENSIONS};
 
-/// Artifacts that are named.
+/// Number of largest artifacts shown.
 const LARGEST: usize = 5;
 
-/// Everything there is to tell.
+/// The output of the command.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Told {
-    /// In the order of names.
+    /// Namespaces, sorted by name.
     pub namespaces: Vec<Namespace>,
-    /// Stores that are listed.
+    /// All BackupStores.
     pub stores: Vec<Store>,
-    /// What could not be read, in sentences.
+    /// Messages about data that could not be read.
     pub notes: Vec<String>,
 }
 
-/// Where figures come from.
+/// The source of the reported usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum From {
-    /// The records, added up.
+    /// Computed from Artifact objects.
     Ledger,
-    /// The annotation on a ResourceQuota: what the operator published last.
+    /// Read from the breakdown annotation on a ResourceQuota.
     Breakdown,
-    /// Nothing is known.
+    /// Usage is unknown.
     Nowhere,
 }
 
-/// One namespace.
+/// The usage and limits of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Namespace {
-    /// Its name.
+    /// The object's name.
     pub namespace: String,
-    /// It is there; absent: not known.
+    /// Whether the namespace exists; absent if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub alive: Option<bool>,
-    /// Where the figures come from.
+    /// The source of the usage.
     pub from: From,
     /// Bytes charged.
     pub used_bytes: i64,
-    /// Things charged.
+    /// Number of charged artifacts.
     pub used_count: i64,
-    /// The smallest limit of bytes.
+    /// The lowest size limit, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hard_bytes: Option<i64>,
-    /// The smallest limit of things.
+    /// The lowest count limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hard_count: Option<i64>,
-    /// Its parts.
+    /// The usage breakdown.
     #[serde(flatten)]
     pub parts: Parts,
-    /// What each quota says.
+    /// The backup keys of each ResourceQuota.
     pub quotas: Vec<Limit>,
     /// The largest artifacts that are charged.
     pub largest: Vec<Item>,
-    /// What would free space.
+    /// Suggestions for freeing quota.
     pub frees: Vec<Frees>,
-    /// What is wrong with the quotas.
+    /// Warnings about misconfigured quotas.
     pub warnings: Vec<String>,
 }
 
-/// What the figures are made of.
+/// A breakdown of usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Parts {
-    /// Bytes to which Backups refer.
+    /// Bytes referenced by existing Backups.
     pub attributed: i64,
-    /// Bytes to which none refers any more, pending purge included.
+    /// Charged bytes that no Backup references, including pending deletions.
     pub retained: i64,
-    /// Bytes whose deletion was asked for.
+    /// Bytes whose deletion was requested.
     pub pending_purge: i64,
-    /// Things without a known size.
+    /// Number of artifacts of unknown size.
     pub unreported: i64,
-    /// Bytes that no record explains, not charged; null: no store tells.
+    /// Stored bytes that match no record and are not charged; null if unknown.
     pub unaccounted: Option<i64>,
-    /// Bytes of namespaces that are gone, part of the above.
+    /// Bytes inherited from deleted namespaces, included in `attributed` and `retained`.
     pub stranded: i64,
-    /// Runs under way.
+    /// Number of running backups.
     pub in_flight: i64,
     /// Bytes written off; not charged.
     pub written_off: i64,
 }
 
-/// One quota.
+/// The backup limits of one ResourceQuota.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Limit {
-    /// Its name.
+    /// The object's name.
     pub quota: String,
-    /// Key, what is published, and the limit.
+    /// Usage and limit per key.
     pub keys: Vec<Key>,
 }
 
 /// One key of a quota.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Key {
-    /// The key.
+    /// The key in `spec.hard`.
     pub key: String,
-    /// What is published; absent: nothing yet.
+    /// The value in `status.used`, if published.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub used: Option<String>,
-    /// The limit.
+    /// The value in `spec.hard`.
     pub hard: String,
 }
 
@@ -127,29 +126,29 @@ pub struct Key {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Item {
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// The namespace whose Backup made it.
+    /// The namespace of the Backup that produced the artifact.
     pub namespace: String,
-    /// Its bytes; absent: not known.
+    /// Size in bytes; absent if unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes: Option<i64>,
-    /// Its state.
+    /// The lifecycle state.
     pub state: &'static str,
-    /// Why.
+    /// The machine-readable reason.
     pub reason: &'static str,
-    /// What was backed up.
+    /// The application that was backed up.
     pub application: String,
-    /// Where it is, if anybody says.
+    /// The storage location, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<String>,
 }
 
-/// One store.
+/// The listing status of one BackupStore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Store {
-    /// Its name.
+    /// The object's name.
     pub name: String,
     /// When its last complete listing ended.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -157,20 +156,20 @@ pub struct Store {
     /// Why the last attempt failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
-    /// Bytes that no record explains, of all namespaces.
+    /// Stored bytes that match no record, in all namespaces.
     pub unaccounted: i64,
-    /// Records whose release waits for an administrator.
+    /// Number of records whose release awaits approval.
     pub waiting_records: u32,
-    /// Their bytes.
+    /// Total size of those records in bytes.
     pub waiting_bytes: i64,
 }
 
-/// Adds everything up.
+/// Builds the report for the namespace `only`, or for all namespaces.
 pub fn told(cluster: &Cluster, only: Option<&str>) -> Told {
     let unaccounted = unaccounted(cluster.stores.iter().flatten());
     let nothing = Ledger::default();
     let ledger = cluster.ledger.as_ref().unwrap_or(&nothing);
-    // Without a list of namespaces none is taken to be gone.
+    // Without the namespace list, assume that none was deleted.
     let stranded = cluster
         .live
         .as_ref()
@@ -281,7 +280,7 @@ impl Namespace {
         self.largest = records.iter().take(LARGEST).map(|record| item(record)).collect();
     }
 
-    /// What the operator wrote into the quotas, for who may read nothing else.
+    /// Fills in usage from ResourceQuota status, for users who cannot list Artifacts.
     fn as_published(&mut self, quotas: &[&Quota]) {
         let known = |quota: &&&Quota| !quota.scoped;
         let used = |key: &str| {
@@ -314,7 +313,7 @@ impl Namespace {
     }
 }
 
-/// The largest first, those of unknown size last, then by name.
+/// Sorts by descending size with unknown sizes last, then by name.
 pub fn largest_first(records: &mut [&Record]) {
     records.sort_by(|a, b| b.size.bytes.cmp(&a.size.bytes).then_with(|| a.name.cmp(&b.name)));
 }
@@ -351,7 +350,7 @@ pub fn item(record: &Record) -> Item {
     }
 }
 
-/// Bytes that no record explains, of all stores.
+/// Sums the unaccounted bytes of all stores.
 fn unaccounted<'a>(stores: impl Iterator<Item = &'a BackupStore>) -> Unaccounted {
     let told: Vec<OfStore> = stores
         .filter_map(|store| store.status.as_ref())

@@ -99,7 +99,7 @@ fn cluster() -> Cluster {
 }
 
 #[test]
-fn a_namespace_is_told_with_its_parts_its_limits_and_what_it_inherited() {
+fn namespace_report_has_breakdown_limits_and_inherited_usage() {
     let told = told(&cluster(), Some("tenant-a"));
     let [one] = told.namespaces.as_slice() else {
         panic!("{:?}", told.namespaces);
@@ -120,7 +120,7 @@ fn a_namespace_is_told_with_its_parts_its_limits_and_what_it_inherited() {
         "45.0 MiB",
         "The limit is reached",
         "kubectl holdfast quota write-off etcd-2 etcd-5 etcd-3\n",
-        "deleting those alone frees nothing",
+        "deleting Backups alone frees no quota",
         "kubectl holdfast quota approve shared",
     ] {
         assert!(text.contains(part), "{part} is not in {text}");
@@ -129,7 +129,7 @@ fn a_namespace_is_told_with_its_parts_its_limits_and_what_it_inherited() {
 }
 
 #[test]
-fn a_namespace_that_a_store_does_not_name_is_not_told_as_zero() {
+fn namespace_omitted_from_store_status_is_unknown_not_zero() {
     let mut cluster = cluster();
     let store = &mut cluster.stores.as_mut().unwrap()[0];
     store.status.as_mut().unwrap().unaccounted_elsewhere = Some(holdfast_api::ledger::UnaccountedElsewhere {
@@ -142,7 +142,10 @@ fn a_namespace_that_a_store_does_not_name_is_not_told_as_zero() {
         one.parts.unaccounted
     };
     assert_eq!((of("tenant-a"), of("elsewhere")), (Some(7), None));
-    assert_eq!(told.stores[0].unaccounted, 37, "the sum has them all");
+    assert_eq!(
+        told.stores[0].unaccounted, 37,
+        "the total includes omitted namespaces"
+    );
     let json: Value = serde_json::from_str(&super::json(&told).unwrap()).unwrap();
     assert!(json["namespaces"][0]["unaccounted"].is_null(), "{json}");
     let text = render::text(
@@ -151,11 +154,11 @@ fn a_namespace_that_a_store_does_not_name_is_not_told_as_zero() {
         at(0),
         Style::PLAIN,
     );
-    assert!(text.contains("not told"), "{text}");
+    assert!(text.contains("not measured"), "{text}");
 }
 
 #[test]
-fn all_namespaces_are_a_table_with_the_stores() {
+fn all_namespaces_report_includes_stores() {
     let told = told(&cluster(), None);
     let names: Vec<&str> = told.namespaces.iter().map(|one| one.namespace.as_str()).collect();
     assert_eq!(names, ["elsewhere", "tenant-a", "tenant-a-gone"]);
@@ -169,7 +172,7 @@ fn all_namespaces_are_a_table_with_the_stores() {
 }
 
 #[test]
-fn who_may_not_read_records_sees_what_is_published() {
+fn user_without_artifact_access_sees_published_usage() {
     let breakdown = r#"{"attributed":10,"retained":20,"pendingPurge":5,"unreported":2,"unaccounted":1}"#;
     let published = resource_quota(
         json!({ names::QUOTA_SIZE: "40" }),
@@ -189,7 +192,7 @@ fn who_may_not_read_records_sees_what_is_published() {
 }
 
 #[test]
-fn nothing_published_is_not_told_as_nothing_used() {
+fn unpublished_usage_is_unknown_not_zero() {
     let fresh = resource_quota(json!({ names::QUOTA_SIZE: "40" }), json!({}), None);
     let cluster = Cluster {
         quotas: vec![quota(&fresh).unwrap()],
@@ -198,12 +201,12 @@ fn nothing_published_is_not_told_as_nothing_used() {
     let told = told(&cluster, Some("tenant-a"));
     assert_eq!(told.namespaces[0].from, From::Nowhere);
     let text = render::text(&told, Some("tenant-a"), at(0), Style::PLAIN);
-    assert!(text.contains("Nothing is published yet"), "{text}");
+    assert!(text.contains("No backup usage has been published"), "{text}");
     assert!(text.contains('?'), "{text}");
 }
 
 #[test]
-fn keys_that_do_not_do_what_they_look_like_are_told() {
+fn misconfigured_keys_produce_warnings() {
     let odd = resource_quota(
         json!({ format!("requests.{}", names::QUOTA_SIZE): "40" }),
         json!({}),
@@ -221,7 +224,7 @@ fn keys_that_do_not_do_what_they_look_like_are_told() {
 }
 
 #[test]
-fn deleting_backups_is_a_way_only_where_the_driver_deletes_bytes() {
+fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
     let of = |state: &str, reason: &str, deletion: &str| {
         let mut artifact = artifact("x", "a", state, reason, Some(1));
         let status = artifact.status.as_mut().unwrap();
@@ -256,7 +259,7 @@ fn deleting_backups_is_a_way_only_where_the_driver_deletes_bytes() {
 }
 
 #[test]
-fn ways_name_the_largest_and_count_what_has_no_size() {
+fn suggestions_name_largest_artifacts_and_count_unsized() {
     let all: Vec<Record> = records().iter().map(convert::record).collect();
     let ways = ways(all.iter().filter(|record| record.namespace() == "tenant-a"));
     let bytes = ways.iter().find(|one| one.way == Way::DeleteBytes).unwrap();
@@ -265,13 +268,13 @@ fn ways_name_the_largest_and_count_what_has_no_size() {
 }
 
 #[test]
-fn writing_off_takes_what_no_backup_refers_to_and_refuses_the_rest_by_name() {
+fn write_off_accepts_only_unreferenced_artifacts() {
     let all = ledger(&records());
-    let ask = |names: &[&str]| {
+    let prompt = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
         write_off::plan(&all, &names, "ada", at(9))
     };
-    let plan = ask(&["etcd-2", "etcd-2", "etcd-3", "etcd-4"]);
+    let plan = prompt(&["etcd-2", "etcd-2", "etcd-3", "etcd-4"]);
     assert!(plan.refused.is_empty(), "{:?}", plan.refused);
     assert_eq!(plan.write.len(), 2);
     assert_eq!(plan.already, [("etcd-4".to_owned(), State::Released)]);
@@ -284,7 +287,7 @@ fn writing_off_takes_what_no_backup_refers_to_and_refuses_the_rest_by_name() {
     ] {
         assert!(question.contains(part), "{question}");
     }
-    let plan = ask(&["etcd-1", "etcd-9"]);
+    let plan = prompt(&["etcd-1", "etcd-9"]);
     assert!(plan.write.is_empty());
     assert!(
         plan.refused[0].contains("delete the Backup first"),
@@ -292,14 +295,14 @@ fn writing_off_takes_what_no_backup_refers_to_and_refuses_the_rest_by_name() {
         plan.refused
     );
     assert!(
-        plan.refused[1].contains("there is no artifact etcd-9"),
+        plan.refused[1].contains("Artifact etcd-9 not found"),
         "{:?}",
         plan.refused
     );
 }
 
 #[test]
-fn the_decision_changes_five_fields_of_the_status_and_no_other() {
+fn write_off_patches_exactly_five_status_fields() {
     let before = records()[1].clone();
     let all = ledger(std::slice::from_ref(&before));
     let plan = write_off::plan(&all, &["etcd-2".to_owned()], "ada", at(9));
@@ -310,20 +313,20 @@ fn the_decision_changes_five_fields_of_the_status_and_no_other() {
         patch,
         json!({
             "state": "WrittenOff", "reason": "WrittenOff", "writtenOffBy": "ada",
-            "message": "an administrator decided that it is not charged",
+            "message": "an administrator excluded this data from the quota",
             "times": { "releasedAt": "1970-01-01T00:00:09Z" },
         })
     );
 }
 
 #[test]
-fn a_missing_right_names_verb_resource_and_role() {
+fn missing_permission_error_names_verb_resource_and_role() {
     let right = rights::Right {
         verb: "patch",
         plural: "artifacts",
         subresource: Some("status"),
     };
-    let text = rights::missing("write this off", "etcd-2", right);
+    let text = rights::missing("write off the Artifact", "etcd-2", right);
     assert!(
         text.contains("the verb patch on artifacts.ledger.backups.cozystack.io/status etcd-2"),
         "{text}"
@@ -332,7 +335,7 @@ fn a_missing_right_names_verb_resource_and_role() {
 }
 
 #[test]
-fn approving_tells_what_a_yes_means() {
+fn approval_prompt_explains_consequences() {
     let pending = PendingRelease {
         token: "t".to_owned(),
         records: 12,
@@ -341,13 +344,17 @@ fn approving_tells_what_a_yes_means() {
         reason: "ManyRecords".to_owned(),
     };
     let text = approve::question("shared", &pending, at(60));
-    for part in ["12 artifacts (2.0 KiB)", "ManyRecords, since 60 s ago", "say no"] {
+    for part in [
+        "12 artifacts (2.0 KiB)",
+        "ManyRecords, since 60 s ago",
+        "answer no",
+    ] {
         assert!(text.contains(part), "{text}");
     }
 }
 
 #[test]
-fn capabilities_say_who_says_so_and_what_is_wrong() {
+fn capabilities_report_shows_origin_and_errors() {
     let found = Found {
         strategies: vec![
             Strategy::of(names::STRATEGY_GROUP, "Etcd", Some("daily"), None),
@@ -384,13 +391,13 @@ fn capabilities_say_who_says_so_and_what_is_wrong() {
     let text = table(&found, Style::PLAIN);
     assert!(
         text.contains(
-            "error: Etcd bad: the annotation ledger.backups.cozystack.io/capabilities is not in force"
+            "error: Etcd bad: ignoring invalid annotation ledger.backups.cozystack.io/capabilities"
         ),
         "{text}"
     );
     assert!(
-        text.contains("no figure depends on them"),
-        "which columns decide is not said: {text}"
+        text.contains("do not affect usage"),
+        "the legend is missing: {text}"
     );
     let json: Value = serde_json::from_str(&super::json(&found).unwrap()).unwrap();
     assert_eq!(json["strategies"][1]["growsAfterReady"], false);

@@ -1,8 +1,7 @@
-//! `quota write-off`: an administrator decides that bytes are not charged any more.
+//! `kubectl holdfast quota write-off`: stops counting stored backup data against quota, without deleting it.
 //!
-//! **Promises.** Nothing is written before somebody said yes, nor while one of the names is refused. Each write rests
-//! on the version that was shown: what changed meanwhile is not written over. Run again, it changes nothing. No byte
-//! is deleted.
+//! Nothing is written until every named Artifact is eligible and the user confirms. Each patch is conditional
+//! on the resourceVersion shown to the user. The command is idempotent.
 
 use anyhow::{Result, anyhow};
 use holdfast_api::ledger::{Artifact, ArtifactStatus, convert};
@@ -20,22 +19,22 @@ use std::collections::BTreeSet;
 use super::frees::count;
 use super::rights::{self, Right};
 use super::{artifacts, json, render, sums};
-use crate::connect::{Asked, Connection};
+use crate::connect::{Connection, RequestInfo};
 use crate::failure::{Code, failure};
 use crate::style::{Style, bytes};
 use crate::waves::Output;
-use crate::{MANAGER, ask};
+use crate::{MANAGER, prompt};
 
 /// Arguments of `quota write-off`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The artifacts, as `kubectl get artifacts` names them.
+    /// Names of the Artifacts, as shown by `kubectl get artifacts`.
     #[arg(required = true, value_name = "ARTIFACT")]
     artifacts: Vec<String>,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
@@ -53,28 +52,27 @@ const RIGHTS: [Right; 2] = [
     },
 ];
 
-/// What is to be done.
+/// The planned outcome for each requested Artifact.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// Records as they would be.
+    /// The records after the write-off.
     pub write: Vec<Record>,
-    /// Names that need nothing, and why.
+    /// Artifacts that are already uncharged, with their state.
     pub already: Vec<(String, State)>,
-    /// Sentences.
+    /// Error messages for ineligible Artifacts.
     pub refused: Vec<String>,
 }
 
-/// Decides about each name once.
+/// Plans the write-off, ignoring duplicate names.
 pub fn plan(ledger: &Ledger, asked: &[String], who: &str, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let mut known = BTreeSet::new();
     for name in asked.iter().filter(|name| known.insert(name.as_str())) {
         match write_off(ledger, name, who, now) {
             WriteOff::Done(Change::Write(record)) => plan.write.push(*record),
-            // Writing off deletes no record.
-            WriteOff::Done(Change::Remove { name, .. }) => plan
-                .refused
-                .push(format!("{name} would be removed, which writing off must not do")),
+            WriteOff::Done(Change::Remove { name, .. }) => plan.refused.push(format!(
+                "internal error: the write-off would delete Artifact {name}"
+            )),
             WriteOff::Already(state) => plan.already.push((name.clone(), state)),
             WriteOff::Refused(why) => plan.refused.push(why),
         }
@@ -82,7 +80,7 @@ pub fn plan(ledger: &Ledger, asked: &[String], who: &str, now: Timestamp) -> Pla
     plan
 }
 
-/// What was done, for programs.
+/// The JSON output.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Answer {
@@ -102,7 +100,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let untold = objects.iter().filter(|object| object.status.is_none());
     plan.refused.extend(untold.map(|object| {
         format!(
-            "{} was created just now and says nothing yet: wait a moment",
+            "Artifact {} has no status yet: try again in a moment",
             object.metadata.name.as_deref().unwrap_or_default()
         )
     }));
@@ -115,10 +113,10 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     };
     if !plan.write.is_empty() {
         for record in &plan.write {
-            rights::need(connection, "write this off", &record.name, &RIGHTS).await?;
+            rights::require_permissions(connection, "write off the Artifact", &record.name, &RIGHTS).await?;
         }
         eprint!("{}", shown(&plan, &ledger));
-        ask::confirm(&question(&plan.write), args.yes)?;
+        prompt::confirm(&question(&plan.write), args.yes)?;
     }
     for record in &plan.write {
         let object = objects
@@ -136,7 +134,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         let code = if answer.written_off.is_empty() {
             return Err(anyhow!("nothing was written off: {}", answer.failed.join("; ")));
         } else {
-            Code::Partly
+            Code::Partial
         };
         let done: Vec<&str> = answer.written_off.iter().map(|item| item.name.as_str()).collect();
         return Err(failure(
@@ -157,13 +155,13 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
 async fn read(api: &Api<Artifact>, asked: &[String]) -> Result<Vec<Artifact>> {
     let mut objects = Vec::new();
     for name in asked.iter().collect::<BTreeSet<_>>() {
-        let one = Asked {
+        let one = RequestInfo {
             verb: "get",
             plural: "artifacts",
             name: Some(name),
             namespace: None,
         };
-        // A name that is not there is refused by the decision, together with all others.
+        // `plan` reports missing names together with the other errors.
         if let Some(object) = api.get_opt(name).await.map_err(|error| one.failed(error))? {
             objects.push(object);
         }
@@ -171,7 +169,7 @@ async fn read(api: &Api<Artifact>, asked: &[String]) -> Result<Vec<Artifact>> {
     Ok(objects)
 }
 
-/// What is about to be written off: as it is now.
+/// A table of the Artifacts to write off, in their current state.
 fn shown(plan: &Plan, ledger: &Ledger) -> String {
     let items: Vec<sums::Item> = plan
         .write
@@ -182,7 +180,7 @@ fn shown(plan: &Plan, ledger: &Ledger) -> String {
     render::largest(&items)
 }
 
-/// Namespaces and bytes, and what is not done.
+/// The confirmation prompt.
 pub fn question(records: &[Record]) -> String {
     let namespaces: BTreeSet<&str> = records.iter().map(Record::namespace).collect();
     let known: i64 = records
@@ -199,14 +197,14 @@ pub fn question(records: &[Record]) -> String {
         String::new()
     };
     format!(
-        "{}, {}{unknown}: not charged to {} any more. The bytes are not deleted.",
+        "{}, {}{unknown}, will no longer count against the quota of {}. The data is not deleted.",
         artifacts(count(records.len())),
         bytes(known),
         namespaces.into_iter().collect::<Vec<_>>().join(", ")
     )
 }
 
-/// The status with the decision in it, and everything else as it was.
+/// The status with only the write-off fields changed.
 pub fn decided(before: &ArtifactStatus, record: &Record) -> ArtifactStatus {
     let told = convert::status(record);
     let mut after = before.clone();
@@ -223,7 +221,9 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
         object.and_then(|object| object.metadata.resource_version.as_deref()),
         object.and_then(|object| object.status.as_ref()),
     ) else {
-        return Err(anyhow!("it was not read"));
+        return Err(anyhow!(
+            "the Artifact has no status or resourceVersion; run the command again"
+        ));
     };
     let Some(status) = merge_patch(before, &decided(before, record)) else {
         return Ok(());
@@ -233,7 +233,7 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
         field_manager: Some(MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    let asked = Asked {
+    let asked = RequestInfo {
         verb: "patch",
         plural: "artifacts",
         name: Some(&record.name),
@@ -245,7 +245,7 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
     {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 409 => Err(anyhow!(
-            "it changed while you were asked; look at it and run the command again"
+            "the Artifact changed after it was displayed; review it and run the command again"
         )),
         Err(error) => Err(asked.failed(error)),
     }
@@ -255,7 +255,7 @@ fn after(answer: &Answer, style: Style) -> String {
     let mut text = String::new();
     if !answer.written_off.is_empty() {
         text.push_str(&format!(
-            "{} {}, {}. The bytes are where they were.\n",
+            "{} {}, {}. No data was deleted.\n",
             style.good("Written off:"),
             artifacts(count(answer.written_off.len())),
             bytes(answer.bytes)
@@ -263,7 +263,7 @@ fn after(answer: &Answer, style: Style) -> String {
     }
     if !answer.already.is_empty() {
         text.push_str(&format!(
-            "Not charged before, nothing to do: {}.\n",
+            "Already excluded from quota: {}.\n",
             answer.already.join(", ")
         ));
     }

@@ -1,4 +1,5 @@
-//! A namespace with quotas and records in it, and people who run the program.
+//! Fixture for the CLI tests: a namespace with ResourceQuotas and Artifacts, and users with different RBAC
+//! roles.
 
 use holdfast_api::ledger::convert;
 use holdfast_api::{Artifact, names};
@@ -20,40 +21,40 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(90);
 const RBAC: &str = "rbac.authorization.k8s.io";
 
-/// What a person may do.
+/// The RBAC permissions of a test user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rights {
-    /// The chart's role for those who administer the storage of backups.
+    /// The chart's `holdfast-accountant` role.
     Accountant,
-    /// Reads records and patches their status, without the verb that the product asks for.
+    /// Can read Artifacts and patch their status, but lacks the `write-off` verb.
     Patcher,
     /// Reads the quotas of the namespace.
     Tenant,
-    /// Nothing.
+    /// No permissions.
     None,
 }
 
-/// See the module.
+/// A test namespace and the objects created for it.
 pub struct Lab {
-    /// As an administrator.
+    /// A cluster-admin client.
     pub client: Client,
     /// The namespace.
     pub namespace: String,
     suffix: String,
     kubeconfig: PathBuf,
-    /// Cluster-scoped things to take away: kind and name.
+    /// Cluster-scoped objects to clean up.
     made: std::sync::Mutex<Vec<(ApiResource, String)>>,
 }
 
-/// Somebody who runs the program.
+/// An impersonated user who runs the CLI.
 pub struct User {
-    /// As the API server knows them.
+    /// The Kubernetes username.
     pub name: String,
     namespace: String,
     kubeconfig: PathBuf,
 }
 
-/// How the program ended.
+/// The result of a CLI invocation.
 #[derive(Debug)]
 pub struct Ended {
     /// Exit code.
@@ -65,7 +66,7 @@ pub struct Ended {
 }
 
 impl User {
-    /// Runs the program in the namespace. There is no terminal to ask.
+    /// Runs the CLI in the test namespace, without a terminal.
     pub fn run(&self, arguments: &[&str]) -> Ended {
         let output = Command::new(env!("CARGO_BIN_EXE_kubectl-holdfast"))
             .args(arguments)
@@ -74,7 +75,7 @@ impl User {
             .args(["--namespace", &self.namespace])
             .stdin(Stdio::null())
             .output()
-            .expect("the program runs");
+            .expect("the CLI starts");
         Ended {
             code: output.status.code().expect("an exit code"),
             out: String::from_utf8(output.stdout).expect("text"),
@@ -82,7 +83,7 @@ impl User {
         }
     }
 
-    /// Runs it with `-o json`, which must end well.
+    /// Runs the CLI with `-o json` and asserts success.
     pub fn json(&self, arguments: &[&str]) -> Value {
         let ended = self.run(&[arguments, &["-o", "json"]].concat());
         assert_eq!(ended.code, 0, "{arguments:?}: {}", ended.error);
@@ -102,7 +103,7 @@ fn resource(api_version: &str, kind: &str, plural: &str) -> ApiResource {
 }
 
 impl Lab {
-    /// A fresh namespace, or nothing where no control plane is named.
+    /// Creates a namespace, or returns `None` if no control plane is configured.
     pub async fn new(test: &str) -> Option<Self> {
         let Ok(path) = std::env::var("HOLDFAST_E2E_CONTROL_PLANE") else {
             println!("skipped: no control plane of its own (HOLDFAST_E2E_CONTROL_PLANE is not set)");
@@ -133,9 +134,9 @@ impl Lab {
         Some(lab)
     }
 
-    /// The kinds, and the chart's role for accountants; each test finds or makes the same.
+    /// Applies the CRDs and the chart's accountant role. Idempotent.
     async fn define(&self) {
-        for definition in holdfast_api::crd::platform()
+        for definition in holdfast_api::crd::cozystack()
             .into_iter()
             .chain(holdfast_api::crd::all())
         {
@@ -199,7 +200,7 @@ impl Lab {
         }
     }
 
-    /// A record of an Etcd Backup; of one that is gone if `left`. Answers its name.
+    /// Creates the Artifact of an Etcd Backup, which may be `deleted`, and returns its name.
     pub async fn record(&self, name: &str, bytes: i64, left: bool) -> String {
         let record = record(&self.namespace, name, bytes, left);
         let api: Api<Artifact> = Api::all(self.client.clone());
@@ -226,7 +227,7 @@ impl Lab {
         record.name
     }
 
-    /// A quota with a limit of size, and what the operator has published into it.
+    /// Creates a ResourceQuota with a size limit and published usage.
     pub async fn quota(&self, hard: &str, used: &str, breakdown: &str) {
         let metadata = json!({
             "name": "cap", "namespace": self.namespace, "annotations": { names::BREAKDOWN: breakdown },
@@ -248,7 +249,7 @@ impl Lab {
             .expect("published");
     }
 
-    /// An Etcd strategy, with a declaration. Answers its name.
+    /// Creates an Etcd strategy with an optional capabilities annotation and returns its name.
     pub async fn strategy(&self, name: &str, declaration: Option<&str>) -> String {
         let name = format!("{name}-{}", self.suffix);
         let mut metadata = json!({ "name": name });
@@ -266,7 +267,7 @@ impl Lab {
         name
     }
 
-    /// Somebody with these rights.
+    /// Creates a user with the given permissions.
     pub async fn user(&self, rights: Rights) -> User {
         let name = format!("{rights:?}-{}", self.suffix).to_lowercase();
         let version = format!("{RBAC}/v1");
@@ -307,19 +308,19 @@ impl Lab {
             namespace: self.namespace.clone(),
             name,
         };
-        // Roles are in force a moment after they were made.
+        // RBAC changes take a moment to propagate.
         let first: &[&str] = match rights {
             Rights::Accountant => &["quota", "-o", "json"],
             Rights::Patcher => &["quota", "write-off", "no-such-record", "--yes"],
             Rights::Tenant => &["quota", "-o", "json"],
             Rights::None => return user,
         };
-        self.until("the rights to be in force", async || user.run(first).code != 3)
+        self.until("RBAC to propagate", async || user.run(first).code != 3)
             .await;
         user
     }
 
-    /// The administrator's kubeconfig, that speaks for somebody else.
+    /// Writes a kubeconfig that impersonates `name`.
     fn kubeconfig_of(&self, name: &str) -> PathBuf {
         let text = std::fs::read_to_string(&self.kubeconfig).expect("a kubeconfig");
         let mut value: Value = serde_saphyr::from_str(&text).expect("YAML");
@@ -339,7 +340,7 @@ impl Lab {
         }
     }
 
-    /// Takes away what the test made.
+    /// Deletes the test's objects.
     pub async fn end(self) {
         for (resource, name) in self.made.into_inner().expect("no panic") {
             let api: Api<DynamicObject> = Api::all_with(self.client.clone(), &resource);
@@ -350,7 +351,7 @@ impl Lab {
     }
 }
 
-/// What the operator would have written.
+/// The record that the operator would write.
 fn record(namespace: &str, name: &str, bytes: i64, left: bool) -> Record {
     let kind = "Etcd".to_owned();
     let group = names::STRATEGY_GROUP.to_owned();

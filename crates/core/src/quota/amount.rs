@@ -1,40 +1,37 @@
-//! Amounts as a ResourceQuota writes them: read, compared, clamped, printed.
+//! Parses, compares and formats the Kubernetes quantities (`10Gi`, `500M`) used in a ResourceQuota.
 //!
-//! **Promises.** What the API server accepts as a quantity is read to the same value; nothing overflows, sums and
-//! values saturate. What it would refuse as the value of a dimension such as `…/size` is refused here in the same
-//! cases (`docs/design.md` 4.1: whole numbers, not negative, not above about 8 Pi).
-//!
-//! **Assumes.** Amounts are bytes or things: fractions are rounded away from zero, as the API server does.
+//! Results match the API server: fractions round away from zero, and a limit must be a non-negative integer
+//! of at most about 8 Pi (`docs/design.md` 4.1). Arithmetic saturates instead of overflowing.
 
-/// The largest value that is published: 8 Pi. The API server tells whole numbers by a thousandth part that has to fit
-/// 64 bits, so it refuses 9 Pi.
+/// The largest published value, 8 Pi. The API server validates quantities as 64-bit milli-units, so it
+/// rejects 9 Pi.
 pub const LARGEST: i64 = 8 << 50;
 
-/// Why a text is no amount.
+/// Why a string is not a valid quantity or limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AmountError {
-    /// It is not a quantity at all.
-    #[error("{0:?} is not a quantity: write digits with a suffix such as Gi, M or k")]
+    /// The string does not follow the quantity syntax.
+    #[error("{0:?} is not a quantity: use digits with a suffix such as Gi, M or k")]
     NotAQuantity(String),
-    /// It is below zero.
-    #[error("{0:?} is negative: a limit is zero or more")]
+    /// The value is below zero.
+    #[error("{0:?} is negative: a limit must be zero or greater")]
     Negative(String),
-    /// It is not a whole number.
-    #[error("{0:?} is not a whole number of bytes or things: choose a value without a fraction")]
+    /// The value is not an integer.
+    #[error("{0:?} is not a whole number of bytes or artifacts: use a value without a fraction")]
     Fraction(String),
-    /// It is above what a quota can hold.
-    #[error("{0:?} is more than a quota can hold: 8Pi is the most that is certain to be accepted")]
+    /// The value exceeds the maximum of a ResourceQuota.
+    #[error("{0:?} is too large for a ResourceQuota: use at most 8Pi")]
     TooLarge(String),
 }
 
-/// A quantity to the billionth part, saturating.
+/// A quantity in nano-units, saturating.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Nanos(i128);
 
 const NANO: i128 = 1_000_000_000;
 
 impl Nanos {
-    /// Whole units, away from zero, saturating.
+    /// Rounds away from zero to whole units, saturating.
     fn units(self) -> i64 {
         let whole = self.0 / NANO;
         let rest = self.0 % NANO;
@@ -73,7 +70,7 @@ fn parse(text: &str) -> Result<Nanos, AmountError> {
         exponent -= 1;
     }
     while exponent < 0 && value != 0 {
-        // Away from zero: the smallest thing there is counts as something.
+        // Round away from zero, so that a tiny value does not become zero.
         value = value / 10 + i128::from(value % 10 != 0);
         exponent += 1;
         if value == 1 {
@@ -117,24 +114,20 @@ fn scale(suffix: &str) -> Option<(u32, i64)> {
     })
 }
 
-/// Whole units of a quantity (bytes, or things): fractions away from zero, saturating at the ends of `i64`.
-///
-/// # Errors
-/// [`AmountError::NotAQuantity`].
+/// Parses a quantity into whole units. Fractions round away from zero and the result saturates. Fails only on
+/// invalid syntax.
 pub fn units(text: &str) -> Result<i64, AmountError> {
     parse(text).map(Nanos::units)
 }
 
-/// A limit from `spec.hard`: what the API server accepts there for our dimensions, and nothing else.
-///
-/// # Errors
-/// Each case in which the API server refuses the quota.
+/// Parses a backup limit from `spec.hard`. Like the API server, rejects negative, fractional and oversized
+/// values.
 pub fn limit(text: &str) -> Result<i64, AmountError> {
     let value = parse(text)?;
     if value.0 < 0 {
         return Err(AmountError::Negative(text.to_owned()));
     }
-    // The API server takes the value in thousandths into 64 bits before it looks for a fraction.
+    // The API server converts to 64-bit milli-units before it checks for a fraction.
     if value.0 / (NANO / 1000) > i128::from(i64::MAX) {
         return Err(AmountError::TooLarge(text.to_owned()));
     }
@@ -144,19 +137,19 @@ pub fn limit(text: &str) -> Result<i64, AmountError> {
     Ok(value.units())
 }
 
-/// Whether two quantities are the same amount, however they are written. What is no quantity equals nothing.
+/// Whether two quantities are numerically equal. An invalid quantity equals nothing.
 #[must_use]
 pub fn same(one: &str, other: &str) -> bool {
     matches!((parse(one), parse(other)), (Ok(one), Ok(other)) if one == other)
 }
 
-/// What can be published of an amount: between zero and [`LARGEST`].
+/// Clamps a value to the publishable range, zero to [`LARGEST`].
 #[must_use]
 pub fn clamp(amount: i64) -> i64 {
     amount.clamp(0, LARGEST)
 }
 
-/// Bytes as people and the API server write them: `48Mi`, `1025`.
+/// Formats bytes as a canonical quantity: `48Mi`, `1025`.
 #[must_use]
 pub fn bytes(amount: i64) -> String {
     const SUFFIXES: [&str; 7] = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
@@ -169,7 +162,7 @@ pub fn bytes(amount: i64) -> String {
     format!("{value}{}", SUFFIXES[suffix])
 }
 
-/// Things as people write them: plain digits.
+/// Formats a count as plain digits.
 #[must_use]
 pub fn things(amount: i64) -> String {
     amount.to_string()

@@ -1,99 +1,99 @@
-//! What a driver does to the bytes: built in, declared by an annotation, or unknown (`docs/design.md` 4.2).
+//! Describes how each Cozystack backup driver treats stored data, such as whether deleting a Backup deletes
+//! it.
 //!
-//! **Promises.** Unknown is the careful value: nothing is released on its account. A declaration that cannot be read
-//! whole changes nothing, and is refused with a sentence that names the field.
-//!
-//! **Assumes.** Only administrators write strategies. Each record keeps a copy of what was in force.
+//! Capabilities come from a built-in table, and an administrator can override them with an annotation on the
+//! strategy object (`docs/design.md` 4.2). An invalid annotation is ignored as a whole. Unknown drivers get
+//! conservative values that never free quota.
 
 use super::words;
 use serde_json::Value;
 
 words! {
-    /// What deleting a Backup does to the bytes.
+    /// The effect of deleting a Backup on the stored data.
     Deletion {
-        /// Nothing.
+        /// The data is kept.
         None => "none",
-        /// The driver's own record goes, the bytes stay.
+        /// The driver deletes its own Kubernetes object and keeps the data.
         RecordOnly => "recordOnly",
-        /// Somebody is asked to delete them, who may fail.
+        /// The driver requests a deletion, which may fail.
         Requested => "requested",
-        /// They are deleted, and that is read back.
+        /// The data is deleted, and its absence is verified.
         Confirmed => "confirmed",
-        /// Not known: as `none`.
+        /// Treated as `none`.
         Unknown => "unknown",
     }
 }
 words! {
-    /// Whether somebody says how large an artifact is.
+    /// The source of artifact sizes.
     SizeReport {
-        /// Nobody.
+        /// No size is reported.
         None => "none",
         /// The driver, in the Backup's status.
         Driver => "driver",
-        /// A measurement.
+        /// A measurement of the storage.
         Measured => "measured",
-        /// Not known: as `none`.
+        /// Treated as `none`.
         Unknown => "unknown",
     }
 }
 words! {
-    /// Whether the driver deletes artifacts by itself and leaves the Backup behind.
+    /// Whether the driver prunes old data by itself while the Backup object remains.
     Pruning {
-        /// No.
+        /// The driver never prunes.
         None => "none",
-        /// Yes, at its own pace.
+        /// The driver prunes on its own schedule.
         Driver => "driver",
-        /// The next run does.
+        /// The driver prunes during the next backup.
         DriverOnNextRun => "driverOnNextRun",
-        /// After a time that was set when it was made.
+        /// Data expires after a TTL set at creation.
         Ttl => "ttl",
-        /// Not known.
+        /// Not declared.
         Unknown => "unknown",
     }
 }
 words! {
     /// Whether each Backup has an artifact of its own.
     IdentityKind {
-        /// Yes.
+        /// One artifact per Backup.
         Unique => "unique",
-        /// Several may refer to one.
+        /// Several Backups may reference the same artifact.
         Shared => "shared",
-        /// Not known.
+        /// Not declared.
         Unknown => "unknown",
     }
 }
 words! {
     /// Whether artifacts can be listed.
     Enumerable {
-        /// No.
+        /// Artifacts cannot be listed.
         No => "no",
         /// By listing the store.
         Listing => "listing",
-        /// By an object of the driver's operator.
+        /// Through custom resources of the driver's operator.
         OperatorCr => "operatorCR",
-        /// Not known: as `no`.
+        /// Treated as `no`.
         Unknown => "unknown",
     }
 }
 
-/// What a driver does.
+/// How a backup driver treats stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Capabilities {
-    /// What deleting a Backup does to the bytes.
+    /// The effect of deleting a Backup on the stored data.
     pub deletion: Deletion,
-    /// Who says how large an artifact is.
+    /// The source of artifact sizes.
     pub size: SizeReport,
     /// Whether the driver deletes artifacts by itself.
     pub pruning: Pruning,
     /// Whether each Backup has an artifact of its own.
     pub identity: IdentityKind,
-    /// Whether bytes are added after the Backup is there.
+    /// Whether the artifact keeps growing after the Backup is Ready.
     pub grows_after_ready: bool,
     /// Whether artifacts can be listed.
     pub enumerable: Enumerable,
 }
 
-/// Of a driver that nobody described.
+/// Capabilities assumed for an unknown driver.
 pub const CAREFUL: Capabilities = Capabilities {
     deletion: Deletion::Unknown,
     size: SizeReport::Unknown,
@@ -104,25 +104,25 @@ pub const CAREFUL: Capabilities = Capabilities {
 };
 
 words! {
-    /// Who says what a driver does.
+    /// The origin of a set of capabilities.
     DeclaredBy {
-        /// [`TABLE`].
+        /// The built-in table, [`TABLE`].
         BuiltIn => "builtIn",
         /// The annotation on the strategy.
         Annotation => "annotation",
-        /// Nobody: [`CAREFUL`].
+        /// No source describes the driver, so [`CAREFUL`] applies.
         Unknown => "unknown",
-        /// It was never written down: [`CAREFUL`], until a Backup is seen again.
+        /// The record's status was never written. [`CAREFUL`] applies until a Backup is observed again.
         Unwritten => "unwritten",
     }
 }
 
-/// What is in force for a strategy.
+/// The capabilities in effect for a strategy, with their origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct InForce {
-    /// What the driver does.
+    /// How the driver treats stored data.
     pub capabilities: Capabilities,
-    /// Who says so.
+    /// The origin of the value.
     pub from: DeclaredBy,
 }
 
@@ -131,17 +131,17 @@ pub struct InForce {
 pub struct BuiltIn {
     /// Kind of the strategy.
     pub kind: &'static str,
-    /// What its driver does.
+    /// How the driver treats stored data.
     pub capabilities: Capabilities,
-    /// Seconds from its start after which the platform gives a run up; `None`: never.
+    /// Seconds after its start at which Cozystack times out a run; `None` if there is no timeout.
     pub deadline_seconds: Option<i64>,
     /// The run is a pod that the BackupJob owns, so it ends when the job is deleted.
     pub dies_with_job: bool,
-    /// What the row rests on.
+    /// The driver behaviour that justifies this row.
     pub evidence: &'static str,
 }
 
-/// Known drivers of the platform's strategy group.
+/// The drivers in Cozystack's strategy API group.
 pub const TABLE: &[BuiltIn] = &[
     BuiltIn {
         kind: "Altinity",
@@ -155,7 +155,8 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: None,
         dies_with_job: true,
-        evidence: "cleanup does nothing; the archive's name is made inside the pod and never recorded; every archive is kept",
+        evidence: "deleting a Backup keeps the data; the archive name is generated in the pod and never \
+         recorded; nothing is pruned",
     },
     BuiltIn {
         kind: "CNPG",
@@ -169,7 +170,8 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: Some(30 * 60),
         dies_with_job: false,
-        evidence: "cleanup deletes the operator's Backup only; the catalog keeps base backup and WAL; a retention window prunes; WAL goes on by itself",
+        evidence: "deleting a Backup deletes only the CNPG Backup object; base backups and WAL stay until the \
+         retention window prunes them; WAL archiving is continuous",
     },
     BuiltIn {
         kind: "Etcd",
@@ -183,7 +185,7 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: Some(20 * 60),
         dies_with_job: false,
-        evidence: "cleanup has no case for it; the agent reports size and checksum; nothing prunes",
+        evidence: "deleting a Backup keeps the data; the agent reports size and checksum; nothing is pruned",
     },
     BuiltIn {
         kind: "FoundationDB",
@@ -197,7 +199,8 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: Some(45 * 60),
         dies_with_job: false,
-        evidence: "cleanup does nothing; the agent keeps streaming; a fixed backup name makes several Backups refer to one stream",
+        evidence: "deleting a Backup keeps the data; the agent streams continuously; with a fixed backup name, \
+         several Backups reference one stream",
     },
     BuiltIn {
         kind: "Job",
@@ -211,7 +214,8 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: None,
         dies_with_job: true,
-        evidence: "cleanup does nothing; what the script writes, and whether it overwrites, is not recorded",
+        evidence: "deleting a Backup keeps the data; the script's output is not recorded, nor whether it \
+         overwrites earlier output",
     },
     BuiltIn {
         kind: "MariaDB",
@@ -225,7 +229,8 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: Some(30 * 60),
         dies_with_job: false,
-        evidence: "cleanup does nothing; the next run prunes by date (30 days unless set); a file for each run, its name not recorded",
+        evidence: "deleting a Backup keeps the data; the next run prunes by age (default 30 days); each run \
+         writes one file, whose name is not recorded",
     },
     BuiltIn {
         kind: "MongoDB",
@@ -239,7 +244,8 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: Some(30 * 60),
         dies_with_job: false,
-        evidence: "cleanup does nothing and the operator's object has no delete finalizer; on-demand backups are never pruned; the oplog goes on by itself",
+        evidence: "deleting a Backup keeps the data; on-demand backups are never pruned; oplog archiving is \
+         continuous",
     },
     BuiltIn {
         kind: "Velero",
@@ -253,7 +259,8 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: None,
         dies_with_job: false,
-        evidence: "cleanup posts a DeleteBackupRequest and does not wait; it may fail for good; a shared repository frees content only by later maintenance",
+        evidence: "deleting a Backup creates a DeleteBackupRequest, which may fail permanently; a shared \
+         repository frees space only during later maintenance",
     },
     BuiltIn {
         kind: "RabbitMQ",
@@ -267,7 +274,7 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: None,
         dies_with_job: false,
-        evidence: "cleanup starts a Job that nobody waits for and whose errors are dropped",
+        evidence: "deleting a Backup starts a cleanup Job, whose result is ignored",
     },
     BuiltIn {
         kind: "Redis",
@@ -281,7 +288,7 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: None,
         dies_with_job: false,
-        evidence: "every run writes one fixed object name",
+        evidence: "every run overwrites the same object",
     },
     BuiltIn {
         kind: "Bucket",
@@ -295,11 +302,11 @@ pub const TABLE: &[BuiltIn] = &[
         },
         deadline_seconds: None,
         dies_with_job: false,
-        evidence: "cleanup has no case for it",
+        evidence: "deleting a Backup keeps the data",
     },
 ];
 
-/// The row of a strategy, if it is one of the platform's group and known.
+/// Looks up a known driver. Kinds outside Cozystack's strategy group never match.
 #[must_use]
 pub fn built_in(platform_group: &str, group: &str, kind: &str) -> Option<&'static BuiltIn> {
     if group != platform_group {
@@ -308,37 +315,37 @@ pub fn built_in(platform_group: &str, group: &str, kind: &str) -> Option<&'stati
     TABLE.iter().find(|row| row.kind == kind)
 }
 
-/// Why a declaration is refused. The sentence names the field.
+/// Why a capabilities annotation is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DeclarationError {
     /// Not JSON, or not an object.
-    #[error("the annotation is not a JSON object ({0}): write for example {{\"deletion\":\"none\"}}")]
+    #[error("the annotation must be a JSON object such as {{\"deletion\":\"none\"}}: {0}")]
     NotAnObject(String),
-    /// A field nobody knows: a misspelt one would be ignored.
-    #[error("{0} is no field: the fields are deletion, size, pruning, identity, growsAfterReady, enumerable")]
+    /// An unknown field, rejected so that a typo is not silently ignored.
+    #[error(
+        "unknown field {0}: valid fields are deletion, size, pruning, identity, growsAfterReady, enumerable"
+    )]
     UnknownField(String),
-    /// A field with a word nobody knows, or of another type.
-    #[error("{field} cannot be {value}: it is one of {expected}")]
+    /// A field has an unknown value or the wrong type.
+    #[error("{field} cannot be {value}: valid values are {expected}")]
     BadValue {
-        /// The field.
+        /// Name of the field.
         field: &'static str,
-        /// What was written.
+        /// The invalid value, as JSON.
         value: String,
-        /// What may be written.
+        /// The valid values, comma-separated.
         expected: String,
     },
 }
 
-/// Reads a declaration over `base`: fields it does not have stay as they are.
-///
-/// # Errors
-/// The first field that cannot be read; nothing of the declaration is then in force.
+/// Parses a capabilities annotation. Omitted fields keep their value from `base`. Fails at the first invalid
+/// field.
 pub fn declared(text: &str, base: Capabilities) -> Result<Capabilities, DeclarationError> {
     let value: Value =
         serde_json::from_str(text).map_err(|error| DeclarationError::NotAnObject(error.to_string()))?;
     let Value::Object(fields) = value else {
         return Err(DeclarationError::NotAnObject(
-            "it is another kind of value".to_owned(),
+            "found another JSON type".to_owned(),
         ));
     };
     let mut all = base;
@@ -382,8 +389,8 @@ fn word<T: Copy>(
         })
 }
 
-/// What is in force for a strategy: the annotation over the built-in row over the careful values. An annotation that
-/// cannot be read changes nothing, and the error says why.
+/// Resolves a strategy's capabilities from the annotation, then the built-in table, then the conservative
+/// defaults. An invalid annotation is ignored and its error is returned alongside.
 #[must_use]
 pub fn in_force(
     platform_group: &str,

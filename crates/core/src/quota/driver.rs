@@ -1,36 +1,37 @@
-//! What a driver's own objects prove about bytes and runs (`docs/design.md` 4.1: `requested` deletion).
+//! Decides from a backup driver's Kubernetes objects, such as Velero's Backup and DeleteBackupRequest,
+//! whether backup data was deleted and whether a run has finished (`docs/design.md` 4.1).
 //!
-//! **Promises.** Bytes count as deleted only when the driver says that it deleted them, or when its own record of
-//! them, which was seen before, is gone while their deletion was asked for. An object that was never seen proves
-//! nothing by its absence, and neither does one whose kind was uninstalled.
+//! Data counts as deleted only if the driver reports success, or if its previously observed backup object
+//! disappears after a deletion was requested. The absence of an object that was never observed, or whose CRD
+//! was removed, proves nothing.
 //!
-//! **Assumes.** What was seen of a request is remembered after the request is swept: drivers sweep requests that
-//! succeeded at once. A success is final; the same driver says later of other requests that there is nothing to
-//! delete, and calls that an error.
+//! Callers must remember request outcomes, because Velero removes successful requests immediately. Success is
+//! final: later requests for the same backup fail only because nothing is left to delete.
 
 use super::record::{Record, State};
 use super::transitions::Evidence;
 use jiff::{SignedDuration, Timestamp};
 
-/// After this long without the driver's own record, nothing in the bucket brings it back: Velero looks every minute.
+/// How long a Velero Backup must stay absent to count as deleted. Velero recreates Backups from the bucket
+/// every minute.
 pub const RESYNC: SignedDuration = SignedDuration::from_mins(10);
 
-/// What was seen of the requests to delete one thing.
+/// The combined outcome of all observed deletion requests for one artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Request {
-    /// None was seen.
+    /// No request was observed.
     #[default]
     None,
-    /// One was seen, and nothing about how it came out.
+    /// A request exists and has no outcome yet.
     Asked,
-    /// The last that was processed had errors.
+    /// The last processed request had errors.
     Failed,
-    /// One was processed without errors.
+    /// A request was processed without errors.
     Succeeded,
 }
 
 impl Request {
-    /// With what was seen of one more request: `None` is not processed, else the number of errors.
+    /// Merges another request. `processed` is its error count, or `None` while it is pending.
     #[must_use]
     pub fn with(self, processed: Option<usize>) -> Self {
         match (self, processed) {
@@ -42,28 +43,28 @@ impl Request {
     }
 }
 
-/// The driver's own record of the bytes.
+/// The state of the driver's own backup object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum OwnRecord {
-    /// It was not seen since we began to look.
+    /// Not observed since this process started.
     #[default]
     NeverSeen,
-    /// It exists.
+    /// The object exists.
     Exists,
-    /// It was seen, and is gone since then.
+    /// The object was observed, then deleted at this time.
     Gone(Timestamp),
 }
 
-/// What is known of one thing from its driver's objects.
+/// Observations of the driver's objects for one artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct DriverFacts {
-    /// Requests to delete it.
+    /// The outcome of deletion requests.
     pub request: Request,
-    /// The driver's own record of it.
+    /// The state of the driver's backup object.
     pub own_record: OwnRecord,
 }
 
-/// What the facts prove about a record whose deletion was asked for; `None`: nothing yet.
+/// The outcome of a requested deletion, or `None` while it is undetermined.
 #[must_use]
 pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Evidence> {
     match record.state {
@@ -73,16 +74,17 @@ pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<E
         }
     }
     match (facts.request, facts.own_record) {
-        // Its own record goes last: while that exists, the success was another's.
+        // The driver deletes its object last. While the object exists, the success may belong to an earlier
+        // backup.
         (Request::Succeeded, OwnRecord::Exists) => None,
         (Request::Succeeded, OwnRecord::NeverSeen | OwnRecord::Gone(_)) => Some(Evidence::Succeeded),
-        // Its record went all the same: somebody took it away, which is not to delete the bytes.
+        // If the object disappeared despite the failure, a user removed it, which does not delete the data.
         (Request::Failed, OwnRecord::NeverSeen | OwnRecord::Exists | OwnRecord::Gone(_)) => {
             Some(Evidence::Failed)
         }
         (Request::Asked, OwnRecord::Gone(_)) => Some(Evidence::DriverRecordGone),
-        // The request was missed, or somebody took the record away by hand: then the driver makes it again from
-        // what is in the bucket.
+        // Either the request was missed or a user removed the object. In the second case the driver recreates
+        // it.
         (Request::None, OwnRecord::Gone(since)) => {
             (now.duration_since(since) >= RESYNC).then_some(Evidence::DriverRecordGone)
         }
@@ -90,21 +92,21 @@ pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<E
     }
 }
 
-/// What the driver's own object says about a run.
+/// The state of a run according to the driver's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RunState {
-    /// There is none.
+    /// The run has no driver object.
     NotKnown,
-    /// At least one is under way.
+    /// At least one object is still running.
     Running,
-    /// Every one is over, and at least one wrote what it was to write, or a part of it.
+    /// All objects finished, and at least one succeeded fully or partially.
     Completed,
-    /// Every one is over, and none came to anything.
+    /// All objects failed.
     Failed,
 }
 
 impl RunState {
-    /// With one more object of the same run.
+    /// Merges the state of another object of the same run.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         match (self, other) {
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn absence_proves_nothing_unless_it_was_seen_to_begin_after_a_request_or_lasts() {
+    fn missing_driver_object_proves_deletion_only_after_request_or_resync() {
         let gone = OwnRecord::Gone(THEN);
         for never in [OwnRecord::NeverSeen, OwnRecord::Exists] {
             assert_eq!(proves(Request::None, never, THEN), None);
@@ -170,7 +172,7 @@ mod tests {
         assert_eq!(
             proves(Request::None, gone, THEN),
             None,
-            "it may be made again from the bucket"
+            "the driver may recreate the object from the bucket"
         );
         assert_eq!(
             proves(Request::None, gone, THEN + RESYNC),
@@ -179,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_counts_once_the_drivers_own_record_is_gone_and_a_failure_always() {
+    fn success_requires_deleted_driver_object_but_failure_does_not() {
         let gone = OwnRecord::Gone(THEN);
         assert_eq!(proves(Request::Succeeded, OwnRecord::Exists, THEN), None);
         assert_eq!(proves(Request::Succeeded, gone, THEN), Some(Evidence::Succeeded));
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_asked_to_go_can_be_proven_gone() {
+    fn evidence_applies_only_to_pending_or_retained_records() {
         let facts = DriverFacts {
             request: Request::Succeeded,
             own_record: OwnRecord::Gone(THEN),
@@ -212,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_success_is_final_and_a_failure_is_not() {
+    fn request_success_is_final_but_failure_is_not() {
         let seen = |all: &[Option<usize>]| all.iter().fold(Request::None, |request, one| request.with(*one));
         assert_eq!(seen(&[None]), Request::Asked);
         assert_eq!(seen(&[None, Some(2)]), Request::Failed);
@@ -222,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_over_only_when_every_object_of_it_is_and_wrote_bytes_when_one_did() {
+    fn run_state_combines_all_driver_objects() {
         use RunState::{Completed, Failed, NotKnown, Running};
         let run = |all: &[RunState]| all.iter().fold(NotKnown, |state, one| state.with(*one));
         assert_eq!(run(&[]), NotKnown);

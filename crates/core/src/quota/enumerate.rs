@@ -1,12 +1,12 @@
-//! What a listing of a store does to records (`docs/design.md` 4.1 and 4.5).
+//! Compares a bucket listing with the quota ledger (one record per stored backup) to measure sizes and to
+//! free quota for data that no longer exists (`docs/design.md` 4.1 and 4.5).
 //!
-//! **Promises.** Only a complete listing counts, and only for records within the scope it covered. A record is
-//! released only if an earlier complete listing found it, no Backup came to it since this one began, and two in a row
-//! missed it. A release of more than ten records, or of more than half the bytes of the scope, or on the word of a
-//! listing that saw nothing at all, waits for an administrator. Memory does not grow with the number of objects.
-//!
-//! **Assumes.** [`Fold::finish`] is called only when the listing reached its end. The same listing may be judged
-//! again after a death: nothing counts twice.
+//! - Only a complete listing counts, and only for records within its scope.
+//! - A record is released (no longer charged) only if an earlier listing found its data, two consecutive
+//!   listings missed it, and no new Backup has referenced it since.
+//! - Releasing more than ten records or more than half the bytes in scope, or releasing on an empty listing,
+//!   requires an administrator's approval.
+//! - Evaluating a listing twice is harmless, and memory use does not grow with the number of objects.
 
 use super::identity::Location;
 use super::ledger::{Change, Ledger};
@@ -17,16 +17,16 @@ use jiff::{SignedDuration, Timestamp};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-/// The most records that are released without asking.
+/// The most records released without approval.
 pub const RELEASED_UNASKED: usize = 10;
-/// Complete listings in a row that have to miss a record.
+/// Consecutive complete listings that must miss a record before it is released.
 const MISSES: u32 = 2;
-/// Namespaces whose unexplained bytes are told apart; keys are written by anybody who may write to the bucket.
+/// Bounds the namespaces tracked per listing, because any bucket writer can invent keys.
 const NAMESPACES_TOLD: usize = 10_000;
-/// How old `lastSeenInListing` may become before a record is written for it alone.
+/// Maximum age of `lastSeenInListing` before an otherwise unchanged record is updated.
 const SEEN_REFRESH: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// How keys map to namespaces: segments, read from below the prefix.
+/// A path template that maps object keys, relative to the prefix, to namespaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Layout {
     segments: Vec<Segment>,
@@ -40,27 +40,28 @@ enum Segment {
     Any,
 }
 
-/// Why a layout is refused.
+/// Why a layout is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    /// It does not end with the rest of the key.
-    #[error("spec.layout.path ends with {{artifact...}}: that is where the rest of the key goes")]
+    /// The path does not end with `{artifact...}`.
+    #[error("spec.layout.path must end with {{artifact...}}, which matches the rest of the object key")]
     NoEnd,
-    /// A segment nobody knows.
+    /// A segment is empty or an unknown placeholder.
     #[error(
-        "spec.layout.path: {0:?} is no segment: use words, {{namespace}}, {{application}} or {{any}}, joined by '/'"
+        "spec.layout.path has the invalid segment {0:?}: use literal text, {{namespace}}, \
+         {{application}} or {{any}}, separated by '/'"
     )]
     BadSegment(String),
     /// The namespace is named twice, or not at all.
-    #[error("spec.layout needs the namespace once: {{namespace}} in path, or the field namespace")]
+    #[error(
+        "spec.layout must specify the namespace exactly once: use either {{namespace}} in path or the \
+     namespace field"
+    )]
     Namespace,
 }
 
 impl Layout {
-    /// Reads `spec.layout` of a BackupStore.
-    ///
-    /// # Errors
-    /// [`LayoutError`], in the cases in which the API server refuses it too.
+    /// Parses `spec.layout` of a BackupStore. Fails in the same cases as the CRD's validation.
     pub fn parse(path: &str, namespace: Option<&str>) -> Result<Self, LayoutError> {
         let before = path.strip_suffix("{artifact...}").ok_or(LayoutError::NoEnd)?;
         let mut segments = Vec::new();
@@ -85,7 +86,7 @@ impl Layout {
         })
     }
 
-    /// The namespace of a key below the prefix; `None`: it does not fit.
+    /// The namespace of a key relative to the prefix, or `None` if the key does not match.
     #[must_use]
     pub fn namespace_of<'a>(&'a self, key: &'a str) -> Option<&'a str> {
         let mut rest = key;
@@ -103,23 +104,23 @@ impl Layout {
     }
 }
 
-/// What a listing covers.
+/// The part of a bucket that a listing covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scope {
     /// Name of the BackupStore.
     pub store: String,
-    /// Place of the records it is about, e.g. `s3://shared-archive`.
+    /// Scheme and bucket, such as `s3://shared-archive`.
     pub place: String,
-    /// Keys begin with this.
+    /// Common prefix of the listed keys.
     pub prefix: String,
     /// How keys map to namespaces.
     pub layout: Layout,
-    /// Kinds of strategies; empty: all.
+    /// Strategy kinds in scope; empty means all.
     pub strategy_kinds: BTreeSet<String>,
 }
 
 impl Scope {
-    /// Whether the listing would have shown this record's bytes.
+    /// Whether this record's data, if it exists, appears in the listing.
     #[must_use]
     pub fn covers(&self, record: &Record) -> bool {
         let Some(identity) = record.subject.identity() else {
@@ -135,12 +136,12 @@ impl Scope {
     }
 }
 
-/// Objects and their bytes.
+/// An object count and total size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Sum {
-    /// Objects.
+    /// Number of objects.
     pub objects: i64,
-    /// Bytes.
+    /// Total size in bytes.
     pub bytes: i64,
 }
 
@@ -151,12 +152,12 @@ impl Sum {
     }
 }
 
-/// A listing under way.
+/// A listing in progress.
 #[derive(Debug, Clone)]
 pub struct Fold {
     scope: Scope,
     started_at: Timestamp,
-    /// Records by their key; several namespaces may have one.
+    /// Record names by object key. Several namespaces may reference one key.
     names: HashMap<String, Vec<String>>,
     found: BTreeMap<String, Sum>,
     unaccounted: BTreeMap<String, Sum>,
@@ -165,11 +166,11 @@ pub struct Fold {
 }
 
 impl Fold {
-    /// A listing begins.
+    /// Starts a listing.
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         let mut names: HashMap<String, Vec<String>> = HashMap::new();
-        // Of every kind: a record outside the scope explains bytes all the same.
+        // Include all strategy kinds: data of an out-of-scope record is not unaccounted.
         for record in ledger.records() {
             if let Some(at) = record.subject.identity().and_then(|identity| identity.location())
                 && scope.holds(at)
@@ -188,11 +189,11 @@ impl Fold {
         }
     }
 
-    /// One object of the listing: its whole key and its size.
+    /// Adds one object, given its full key and size in bytes.
     pub fn object(&mut self, key: &str, bytes: i64) {
         self.all.add(bytes);
         let mut explained = false;
-        // The key itself, or a folder above it, is an artifact's.
+        // An artifact may be the object itself or any parent directory.
         let mut path = key.trim_end_matches('/');
         loop {
             for name in self.names.get(path).into_iter().flatten() {
@@ -233,7 +234,7 @@ impl Fold {
         self.all
     }
 
-    /// The listing has reached its end.
+    /// Completes the listing. Call only after the last page.
     #[must_use]
     pub fn finish(self, completed_at: Timestamp) -> Complete {
         Complete {
@@ -248,60 +249,60 @@ impl Fold {
     }
 }
 
-/// A listing that reached its end.
+/// The result of a complete listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Complete {
-    /// What it covered.
+    /// The part of the bucket that was listed.
     pub scope: Scope,
-    /// When it began.
+    /// When the listing started.
     pub started_at: Timestamp,
-    /// When it ended.
+    /// When the listing completed.
     pub completed_at: Timestamp,
-    /// What it found of records, by their names.
+    /// Totals by record name.
     pub found: BTreeMap<String, Sum>,
-    /// What no record explains, by namespace; the empty one stands for keys that fit no layout.
+    /// Objects without a record, by namespace. Keys that do not match the layout are under the empty string.
     pub unaccounted: BTreeMap<String, Sum>,
-    /// What no record explains in namespaces that are not named any more: a listing names a bounded number.
+    /// Objects without a record in namespaces beyond the tracking limit.
     pub unaccounted_elsewhere: Sum,
-    /// Everything it saw.
+    /// Totals of all listed objects.
     pub all: Sum,
 }
 
 words! {
-    /// Why a release waits for an administrator.
+    /// Why freeing quota requires an administrator's approval.
     HeldReason {
         /// More than ten records.
         ManyRecords => "ManyRecords",
         /// More than half the bytes of the scope.
         HalfTheBytes => "HalfTheBytes",
-        /// The listing saw no object at all.
+        /// The listing was empty.
         EmptyListing => "EmptyListing",
     }
 }
 
-/// A release that waits for an administrator.
+/// Records whose data is missing but which stay charged until an administrator approves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Held {
-    /// Why.
+    /// The machine-readable reason.
     pub reason: HeldReason,
-    /// Stands for exactly these records.
+    /// A hash of `names`, so that an approval covers exactly these records.
     pub token: String,
-    /// Their names, in order.
+    /// Record names, sorted.
     pub names: Vec<String>,
-    /// The bytes they are charged with.
+    /// Total charged size in bytes.
     pub bytes: i64,
 }
 
-/// What a complete listing leads to.
+/// The effect of a complete listing on the ledger.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Outcome {
-    /// What to write.
+    /// Ledger changes to persist.
     pub changes: Vec<Change>,
-    /// What waits.
+    /// The release that awaits approval, if any.
     pub held: Option<Held>,
 }
 
-/// Judges a complete listing.
+/// Computes the ledger changes for a complete listing.
 #[must_use]
 pub fn judge(ledger: &Ledger, complete: &Complete, now: Timestamp) -> Outcome {
     let mut outcome = Outcome::default();
@@ -342,7 +343,7 @@ pub fn judge(ledger: &Ledger, complete: &Complete, now: Timestamp) -> Outcome {
     outcome
 }
 
-/// The release that waits in a scope by what the records say, whenever it is asked for.
+/// Derives the release that awaits approval from the records alone.
 #[must_use]
 pub fn waiting(ledger: &Ledger, scope: &Scope) -> Option<Held> {
     let covered = || ledger.records().filter(|record| scope.covers(record));
@@ -352,11 +353,11 @@ pub fn waiting(ledger: &Ledger, scope: &Scope) -> Option<Held> {
         .fold(0_i64, |sum, record| {
             sum.saturating_add(record.size.bytes.unwrap_or(0))
         });
-    // What was not released at once waited, whatever has changed around it since.
+    // A releasable record that is still charged was held earlier, so it stays held even below the thresholds.
     hold(&missing, charged, !missing.is_empty())
 }
 
-/// An administrator allows the waiting release by its token. `None`: it is not (or no longer) what waits.
+/// Releases the held records. Returns `None` if `token` does not match the pending release.
 #[must_use]
 pub fn approve(ledger: &Ledger, scope: &Scope, token: &str, now: Timestamp) -> Option<Vec<Change>> {
     let held = waiting(ledger, scope).filter(|held| held.token == token)?;
@@ -368,12 +369,12 @@ pub fn approve(ledger: &Ledger, scope: &Scope, token: &str, now: Timestamp) -> O
     )
 }
 
-/// A record that a listing has found.
+/// The updated record when the listing contains its data; `None` if unchanged.
 fn found(record: &Record, sum: Sum, complete: &Complete) -> Option<Record> {
     let began = complete.started_at;
     let after_release = record.times.released_at.is_none_or(|at| at < began);
     let measured = Size::measured(sum.bytes);
-    // A Backup that came while the listing ran may stand for more than it saw.
+    // A Backup created during the listing may have written more than was listed.
     let quiet = record.times.last_backup_at.is_none_or(|at| at < began);
     let size = match record.size.bytes {
         Some(before) if !quiet && measured.bytes.is_some_and(|bytes| bytes < before) => record.size,
@@ -412,7 +413,7 @@ fn found(record: &Record, sum: Sum, complete: &Complete) -> Option<Record> {
         .times
         .last_seen_in_listing
         .is_some_and(|at| complete.completed_at.duration_since(at) < SEEN_REFRESH);
-    // An older listing that is judged late says nothing new.
+    // Ignore a listing older than the last one evaluated.
     if record.listing.as_ref().is_some_and(|there| there.judged > began) {
         return None;
     }
@@ -430,7 +431,7 @@ fn found(record: &Record, sum: Sum, complete: &Complete) -> Option<Record> {
     })
 }
 
-/// A record that a listing should have found if its bytes were there.
+/// The updated record when the listing lacks its data; `None` if the miss does not count.
 fn missed(record: &Record, complete: &Complete) -> Option<Record> {
     let entry = record.listing.as_ref()?;
     let began = complete.started_at;
@@ -452,7 +453,7 @@ fn missed(record: &Record, complete: &Complete) -> Option<Record> {
     )
 }
 
-/// Whether the record is to be released by what listings of the store have seen.
+/// Whether enough listings have missed the record to release it.
 fn due(record: &Record, scope: &Scope) -> bool {
     let counts = match record.state {
         State::Attributed | State::PendingPurge | State::Retained | State::WrittenOff => true,
@@ -465,7 +466,7 @@ fn due(record: &Record, scope: &Scope) -> bool {
             .is_some_and(|entry| entry.store == scope.store && entry.found && entry.missed >= MISSES)
 }
 
-/// Whether a release waits. Records that are written off are not charged and weigh nothing.
+/// Decides whether a release needs approval. Written-off records do not count towards the thresholds.
 fn hold(missing: &[Record], charged: i64, empty: bool) -> Option<Held> {
     if missing.is_empty() {
         return None;

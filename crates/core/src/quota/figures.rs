@@ -1,17 +1,15 @@
-//! What the records of one namespace add up to (`docs/design.md` 4.1).
+//! Running totals of the backup storage used by one namespace (`docs/design.md` 4.1).
 //!
-//! **Promises.** Adding and removing records one by one gives the same as counting them from scratch, in any order;
-//! nothing is negative, and what is told saturates.
-//!
-//! **Assumes.** A record is removed as it was added.
+//! Adding and removing records in any order gives the same result as a recount, provided that a record is
+//! removed with the values it was added with. Reported totals saturate and are never negative.
 
 use super::amount::clamp;
 use super::record::{Record, State};
 
-/// Sums over records.
+/// Storage usage summed over ledger records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Figures {
-    // Wider than what is told: a sum that saturates could not be taken back.
+    // i128, because a saturated sum could not be decremented correctly.
     attributed: i128,
     retained: i128,
     pending_purge: i128,
@@ -23,7 +21,7 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Of these records, from scratch.
+    /// Sums the given records from scratch.
     pub fn count_all<'a>(records: impl IntoIterator<Item = &'a Record>) -> Self {
         let mut all = Self::default();
         for record in records {
@@ -37,7 +35,7 @@ impl Figures {
         self.change(record, 1);
     }
 
-    /// Takes a record away that was added before.
+    /// Subtracts a previously added record.
     pub fn remove(&mut self, record: &Record) {
         self.change(record, -1);
     }
@@ -68,31 +66,31 @@ impl Figures {
         told(self.attributed + self.retained)
     }
 
-    /// Bytes charged, as they are published.
+    /// Charged bytes, clamped for publishing.
     #[must_use]
     pub fn published_size(&self) -> i64 {
         clamp(self.used_size())
     }
 
-    /// Things charged.
+    /// Number of charged artifacts.
     #[must_use]
     pub fn used_count(&self) -> i64 {
         self.count.max(0)
     }
 
-    /// Bytes to which Backups refer.
+    /// Bytes referenced by existing Backups.
     #[must_use]
     pub fn attributed(&self) -> i64 {
         told(self.attributed)
     }
 
-    /// Bytes to which no Backup refers any more, pending purge included.
+    /// Charged bytes that no Backup references, including pending deletions.
     #[must_use]
     pub fn retained(&self) -> i64 {
         told(self.retained)
     }
 
-    /// Bytes whose deletion was asked for and is not proven.
+    /// Bytes whose deletion was requested but is not confirmed.
     #[must_use]
     pub fn pending_purge(&self) -> i64 {
         told(self.pending_purge)
@@ -104,25 +102,25 @@ impl Figures {
         told(self.written_off)
     }
 
-    /// Charged things whose size nobody knows.
+    /// Number of charged artifacts of unknown size.
     #[must_use]
     pub fn unreported(&self) -> i64 {
         self.unreported.max(0)
     }
 
-    /// Runs under way, by their records.
+    /// Number of recorded runs in progress.
     #[must_use]
     pub fn in_flight(&self) -> i64 {
         self.in_flight.max(0)
     }
 
-    /// Charged things that another namespace has a record of too.
+    /// Number of charged artifacts that are also charged to another namespace.
     #[must_use]
     pub fn shared(&self) -> i64 {
         self.shared.max(0)
     }
 
-    /// Both together.
+    /// The sum of two totals.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         Self {
@@ -137,7 +135,7 @@ impl Figures {
         }
     }
 
-    /// Nothing at all.
+    /// Whether every total is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Self::default()

@@ -1,13 +1,14 @@
-//! Who is let in: the decision about one BackupJob (`docs/design.md` 4.4).
+//! Decides whether a BackupJob fits within the backup limits of its namespace's ResourceQuotas
+//! (`docs/design.md` 4.4).
 //!
-//! **Promises.** In count, never more than the limit leaves, runs under way included. In size, no new run once what is
-//! used and what is under way reach the limit. What is not known refuses under a limit, and never without one.
-//! Messages read like the API server's own, name the first quota in order of names, and are the same for the same
-//! facts.
+//! - Count: stored artifacts, running backups and the new job must not exceed the limit.
+//! - Size: stored bytes plus estimates for running backups must be below the limit. The new job's size is
+//!   unknown, so the last admitted job may overshoot.
+//! - If usage is unknown, jobs are rejected in namespaces with a limit and admitted elsewhere.
 //!
-//! **Assumes.** The caller asks under one lock, reserves before the next question, and has looked whether the name
-//! exists when the answer would be a refusal. The size of the new run is not known: the limit stops the next run, not
-//! this one.
+//! Messages follow the API server's quota errors and name the first exceeded quota in alphabetical order. The
+//! caller must decide and reserve under one lock, and check whether the name exists before returning a
+//! rejection.
 
 use super::amount::{self, bytes, things};
 use super::figures::Figures;
@@ -17,58 +18,58 @@ use super::reservations::Reservations;
 use super::{Dimensions, words};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The request.
+/// An admission request for a BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
     /// Namespace of the BackupJob.
     pub namespace: String,
-    /// UID of the object (the request's own is another for every call).
+    /// UID of the BackupJob, not of the AdmissionReview.
     pub uid: String,
-    /// What is to be backed up.
+    /// The application to back up.
     pub application: Application,
-    /// A BackupJob of this name exists, read live.
+    /// Result of an uncached lookup of the name.
     pub name_exists: NameExists,
-    /// What is done.
+    /// The requested operation.
     pub operation: Operation,
-    /// Nothing may be left behind.
+    /// Whether the request must have no side effects.
     pub dry_run: bool,
 }
 
 /// Whether a BackupJob of this name exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum NameExists {
-    /// No, or nobody looked yet.
+    /// The name does not exist or was not looked up.
     NotKnown,
-    /// Yes: the API server would answer 409 after us.
+    /// The name exists, so the API server would return 409.
     Yes,
 }
 
-/// What is done to the BackupJob.
+/// The BackupJob operations that are subject to quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Operation {
-    /// It is created.
+    /// The job is created.
     Create,
-    /// Its `applicationRef` changes: it is decided as if it were new, and not counted twice.
+    /// The job's `applicationRef` changes. Evaluated like a create, without counting the job twice.
     ChangeApplication,
 }
 
-/// What is read of a ResourceQuota.
+/// The backup-related fields of a ResourceQuota.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Quota {
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
-    /// It has scopes, within which our dimensions mean nothing.
+    /// Whether the quota has scopes. Backup limits in a scoped quota are ignored.
     pub scoped: bool,
     /// `spec.hard`, as written.
     pub hard: BTreeMap<String, String>,
-    /// `status.used`, as written. The gate does not decide by it.
+    /// `status.used`, as written. Admission uses the ledger instead.
     pub used: BTreeMap<String, String>,
-    /// The breakdown annotation as it is.
+    /// The raw usage breakdown annotation.
     pub breakdown: Option<String>,
 }
 
 impl Quota {
-    /// Our limits in it, in the order of their names; none of a scoped quota.
+    /// The backup limits, sorted by key. Empty for a scoped quota.
     fn limits(&self, dimensions: Dimensions<'_>) -> Vec<(Dimension, &str)> {
         let mut limits: Vec<(Dimension, &str)> = Vec::new();
         if !self.scoped {
@@ -100,32 +101,31 @@ impl Dimension {
     }
 }
 
-/// How far the figures can be trusted.
+/// Whether the ledger's usage is reliable enough for admission.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Knowledge {
-    /// One complete list has been added up, and the watches are alive.
+    /// The initial sync is complete and the watches are healthy.
     Current(Figures),
-    /// The first list is not complete.
+    /// The initial sync is not complete.
     NotYetCounted,
     /// The watches have been silent or failing.
     Stale,
-    /// The last leader may have admitted jobs that are not to be seen yet.
+    /// The previous leader may have admitted jobs that are not visible yet.
     TakingOver,
 }
 
-/// A run under way.
+/// A backup run in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InFlight {
     /// UID of its BackupJob.
     pub uid: String,
-    /// What it backs up.
+    /// The application being backed up.
     pub application: Application,
-    /// How large it may become.
+    /// The run's expected size.
     pub estimate: Estimate,
 }
 
-/// Runs under way in a namespace: those with a record, and those that were just admitted. A run whose result is
-/// recorded is none.
+/// The recorded and newly admitted runs of a namespace, except those whose Backup is already recorded.
 #[must_use]
 pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) -> Vec<InFlight> {
     let mut seen: BTreeSet<&str> = BTreeSet::new();
@@ -156,52 +156,52 @@ words! {
     AdmitReason {
         /// No quota of the namespace limits backups.
         NoLimit => "NoLimit",
-        /// There is room.
+        /// The job fits within all limits.
         WithinLimit => "WithinLimit",
     }
 }
 words! {
-    /// Why a BackupJob is refused.
+    /// Why a BackupJob is rejected.
     RefuseReason {
         /// A limit is reached.
         ExceededQuota => "ExceededQuota",
-        /// A run of the same application is under way, and no size is known to foresee it by.
+        /// A backup of the same application is running and its size cannot be estimated.
         SizeUnknown => "SizeUnknown",
-        /// The first complete list has not been added up.
+        /// The initial sync is not complete.
         NotYetCounted => "NotYetCounted",
         /// The watches are behind.
         LedgerStale => "LedgerStale",
-        /// The last leader may have admitted jobs that are not to be seen yet.
+        /// The previous leader may have admitted jobs that are not visible yet.
         TakingOver => "TakingOver",
-        /// A limit cannot be read.
+        /// A limit is not a valid quantity.
         LimitUnreadable => "LimitUnreadable",
     }
 }
 
-/// The answer.
+/// The admission decision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// Let it in; what is created is reserved, see [`Decision::reserves`].
+    /// Allow the request. See [`Decision::reserves`].
     Admit(AdmitReason),
-    /// Answer 409: a BackupJob of this name is there, which clients and Plans treat as done.
+    /// Return 409, which clients and the Plan controller treat as success.
     AlreadyExists,
-    /// Answer 403.
+    /// Return 403.
     Refuse {
-        /// Why.
+        /// The machine-readable reason.
         reason: RefuseReason,
-        /// The sentence.
+        /// The message shown to the user.
         message: String,
-        /// The quota that it names.
+        /// Name of the ResourceQuota that caused the rejection.
         quota: String,
     },
 }
 
 impl Decision {
-    /// Whether the job is to be reserved.
+    /// Whether the caller must reserve quota for the job.
     #[must_use]
     pub fn reserves(&self, request: &Request) -> bool {
         match self {
-            // Without a limit too: one may be set before the job is seen.
+            // Reserve even without a limit, because a limit may be set before the job is observed.
             Self::Admit(AdmitReason::WithinLimit | AdmitReason::NoLimit) => {
                 !request.dry_run && request.operation == Operation::Create
             }
@@ -209,7 +209,7 @@ impl Decision {
         }
     }
 
-    /// The decision's one word.
+    /// The reason string for metrics and events.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         match self {
@@ -220,7 +220,7 @@ impl Decision {
     }
 }
 
-/// Decides about one request.
+/// Decides whether to admit a request.
 #[must_use]
 pub fn decide(
     dimensions: Dimensions<'_>,
@@ -264,15 +264,17 @@ fn by_limits(
         }
         Knowledge::NotYetCounted => (
             RefuseReason::NotYetCounted,
-            "what is stored has not been counted yet; try again in a minute",
+            "backup storage usage has not been calculated yet; try again in a minute",
         ),
         Knowledge::Stale => (
             RefuseReason::LedgerStale,
-            "the count is behind because the API server could not be watched; try again in a minute",
+            "backup storage usage is out of date because Holdfast cannot sync with the API server; \
+             try again in a minute",
         ),
         Knowledge::TakingOver => (
             RefuseReason::TakingOver,
-            "another replica has just taken over and waits for what the last one admitted; try again in a minute",
+            "a new Holdfast leader has just taken over and is still counting recently admitted \
+             BackupJobs; try again in a minute",
         ),
     };
     Decision::Refuse {
@@ -282,7 +284,7 @@ fn by_limits(
     }
 }
 
-/// As the API server says it when it does not know.
+/// Mirrors the API server's message for unknown quota usage.
 fn unknown(dimensions: Dimensions<'_>, quota: &Quota, why: &str) -> String {
     let keys: Vec<&str> = quota
         .limits(dimensions)
@@ -312,7 +314,7 @@ fn within(
         let mut exceeded = Vec::new();
         for (dimension, text) in quota.limits(dimensions) {
             let Ok(limit) = amount::limit(text) else {
-                let why = format!("{text:?} is no limit that can be kept; set a whole number");
+                let why = format!("the limit {text:?} is invalid; set a whole number");
                 return Decision::Refuse {
                     reason: RefuseReason::LimitUnreadable,
                     message: unknown(dimensions, quota, &why),
@@ -349,8 +351,9 @@ fn within(
         return Decision::Refuse {
             reason: RefuseReason::SizeUnknown,
             message: format!(
-                "size unknown under quota: {}, resources: {}: a backup of {kind} {name} is under way and no size of an \
-                 earlier one is known, so one at a time is admitted; try again when it has ended",
+                "size unknown under quota: {}, resources: {}: a backup of {kind} {name} is already \
+                 running and there is no earlier backup size to estimate it from; try again when it \
+                 has finished",
                 quota.name, dimensions.size
             ),
             quota: quota.name.clone(),
@@ -359,8 +362,7 @@ fn within(
     Decision::Admit(AdmitReason::WithinLimit)
 }
 
-/// `exceeded quota: NAME, requested: …, used: …, limited: …`, keys in order; what is under way stands in brackets
-/// beside what is used.
+/// Formats `exceeded quota: NAME, requested: …, used: …, limited: …`, with running backups in parentheses.
 fn exceeded_message(
     dimensions: Dimensions<'_>,
     quota: &Quota,

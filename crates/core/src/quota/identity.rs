@@ -1,10 +1,8 @@
-//! Which thing in storage a Backup refers to (`docs/design.md` 4.1).
+//! Identifies the stored data (the artifact) that a Backup references, so that shared data is charged once.
 //!
-//! **Promises.** Two Backups have one identity only if the same namespace, strategy kind, place and key say so.
-//! Whatever names no key is a thing of its own. The same identity has the same record name in every process and
-//! release.
-//!
-//! **Assumes.** Only operators write Backups; tenants have no right to.
+//! Two Backups share an artifact only if namespace, strategy kind, bucket and key all match. A Backup without
+//! a key is its own artifact. Record names are stable across releases. Tenants must not be allowed to write
+//! Backups (`docs/design.md` 4.1).
 
 use crate::deletion::names::label_part;
 use sha2::{Digest, Sha256};
@@ -19,32 +17,32 @@ pub struct StrategyKind {
     pub kind: String,
 }
 
-/// Where the bytes are, and what they are called there.
+/// The storage location of an artifact.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Location {
     /// Scheme and bucket or server, e.g. `s3://shared-archive`.
     pub place: String,
-    /// Path in it, without a slash at its ends.
+    /// Path within the bucket or server, without leading or trailing slashes.
     pub key: String,
 }
 
-/// What tells one thing in storage from another.
+/// How an artifact is identified.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Thing {
-    /// By its place and key.
+    /// By its storage location.
     At(Location),
-    /// By the UID of the one Backup (or run) that made it.
+    /// By the UID of the Backup or BackupJob that produced it.
     OfBackup(String),
 }
 
-/// What tells one record from another.
+/// The unique key of a ledger record.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Identity {
     /// The namespace that is charged.
     pub namespace: String,
-    /// Who wrote the bytes.
+    /// The driver that wrote the data.
     pub strategy: StrategyKind,
-    /// Which bytes.
+    /// The stored data.
     pub thing: Thing,
 }
 
@@ -65,7 +63,7 @@ impl Identity {
             place,
             key,
         ] {
-            // Each part is ended, so that no two different lists look alike.
+            // Terminate each part so that different splits hash differently.
             hasher.update(part.as_bytes());
             hasher.update([0]);
         }
@@ -78,7 +76,7 @@ impl Identity {
         format!("{}-{hash}", label_part(&self.strategy.kind, 40))
     }
 
-    /// Place and key, if it has them.
+    /// The storage location, if known.
     #[must_use]
     pub fn location(&self) -> Option<&Location> {
         match &self.thing {
@@ -88,9 +86,9 @@ impl Identity {
     }
 }
 
-/// Where a Backup says that its bytes are: from the artifact's URI, else from what its driver notes.
+/// Derives a Backup's storage location from its artifact URI, falling back to `spec.driverMetadata`.
 ///
-/// `None`: nobody says, and the Backup is a thing of its own (Altinity, Job, a MariaDB backup on a claim).
+/// Returns `None` if the driver records no location (Altinity, Job, MariaDB on a PVC).
 #[must_use]
 pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> Option<Location> {
     if let Some(location) = uri.and_then(parse_uri) {
@@ -102,7 +100,7 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
             .map(String::as_str)
             .filter(|v| !v.is_empty())
     };
-    // CNPG's and Velero's URIs are made up from these; the others note the address as it is.
+    // CNPG and Velero synthesize their URIs from these keys; the other drivers store a URI directly.
     if let (Some(server), Some(backup)) = (note("cnpg.io/server-name"), note("cnpg.io/backup-name")) {
         return parse_uri(&format!("cnpg://{server}/{backup}"));
     }
@@ -120,20 +118,20 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
     .find_map(|key| note(key).and_then(parse_uri))
 }
 
-/// `scheme://place/key`; anything else that is not empty is a key without a place.
+/// Parses `scheme://place/key`. Any other non-empty string is a key at an unknown location.
 fn parse_uri(uri: &str) -> Option<Location> {
     let uri = uri.trim();
     let (place, key) = match uri.split_once("://") {
         Some((scheme, rest)) => {
             let (server, key) = rest.split_once('/').unwrap_or((rest, ""));
-            // Credentials in an address are no part of where it leads, and may change.
+            // Credentials may change and are not part of the location.
             let server = server.rsplit_once('@').map_or(server, |(_, server)| server);
             (format!("{}://{server}", scheme.to_ascii_lowercase()), key)
         }
         None => (String::new(), uri),
     };
     let key = key.trim_matches('/');
-    // A bucket without a key is no artifact: everything in it would be one.
+    // A bare bucket is not an artifact: it would match every object.
     (!key.is_empty()).then(|| Location {
         place: if place.is_empty() {
             "unknown://".to_owned()
@@ -144,7 +142,7 @@ fn parse_uri(uri: &str) -> Option<Location> {
     })
 }
 
-/// The identity of what a Backup refers to.
+/// The identity of the artifact that a Backup references.
 #[must_use]
 pub fn of_backup(
     namespace: &str,

@@ -1,9 +1,8 @@
-//! All records, found by what decisions ask for, with their sums kept up to date.
+//! The in-memory quota ledger: one record per stored or running backup, with indexes and usage totals per
+//! namespace.
 //!
-//! **Promises.** Applying a change costs time that does not grow with the number of records. Everything here can be
-//! built again from the records alone, and is then the same.
-//!
-//! **Assumes.** One ledger holds every record there is; one writer applies changes.
+//! Changes update the indexes incrementally, and rebuilding from the records gives an equal ledger. The
+//! ledger must hold every record and have a single writer.
 
 use super::figures::Figures;
 use super::identity::{Location, StrategyKind};
@@ -16,19 +15,19 @@ use std::sync::Arc;
 /// One write to the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// Create the record, or replace what it says.
+    /// Create or replace the record.
     Write(Box<Record>),
     /// Delete the record.
     Remove {
-        /// Its name.
+        /// The object's name.
         name: String,
-        /// Why.
+        /// The machine-readable reason.
         reason: RemoveReason,
     },
 }
 
 impl Change {
-    /// The record it is about.
+    /// Name of the affected record.
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
@@ -42,19 +41,18 @@ type Name = Arc<str>;
 type Found = BTreeSet<Name>;
 
 words! {
-    /// What the ledger is when an operator begins to lead.
+    /// The state of the ledger when a replica becomes leader.
     Start {
-        /// There never was one here: what was deleted before is not counted.
+        /// A new installation. Backups deleted earlier are not counted.
         First => "LedgerFirstStart",
-        /// The records are there.
+        /// The existing records were loaded.
         Resumed => "LedgerResumed",
-        /// There was one and its records are lost: live Backups are counted anew, retained begins at zero. A person
-        /// is told.
+        /// The records were lost. Existing Backups are recounted and retained usage restarts at zero.
         Rebuilt => "LedgerRebuilt",
     }
 }
 
-/// What the installation marker, which outlives the records, says beside them.
+/// Compares the marker ConfigMap (`None` if absent) with the records found at startup.
 #[must_use]
 pub fn start(marker_says_records: Option<bool>, there_are_records: bool) -> Start {
     match (marker_says_records, there_are_records) {
@@ -64,7 +62,7 @@ pub fn start(marker_says_records: Option<bool>, there_are_records: bool) -> Star
     }
 }
 
-/// The size of an application's next run, as far as earlier ones tell.
+/// The expected size in bytes of an application's next backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Estimate {
     /// The last known size of the same application.
@@ -76,7 +74,7 @@ pub enum Estimate {
 }
 
 impl Estimate {
-    /// The bytes; nothing known counts nothing here, the gate has a rule of its own for that.
+    /// The estimate in bytes, or zero if unknown. Admission handles the unknown case separately.
     #[must_use]
     pub fn bytes(self) -> i64 {
         match self {
@@ -91,13 +89,13 @@ struct Namespace {
     records: Found,
     figures: Figures,
     in_flight: Found,
-    /// Known sizes, for the largest.
+    /// Known sizes, sorted to find the largest.
     sizes: BTreeSet<(i64, Name)>,
     /// Known sizes of each application, by when they were attributed.
     by_application: BTreeMap<Application, BTreeMap<(Option<Timestamp>, Name), i64>>,
 }
 
-/// See the module.
+/// All quota records, with indexes and per-namespace usage.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ledger {
     records: BTreeMap<Name, Arc<Record>>,
@@ -106,22 +104,21 @@ pub struct Ledger {
     by_backup_name: HashMap<(String, String), Found>,
     runs_by_job_name: HashMap<(String, String), Found>,
     by_location: HashMap<(StrategyKind, Location), Found>,
-    /// Records that time alone can end.
+    /// Records in a state that can time out.
     timed: Found,
     results: Results,
 }
 
-/// The newest Backup of each name that this ledger has recorded. One that is gone by now was the result of its run all
-/// the same, and the run is not charged once more for the lack of it. Kept by the process, not by records: what was
-/// recorded and went before it began is told from the age of the job.
+/// Creation time of the newest recorded Backup of each name. Prevents charging a run again after its Backup
+/// is deleted. Kept in memory only; after a restart the BackupJob's age is used instead.
 #[derive(Debug, Clone, Default)]
 struct Results {
     newest: HashMap<(String, String), Option<Timestamp>>,
-    /// So many lead to a look for old ones.
+    /// The entry count that triggers the next eviction.
     look_at: usize,
 }
 
-/// Two ledgers are the same if their records are: what a process remembers beside them is no part of it.
+/// Ledger equality depends on the records only, not on this in-memory history.
 impl PartialEq for Results {
     fn eq(&self, _: &Self) -> bool {
         true
@@ -131,9 +128,9 @@ impl PartialEq for Results {
 impl Eq for Results {}
 
 impl Results {
-    /// After this long no run waits for its result any more.
+    /// Longer than any run waits for its Backup.
     const KEPT: SignedDuration = SignedDuration::from_hours(48);
-    /// Fewer are not worth a look.
+    /// No eviction happens below this entry count.
     const FEW: usize = 10_000;
 
     fn note(&mut self, namespace: &str, backup: &BackupEntry) {
@@ -152,7 +149,7 @@ impl Results {
 }
 
 impl Ledger {
-    /// Of these records.
+    /// Builds a ledger from records.
     pub fn of(records: impl IntoIterator<Item = Record>) -> Self {
         let mut ledger = Self::default();
         for record in records {
@@ -161,7 +158,7 @@ impl Ledger {
         ledger
     }
 
-    /// Applies a change that was written.
+    /// Applies a change that has been persisted.
     pub fn apply(&mut self, change: &Change) {
         let name = change.name();
         if let Some((name, old)) = self.records.remove_entry(name) {
@@ -226,26 +223,25 @@ impl Ledger {
         self.records.get(name).map(AsRef::as_ref)
     }
 
-    /// Every record, in the order of names.
+    /// All records, sorted by name.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
         self.records.values().map(AsRef::as_ref)
     }
 
-    /// How many records there are.
+    /// Number of records.
     #[must_use]
     pub fn len(&self) -> usize {
         self.records.len()
     }
 
-    /// How many of them stand for something in storage, or did: such a record is removed only a week after its bytes
-    /// were released, others come and go with runs.
+    /// Number of records, excluding the short-lived records of running backups.
     #[must_use]
     pub fn artifacts(&self) -> usize {
         let runs = self.timed().filter(|record| record.state == State::InFlight);
         self.len().saturating_sub(runs.count())
     }
 
-    /// Whether there is none.
+    /// Whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
@@ -256,12 +252,12 @@ impl Ledger {
         self.namespaces.keys().map(String::as_str)
     }
 
-    /// Records of a namespace, in the order of names.
+    /// The records of a namespace, sorted by name.
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
         self.found(self.namespaces.get(namespace).map(|known| &known.records))
     }
 
-    /// What a namespace's records add up to.
+    /// The usage of a namespace.
     #[must_use]
     pub fn figures(&self, namespace: &str) -> Figures {
         self.namespaces
@@ -270,18 +266,18 @@ impl Ledger {
             .unwrap_or_default()
     }
 
-    /// The same, counted from scratch.
+    /// The usage of a namespace, recomputed from its records.
     #[must_use]
     pub fn recount(&self, namespace: &str) -> Figures {
         Figures::count_all(self.records().filter(|record| record.namespace() == namespace))
     }
 
-    /// Runs under way in a namespace.
+    /// The runs in progress in a namespace.
     pub fn in_flight<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
         self.found(self.namespaces.get(namespace).map(|known| &known.in_flight))
     }
 
-    /// Records to which a Backup refers: one, unless a death came between two writes.
+    /// The records that a Backup references: exactly one, unless the operator crashed between two writes.
     pub fn of_backup<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Record> {
         self.found(self.by_backup.get(uid))
     }
@@ -291,15 +287,16 @@ impl Ledger {
         self.by_backup.keys().map(String::as_str)
     }
 
-    /// Runs under way whose BackupJob has this name.
+    /// The runs in progress whose BackupJob has this name.
     pub fn runs_named<'a>(&'a self, namespace: &str, job: &str) -> impl Iterator<Item = &'a Record> {
         self.found(self.runs_by_job_name.get(&(namespace.to_owned(), job.to_owned())))
     }
 
-    /// Whether a Backup that can be the result of this run is recorded, or was: of the job's name, and not older than it.
+    /// Whether this run's Backup is or was recorded: a Backup with the job's name that is not older than the
+    /// job.
     #[must_use]
     pub fn has_result_of(&self, namespace: &str, job: &str, created_at: Option<Timestamp>) -> bool {
-        // Not known when: one run is charged once rather than twice for ever.
+        // Assume a match if a timestamp is missing, to avoid charging one run twice permanently.
         let not_older =
             |backup: Option<Timestamp>| backup.zip(created_at).is_none_or(|(backup, job)| backup >= job);
         let key = (namespace.to_owned(), job.to_owned());
@@ -310,7 +307,7 @@ impl Ledger {
         recorded || self.results.newest.get(&key).copied().is_some_and(not_older)
     }
 
-    /// Records of one place and key, whatever their namespace.
+    /// The records at a storage location, in all namespaces.
     pub fn at<'a>(
         &'a self,
         strategy: &StrategyKind,
@@ -319,12 +316,12 @@ impl Ledger {
         self.found(self.by_location.get(&(strategy.clone(), location.clone())))
     }
 
-    /// Records that time alone can end.
+    /// Records in a state that can time out.
     pub fn timed(&self) -> impl Iterator<Item = &Record> {
         self.found(Some(&self.timed))
     }
 
-    /// How large an application's next run may be.
+    /// Estimates the size of an application's next backup.
     #[must_use]
     pub fn estimate(&self, namespace: &str, application: &Application) -> Estimate {
         let Some(known) = self.namespaces.get(namespace) else {

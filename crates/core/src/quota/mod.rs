@@ -1,15 +1,15 @@
-//! How storage is counted and how its limit is kept (`docs/design.md` section 4).
+//! Pure logic for backup storage quota: how much each namespace uses and which BackupJobs to admit
+//! (`docs/design.md` section 4).
 //!
-//! **Promises.** What is used never falls because an object was deleted, only because bytes are proven gone, measured
-//! to be fewer, or written off. It is never negative, and equals a count from scratch after any history. The gate
-//! never admits more than the limit leaves, as long as it is asked by one leader with a complete ledger.
+//! Usage comes from the ledger, which holds one [`record`] per artifact (the stored data of a backup) or
+//! running backup. Deleting a Kubernetes object never lowers usage. Only a confirmed deletion, a smaller
+//! measurement or an administrator's write-off does.
 //!
-//! **Assumes.** The caller writes every [`Change`] to the API server in the order it is given, and applies it to the
-//! [`Ledger`] only then. After a death between two of them it builds the ledger from what was written and shows it
-//! every object again.
+//! [`transitions`], [`runs`], [`driver`] and [`enumerate`] compute ledger changes. [`figures`] sums records,
+//! [`gate`] enforces limits, and [`publish`] computes ResourceQuota status.
 //!
-//! Where to look: [`record`] is what is remembered, [`transitions`] what objects do to it, [`enumerate`] what a
-//! listing does to it, [`driver`] what a driver's own objects prove, [`figures`] what it adds up to, [`gate`] who is let in, [`publish`] what people see.
+//! The caller must persist each [`Change`] in order before applying it to the [`Ledger`]. After a crash, it
+//! rebuilds the ledger from the persisted records and reconciles every object again.
 
 pub mod amount;
 pub mod capability;
@@ -38,16 +38,16 @@ pub use record::{
     Subject, Times,
 };
 
-/// The names of the two quota dimensions, as the caller's contract has them.
+/// The ResourceQuota keys of the two backup limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Dimensions<'a> {
-    /// Bytes.
+    /// The key that limits stored bytes.
     pub size: &'a str,
-    /// Things in storage.
+    /// The key that limits the number of artifacts.
     pub count: &'a str,
 }
 
-/// Gives each variant of an enum its one word.
+/// Defines an enum whose variants each have a stable string form.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident => $word:literal,)* }) => {
         $(#[$doc])*
@@ -58,13 +58,13 @@ macro_rules! words {
             /// Every variant, for tests and the docs.
             pub const ALL: &'static [Self] = &[$(Self::$variant),*];
 
-            /// Its one word, the same in records, events, metrics and the docs.
+            /// The string used in records, events, metrics and documentation.
             #[must_use]
             pub fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => $word,)* }
             }
 
-            /// The variant of a word, if it is one.
+            /// The inverse of `as_str`.
             #[must_use]
             pub fn parse(word: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|variant| variant.as_str() == word)

@@ -1,30 +1,27 @@
-//! When a store is listed next (`docs/design.md` 4.5).
+//! Computes when a BackupStore's bucket is listed next (`docs/design.md` 4.5).
 //!
-//! **Promises.** A listing that failed is tried again sooner than the interval, later each time. One that was asked
-//! for is due at once, and only once.
-//!
-//! **Assumes.** Times are of one clock; one that lies in the future by a clock that was set back is waited for no
-//! longer than an interval.
+//! Failures are retried with exponential backoff, capped at the regular interval. A manual request triggers
+//! one immediate listing. A clock that jumps backwards delays a listing by at most one interval.
 
 use jiff::{SignedDuration, Timestamp};
 
-/// Pause after the first attempt that failed; doubled with each further one.
+/// Delay after the first failure; doubles with each further failure.
 pub const FIRST_RETRY: SignedDuration = SignedDuration::from_secs(60);
 
-/// What is known of earlier listings.
+/// The history of a store's listings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Past {
-    /// When the last complete one began.
+    /// When the last complete listing started.
     pub complete_began: Option<Timestamp>,
-    /// When the last attempt ended, whole or not.
+    /// When the last attempt ended, successfully or not.
     pub attempted: Option<Timestamp>,
-    /// Attempts in a row that did not reach the end.
+    /// Number of consecutive failed attempts.
     pub failures: u32,
-    /// When somebody asked for one.
+    /// When a user last requested a listing.
     pub requested: Option<Timestamp>,
 }
 
-/// When the next listing is due; not after `now`: it is due.
+/// The time of the next listing. A time at or before `now` means immediately.
 #[must_use]
 pub fn next(past: &Past, interval: SignedDuration, now: Timestamp) -> Timestamp {
     let Some(attempted) = past.attempted else {
@@ -40,7 +37,7 @@ pub fn next(past: &Past, interval: SignedDuration, now: Timestamp) -> Timestamp 
     let due = attempted.checked_add(pause).unwrap_or(now);
     let due = due.min(now.checked_add(pause).unwrap_or(now));
     match past.requested.filter(|asked| !answered(*asked)) {
-        // The clock of who asked may be ahead of ours.
+        // The requester's clock may be ahead.
         Some(asked) => due.min(asked.max(now)),
         None => due,
     }
@@ -71,17 +68,17 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_never_listed_is_due() {
+    fn new_store_is_due_immediately() {
         assert_eq!(next(&Past::default(), HOUR, at(5)), at(5));
     }
 
     #[test]
-    fn the_interval_runs_from_the_end_of_the_last() {
+    fn interval_starts_at_end_of_last_listing() {
         assert_eq!(next(&past(), HOUR, at(1_001)), at(4_600));
     }
 
     #[test]
-    fn failures_are_tried_again_sooner_and_never_later_than_the_interval() {
+    fn failure_backoff_is_capped_at_interval() {
         let failed = |failures| Past { failures, ..past() };
         assert_eq!(next(&failed(1), HOUR, at(1_001)), at(1_060));
         assert_eq!(next(&failed(3), HOUR, at(1_001)), at(1_240));
@@ -89,25 +86,25 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_asked_for_is_due_once() {
+    fn manual_request_triggers_one_listing() {
         let asked = |second, failures| Past {
             requested: Some(at(second)),
             failures,
             ..past()
         };
-        // While the last one ran: that may not have seen what it was asked for.
+        // A request made during the last listing is not satisfied by that listing.
         assert_eq!(next(&asked(950, 0), HOUR, at(1_001)), at(1_001));
         assert_eq!(next(&asked(900, 0), HOUR, at(1_001)), at(4_600));
-        // The attempt it led to failed: then the pace of failures holds.
+        // After the requested attempt fails, the backoff applies.
         assert_eq!(next(&asked(990, 1), HOUR, at(1_001)), at(1_060));
         assert_eq!(next(&asked(1_050, 1), HOUR, at(1_055)), at(1_055));
-        // Of the future: then, or when it is due anyway.
+        // A future request runs at its time or at the regular time, whichever is earlier.
         assert_eq!(next(&asked(1_003, 0), HOUR, at(1_001)), at(1_003));
         assert_eq!(next(&asked(9_000, 0), HOUR, at(1_001)), at(4_600));
     }
 
     #[test]
-    fn a_clock_that_was_set_back_delays_by_one_interval_at_most() {
+    fn backward_clock_jump_delays_at_most_one_interval() {
         assert_eq!(next(&past(), HOUR, at(10)), at(3_610));
     }
 }

@@ -1,9 +1,8 @@
-//! What is written to ResourceQuotas, and what is worth a warning in them (`docs/design.md` 4.3).
+//! Computes the backup usage to write into ResourceQuota status, and warnings about misconfigured quota keys.
 //!
-//! **Promises.** `status.used` only, only our keys that are in `spec.hard`, only when a value changes: an amount that
-//! is written another way is the same. A scoped quota gets nothing.
-//!
-//! **Assumes.** Each write carries every key of the answer at once (a key that is left out of an apply is deleted).
+//! Only backup keys present in `spec.hard` are written to `status.used`, and only when their numeric value
+//! changes. Scoped quotas are skipped. Each write carries all keys, because server-side apply removes omitted
+//! ones (`docs/design.md` 4.3).
 
 use super::amount::{LARGEST, bytes, clamp, same, things};
 use super::figures::Figures;
@@ -12,25 +11,25 @@ use super::{Dimensions, words};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// What is published of a namespace.
+/// The usage reported for a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Published {
-    /// Its own records.
+    /// Usage of the namespace's own records.
     pub own: Figures,
-    /// Records of namespaces that are gone, for which it is charged.
+    /// Usage inherited from deleted child namespaces.
     pub stranded: Figures,
-    /// Bytes in its part of the stores that no record explains. Told, not charged; `None`: not known.
+    /// Stored bytes that match no record; reported but not charged. `None` if unknown.
     pub unaccounted: Option<i64>,
 }
 
 impl Published {
-    /// What counts against the limits.
+    /// The usage that counts against limits.
     #[must_use]
     pub fn charged(&self) -> Figures {
         self.own.plus(self.stranded)
     }
 
-    /// What the figures are made of, as JSON. It holds nothing that changes by itself.
+    /// The usage breakdown as JSON. Contains no timestamps, so unchanged usage causes no write.
     #[must_use]
     pub fn breakdown(&self) -> String {
         let all = self.charged();
@@ -53,32 +52,32 @@ impl Published {
 words! {
     /// Why a quota is written.
     WriteReason {
-        /// It has no value of ours, or not of every key.
+        /// A backup key is missing from `status.used`.
         Missing => "Missing",
-        /// A value is another now.
+        /// Usage changed.
         Changed => "Changed",
-        /// Somebody else changed what we had published.
+        /// Another client changed the published value.
         Drifted => "Drifted",
-        /// Only what the figures are made of is another now.
+        /// Only the breakdown annotation changed.
         Breakdown => "Breakdown",
     }
 }
 
-/// One write.
+/// A status update for one ResourceQuota.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
-    /// The quota.
+    /// Name of the ResourceQuota.
     pub quota: String,
-    /// Why.
+    /// The machine-readable reason.
     pub reason: WriteReason,
-    /// `status.used`: the full set of our keys in `spec.hard`.
+    /// `status.used` for every backup key in `spec.hard`.
     pub used: BTreeMap<String, String>,
     /// The breakdown annotation.
     pub breakdown: String,
 }
 
-/// The writes that a namespace's quotas need. `before` is what this process published last, if it did: a value that
-/// is neither that nor what is due was changed by somebody else.
+/// The status updates that a namespace's quotas need. `before` is the usage this process last published, used
+/// to detect changes by other clients.
 #[must_use]
 pub fn writes(
     dimensions: Dimensions<'_>,
@@ -132,7 +131,7 @@ pub fn writes(
     all
 }
 
-/// The reason that is told when keys have several.
+/// Priority of a reason when several keys differ.
 fn rank(reason: WriteReason) -> u8 {
     match reason {
         WriteReason::Breakdown => 0,
@@ -150,36 +149,36 @@ fn values(dimensions: Dimensions<'_>, published: &Published) -> BTreeMap<String,
     ])
 }
 
-/// A key of a quota that does not do what it looks like.
+/// A misconfigured ResourceQuota key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Warning {
-    /// The quota.
+    /// Name of the ResourceQuota.
     pub quota: String,
-    /// The key.
+    /// The key in `spec.hard`.
     pub key: String,
-    /// Why it is worth a warning.
+    /// The kind of misconfiguration.
     pub reason: WarningReason,
-    /// The sentence.
+    /// The message shown to the user.
     pub message: String,
 }
 
 words! {
-    /// Why a key is worth a warning.
+    /// The ways in which a quota key can be misconfigured.
     WarningReason {
-        /// Written with `requests.`, it is the Pods' own dimension.
+        /// With the `requests.` prefix, Kubernetes treats the key as a Pod resource.
         RequestsPrefix => "RequestsPrefix",
-        /// Written with `limits.`, it does nothing.
+        /// With the `limits.` prefix, the key has no effect.
         LimitsPrefix => "LimitsPrefix",
-        /// It counts Backups, and refuses the record of a run that has ended.
+        /// The native object count rejects a Backup after its data has been written.
         NativeBackupCount => "NativeBackupCount",
-        /// It has our prefix, and nobody knows it.
+        /// The key has the backup prefix but is not a known limit.
         UnknownKey => "UnknownKey",
-        /// It is in a quota with scopes.
+        /// The key is in a scoped quota.
         ScopedQuota => "ScopedQuota",
     }
 }
 
-/// What is worth a warning in a quota.
+/// Finds misconfigured backup keys in a quota.
 #[must_use]
 pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
     let ours = [dimensions.count, dimensions.size];
@@ -187,7 +186,6 @@ pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
         .size
         .split_once('/')
         .map_or(dimensions.size, |(group, _)| group);
-    // The API server's own, a trap: it refuses the record of a run that has ended.
     let native = format!("count/backups.{group}");
     let mut all = Vec::new();
     for key in quota.hard.keys() {
@@ -196,32 +194,38 @@ pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
             (
                 WarningReason::RequestsPrefix,
                 format!(
-                    "with `requests.` it is a dimension of Pods: it limits no backups and can refuse Pods; write {key}"
+                    "Kubernetes treats `requests.` keys as Pod resources, so this key does not limit \
+                     backups and can block Pods; use {key}"
                 ),
             )
         } else if let Some(key) = key.strip_prefix("limits.").filter(|key| is_ours(key)) {
             (
                 WarningReason::LimitsPrefix,
-                format!("with `limits.` it limits nothing; write {key}"),
+                format!("`limits.` keys have no effect; use {key}"),
             )
         } else if *key == native {
             (
                 WarningReason::NativeBackupCount,
                 format!(
-                    "it refuses the Backup of a run that has ended, whose bytes nothing refers to then; write {} instead",
+                    "this key rejects the Backup object after its data has been written, which \
+                     orphans the data; use {} instead",
                     dimensions.count
                 ),
             )
         } else if is_ours(key) && quota.scoped {
             (
                 WarningReason::ScopedQuota,
-                "in a quota with scopes it is neither kept nor published; put it in a quota without scopes"
+                "backup limits are ignored in a ResourceQuota with scopes; move this key to a \
+                 ResourceQuota without scopes"
                     .to_owned(),
             )
         } else if key.split_once('/').is_some_and(|(prefix, _)| prefix == group) && !is_ours(key) {
             (
                 WarningReason::UnknownKey,
-                format!("nobody knows it; the dimensions are {} and {}", ours[0], ours[1]),
+                format!(
+                    "unknown key; the supported backup limits are {} and {}",
+                    ours[0], ours[1]
+                ),
             )
         } else {
             continue;

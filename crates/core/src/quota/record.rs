@@ -1,9 +1,8 @@
-//! What is remembered of one thing that occupies storage, or of a run that may come to (`docs/design.md` 4.1).
+//! The quota ledger's record of one stored or running backup, persisted as an Artifact object
+//! (`docs/design.md` 4.1).
 //!
-//! **Promises.** A size grows by a claim at once and shrinks only by a measurement. Every state has a named reason.
-//!
-//! **Assumes.** Sizes that Backups claim are anybody's who may write Backups: they are bounded, and negative ones are
-//! unknown.
+//! Sizes reported in a Backup's status are untrusted: they are bounded and can only raise the charge. Only a
+//! measurement of the storage can lower a size.
 
 use super::amount::LARGEST;
 use super::capability::InForce;
@@ -13,27 +12,27 @@ use jiff::Timestamp;
 use std::collections::BTreeMap;
 
 words! {
-    /// Where a record is in its life.
+    /// The lifecycle state of a record.
     State {
-        /// A run was admitted; the gate counts it beside what is used.
+        /// The backup is running. Admission counts it in addition to usage.
         InFlight => "InFlight",
-        /// A Backup refers to it. Charged.
+        /// A Backup references the data. Charged.
         Attributed => "Attributed",
-        /// Its Backups are gone and its deletion was asked for. Charged.
+        /// All Backups were deleted and deletion of the data was requested. Charged.
         PendingPurge => "PendingPurge",
-        /// Its Backups are gone and its bytes are not. Charged.
+        /// No Backup references the data, but it may still exist. Charged.
         Retained => "Retained",
-        /// Its bytes are gone. Not charged.
+        /// The data is confirmed deleted. Not charged.
         Released => "Released",
-        /// An administrator decided not to charge it.
+        /// An administrator cancelled the charge.
         WrittenOff => "WrittenOff",
-        /// Written by a newer version: charged, and never touched.
+        /// Written by a newer Holdfast version. Charged and never modified.
         Unknown => "Unknown",
     }
 }
 
 impl State {
-    /// Whether it counts as used.
+    /// Whether the record counts towards usage.
     #[must_use]
     pub fn is_charged(self) -> bool {
         match self {
@@ -46,41 +45,41 @@ impl State {
 words! {
     /// Why a record is in its state.
     Reason {
-        /// InFlight: its BackupJob was admitted and no Backup records a result.
+        /// InFlight: the BackupJob was admitted and has no Backup yet.
         Admitted => "Admitted",
-        /// InFlight: its BackupJob was deleted, the run goes on.
+        /// InFlight: the BackupJob was deleted but the driver may still be running.
         JobDeleted => "JobDeleted",
-        /// Attributed: a Backup refers to it.
+        /// Attributed: a Backup references the data.
         BackupSeen => "BackupSeen",
-        /// PendingPurge: the driver was asked to delete it.
+        /// PendingPurge: the driver was asked to delete the data.
         DeletionRequested => "DeletionRequested",
-        /// PendingPurge: it was deleted, and that is to be read back.
+        /// PendingPurge: the deletion awaits verification.
         AwaitingReadBack => "AwaitingReadBack",
-        /// Retained: its driver deletes nothing when a Backup goes.
+        /// Retained: the driver keeps data when a Backup is deleted.
         NotPurged => "NotPurged",
-        /// Retained: its driver deletes its own record only.
+        /// Retained: the driver deletes only its own Kubernetes object.
         RecordOnlyDeleted => "RecordOnlyDeleted",
-        /// Retained: nobody says what its driver does.
+        /// Retained: the driver's deletion behaviour is unknown.
         CapabilityUnknown => "CapabilityUnknown",
-        /// Retained: the object was let go and the data kept.
+        /// Retained: the Backup was removed and the data kept deliberately.
         KeptOnPurpose => "KeptOnPurpose",
-        /// Retained: deleting it failed.
+        /// Retained: the driver failed to delete the data.
         PurgeFailed => "PurgeFailed",
-        /// Retained: nobody said within a day how deleting it came out.
+        /// Retained: the driver reported no deletion result within 24 hours.
         PurgeUnproven => "PurgeUnproven",
-        /// Retained: its last Backup names another place now.
+        /// Retained: the last Backup now references another location.
         BackupMoved => "BackupMoved",
-        /// Retained: a run succeeded, or was never seen to end, and no Backup records what it wrote.
+        /// Retained: a run may have written data but has no Backup.
         NoBackupRecorded => "NoBackupRecorded",
-        /// Attributed or Retained: a listing found again what counted as gone.
+        /// Attributed or Retained: a listing found previously released data.
         Reappeared => "Reappeared",
-        /// Released: its driver deleted it.
+        /// Released: the driver confirmed the deletion.
         PurgeProven => "PurgeProven",
-        /// Released: the place was read back and does not have it any more.
+        /// Released: reading the storage confirmed that the data is absent.
         ReadBack => "ReadBack",
-        /// Released: two complete listings in a row did not have it any more.
+        /// Released: the data was missing from two consecutive complete listings.
         NoLongerListed => "NoLongerListed",
-        /// WrittenOff: an administrator said so.
+        /// WrittenOff: an administrator cancelled the charge.
         WrittenOff => "WrittenOff",
         /// Unknown: written by a newer version.
         NewerVersion => "NewerVersion",
@@ -88,106 +87,131 @@ words! {
 }
 
 impl Reason {
-    /// The reason as a sentence.
+    /// The text for the Artifact's `status.message`.
     #[must_use]
     pub fn sentence(self) -> &'static str {
         match self {
-            Self::Admitted => "the BackupJob was admitted and no Backup records a result yet",
-            Self::JobDeleted => "the BackupJob was deleted, but its run goes on",
-            Self::BackupSeen => "a Backup refers to it",
+            Self::Admitted => "the BackupJob was admitted and has not produced a Backup yet",
+            Self::JobDeleted => "the BackupJob was deleted, but the backup driver may still be writing data",
+            Self::BackupSeen => "the data is referenced by a Backup and counts against the quota",
             Self::DeletionRequested => {
-                "its last Backup was deleted and its driver was asked to delete the bytes; charged until it says that it did"
+                "the last Backup was deleted; the data counts against the quota until the backup \
+                 driver confirms its deletion"
             }
             Self::AwaitingReadBack => {
-                "its last Backup was deleted and the bytes with it; charged until that has been read back"
+                "the last Backup was deleted; the data counts against the quota until it is verified \
+                 to be absent from storage"
             }
-            Self::NotPurged => "its last Backup was deleted, which deletes no bytes with this driver",
+            Self::NotPurged => {
+                "the last Backup was deleted, but this backup driver keeps the data, so it still counts \
+             against the quota"
+            }
             Self::RecordOnlyDeleted => {
-                "its last Backup was deleted, which deletes only the driver's own record"
+                "the last Backup was deleted, but this backup driver deletes only its own Kubernetes \
+                 object, so the data still counts against the quota"
             }
             Self::CapabilityUnknown => {
-                "its last Backup was deleted, and nobody says whether this driver deletes bytes: declare it on the strategy"
+                "the last Backup was deleted, but the data still counts against the quota because it \
+                 is unknown whether this backup driver deletes data; set the capabilities annotation \
+                 on the strategy"
             }
-            Self::KeptOnPurpose => "its last Backup was let go and the data was kept",
+            Self::KeptOnPurpose => {
+                "the last Backup was removed and its data was kept deliberately, so it still counts \
+             against the quota"
+            }
             Self::PurgeFailed => {
-                "deleting the bytes failed: look at the driver, then delete them or write the record off"
+                "the backup driver failed to delete the data; check the driver, delete the data, then \
+                 free the quota with `kubectl holdfast quota write-off`"
             }
             Self::PurgeUnproven => {
-                "nobody said within a day whether the bytes were deleted: look at the driver, then write the record off"
+                "the backup driver did not confirm the deletion within 24 hours; verify that the data \
+                 is deleted, then free the quota with `kubectl holdfast quota write-off`"
             }
-            Self::BackupMoved => "its last Backup refers to another place now",
+            Self::BackupMoved => {
+                "the last Backup now references another location; the data at this location still counts \
+             against the quota"
+            }
             Self::NoBackupRecorded => {
-                "a run succeeded, or its BackupJob was deleted and nobody saw it fail, and no Backup records what it wrote: \
-                 delete the bytes if there are any, then write the record off"
+                "a BackupJob may have written data, but no Backup references it; delete any leftover \
+                 data, then free the quota with `kubectl holdfast quota write-off`"
             }
-            Self::Reappeared => "a listing found it again after it had counted as gone",
-            Self::PurgeProven => "its driver says that the bytes are deleted",
-            Self::ReadBack => "the place was read back and does not have it any more",
-            Self::NoLongerListed => "two complete listings in a row did not have it any more",
-            Self::WrittenOff => "an administrator decided that it is not charged",
-            Self::NewerVersion => "written by a newer version of Holdfast: it is charged and left alone",
+            Self::Reappeared => {
+                "a bucket listing found data that was considered deleted, so it counts against the quota \
+             again"
+            }
+            Self::PurgeProven => "the backup driver confirmed that the data is deleted",
+            Self::ReadBack => "the data was verified to be absent from storage",
+            Self::NoLongerListed => {
+                "the data was missing from two consecutive bucket listings and no longer counts against \
+             the quota"
+            }
+            Self::WrittenOff => "an administrator excluded this data from the quota",
+            Self::NewerVersion => {
+                "this Artifact was written by a newer version of Holdfast; it counts against the quota \
+             and is not modified"
+            }
         }
     }
 }
 
 words! {
-    /// Why a record goes.
+    /// Why a record is deleted.
     RemoveReason {
         /// The run's Backup is recorded.
         Recorded => "Recorded",
         /// The run failed.
         RunFailed => "RunFailed",
-        /// The driver's own object says that the run failed.
+        /// The driver's object reports that the run failed.
         RunOver => "RunOver",
-        /// The run was a pod of the BackupJob, which is gone.
+        /// The run's pod was deleted together with its BackupJob.
         DiedWithJob => "DiedWithJob",
         /// The driver's deadline, or a day, has passed.
         DeadlinePassed => "DeadlinePassed",
-        /// No controller took the BackupJob up within a day.
+        /// No controller started the BackupJob within 24 hours.
         NeverTakenUp => "NeverTakenUp",
-        /// The run succeeded without a Backup of its own; what it wrote has a record now, or had one.
+        /// The run produced no Backup, and another record covers its data.
         Replaced => "Replaced",
-        /// It was released a week ago and nothing refers to it.
+        /// The record was released a week ago and no Backup references it.
         Forgotten => "Forgotten",
     }
 }
 
 words! {
-    /// Who says how large something is.
+    /// The origin of a recorded size.
     SizeSource {
         /// A Backup's status.
         Claim => "claim",
         /// A listing.
         Measured => "measured",
-        /// Nobody.
+        /// No size is reported.
         Unknown => "unknown",
     }
 }
 
-/// How large something is, as far as is known.
+/// The size of an artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Size {
-    /// What is charged, in bytes; `None` is unknown and never zero.
+    /// Charged bytes; `None` means unknown, not zero.
     pub bytes: Option<i64>,
-    /// Who says so.
+    /// The origin of the value.
     pub source: SizeSource,
 }
 
 impl Size {
-    /// Nobody says.
+    /// An unknown size.
     pub const UNKNOWN: Self = Self {
         bytes: None,
         source: SizeSource::Unknown,
     };
 
-    /// What a Backup's `sizeBytes` is worth: zero and absent mean unknown, negative is unknown, and nothing is more
-    /// than a quota can hold.
+    /// Sanitizes a Backup's `sizeBytes`: absent, zero and negative mean unknown, and large values are
+    /// clamped.
     #[must_use]
     pub fn claim(raw: Option<i64>) -> Option<i64> {
         raw.filter(|bytes| *bytes > 0).map(|bytes| bytes.min(LARGEST))
     }
 
-    /// With a claim that was not made before: it grows at once, and never shrinks.
+    /// Applies a newly reported size, which can only increase the charge.
     #[must_use]
     pub fn with_claim(self, claim: i64) -> Self {
         if self.bytes.is_some_and(|bytes| claim <= bytes) {
@@ -199,7 +223,7 @@ impl Size {
         }
     }
 
-    /// As it was measured, which counts in both directions.
+    /// A measured size, which can increase or decrease the charge.
     #[must_use]
     pub fn measured(bytes: i64) -> Self {
         Self {
@@ -209,7 +233,7 @@ impl Size {
     }
 }
 
-/// What a record is about.
+/// The run or artifact that a record tracks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Subject {
     /// A run that was admitted.
@@ -219,7 +243,7 @@ pub enum Subject {
         /// Its strategy, if the BackupClass could be resolved.
         strategy: Option<StrategyKind>,
     },
-    /// Something in storage.
+    /// Stored backup data.
     Artifact(Identity),
 }
 
@@ -242,7 +266,7 @@ impl Subject {
         }
     }
 
-    /// The identity of something in storage.
+    /// The artifact's identity; `None` for a run.
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         match self {
@@ -252,26 +276,26 @@ impl Subject {
     }
 }
 
-/// What is backed up.
+/// The application being backed up.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Application {
-    /// API group, the platform's default filled in.
+    /// API group, with Cozystack's default applied.
     pub group: String,
     /// Kind.
     pub kind: String,
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
 }
 
 /// A Backup that refers to a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupEntry {
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
-    /// When the API server created it; `None` only of records of an older version.
+    /// Creation time; `None` only in records written by an older version.
     pub created_at: Option<Timestamp>,
-    /// The largest size it has claimed: only a larger one raises the charge, so that a claim which was measured does
-    /// not come back.
+    /// The largest size this Backup has reported, in bytes. Only a larger report raises the charge, so an old
+    /// report cannot undo a measurement.
     pub claimed: Option<i64>,
 }
 
@@ -280,76 +304,76 @@ pub struct BackupEntry {
 pub struct JobEntry {
     /// UID, which is also the name of the run's record.
     pub uid: String,
-    /// Name, which will be its Backup's too.
+    /// Name, shared with the resulting Backup.
     pub name: String,
-    /// When the API server created it.
+    /// `metadata.creationTimestamp`.
     pub created_at: Option<Timestamp>,
 }
 
-/// When what happened, by our own clock unless said otherwise.
+/// Lifecycle timestamps, from the operator's clock unless noted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Times {
     /// The record was first written.
     pub recorded_at: Option<Timestamp>,
     /// The run was admitted.
     pub admitted_at: Option<Timestamp>,
-    /// The run began, as its BackupJob says.
+    /// The BackupJob's `status.startedAt`.
     pub started_at: Option<Timestamp>,
     /// The first Backup was seen.
     pub attributed_at: Option<Timestamp>,
     /// The newest Backup was seen.
     pub last_backup_at: Option<Timestamp>,
-    /// The last Backup, or the BackupJob of a run, went.
+    /// The last Backup, or the run's BackupJob, was deleted.
     pub deleted_at: Option<Timestamp>,
-    /// It was released or written off.
+    /// The record was released or written off.
     pub released_at: Option<Timestamp>,
-    /// A complete listing last found it.
+    /// A complete listing last found the data.
     pub last_seen_in_listing: Option<Timestamp>,
 }
 
-/// What complete listings of one store have seen of it.
+/// The listing history of an artifact in one BackupStore.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListingEntry {
-    /// The store.
+    /// Name of the BackupStore.
     pub store: String,
-    /// When the listing began whose answer stands here: none counts twice.
+    /// Start time of the last evaluated listing, so that no listing counts twice.
     pub judged: Timestamp,
-    /// Complete listings in a row that missed it.
+    /// Number of consecutive complete listings that missed the artifact.
     pub missed: u32,
-    /// A complete listing has found it.
+    /// Whether any complete listing found the artifact.
     pub found: bool,
 }
 
 /// A record of the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Name of the object.
+    /// Name of the Artifact object.
     pub name: String,
-    /// What it is about.
+    /// The tracked run or artifact.
     pub subject: Subject,
-    /// Where it is in its life.
+    /// The lifecycle state.
     pub state: State,
-    /// Why.
+    /// The machine-readable reason.
     pub reason: Reason,
-    /// How large.
+    /// The charged size.
     pub size: Size,
-    /// What its driver could do when it was written.
+    /// The driver's capabilities when the record was created.
     pub in_force: InForce,
-    /// The Backups that refer to it, by UID.
+    /// The Backups that reference the artifact, by UID.
     pub backups: BTreeMap<String, BackupEntry>,
-    /// What was backed up.
+    /// The application that was backed up.
     pub application: Application,
-    /// The run.
+    /// The BackupJob, for records that originate from a run.
     pub job: Option<JobEntry>,
     /// UID of the namespace when it was last seen.
     pub namespace_uid: Option<String>,
-    /// Another namespace has a record of the same place and key.
+    /// Whether another namespace has a record for the same location.
     pub shared_across_namespaces: bool,
-    /// Who wrote it off.
+    /// The user who wrote the record off.
     pub written_off_by: Option<String>,
-    /// When what happened.
+    /// Lifecycle timestamps.
     pub times: Times,
-    /// What listings have seen of it.
+    /// The listing history.
     pub listing: Option<ListingEntry>,
 }
 

@@ -1,12 +1,10 @@
-//! Admitted BackupJobs that no record stands for yet (`docs/design.md` 4.4).
+//! Reserves quota for BackupJobs between their admission and the creation of their ledger record (an Artifact
+//! object).
 //!
-//! **Promises.** What was admitted counts from the answer on, until its record is written, or until nobody has seen
-//! the job for 90 seconds (another admission plugin may have refused it after us) although the watch of jobs told
-//! something when it would have been there: what a dead watch does not show proves nothing. A question about one
-//! namespace costs what that namespace has reserved, whatever others have.
-//!
-//! **Assumes.** One leader holds them, in memory; after a takeover the gate refuses for as long as they could live.
-//! Times are of a clock that never goes back.
+//! A later admission plugin may still reject the job, so a reservation expires after 90 seconds, but only if
+//! the BackupJob watch was healthy long enough to have delivered it. Reservations live in the leader's memory
+//! and use a monotonic clock. After a failover, the new leader waits for admitted jobs to appear
+//! (`docs/design.md` 4.4).
 
 use super::record::Application;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +12,7 @@ use std::time::Duration;
 
 /// How long an admitted job may stay unseen.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-/// How long the API server may take to create what was admitted; later it does not (its own limit of a request).
+/// The API server's request timeout: an admitted job is created within this time or never.
 pub const ARRIVES: Duration = Duration::from_secs(60);
 
 /// An admitted BackupJob.
@@ -22,15 +20,15 @@ pub const ARRIVES: Duration = Duration::from_secs(60);
 pub struct Reservation {
     /// UID of the job, as it is in the admission request's object.
     pub uid: String,
-    /// Its namespace.
+    /// Namespace of the BackupJob.
     pub namespace: String,
-    /// What it backs up.
+    /// The application being backed up.
     pub application: Application,
-    /// When it was admitted.
+    /// Admission time on the monotonic clock.
     pub at: Duration,
 }
 
-/// See the module.
+/// Reservations indexed by UID and namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reservations {
     by_uid: BTreeMap<String, Reservation>,
@@ -60,13 +58,13 @@ impl Reservations {
         Some(removed)
     }
 
-    /// The job's record is written, or its result is: the reservation has done its work.
+    /// Removes the reservation of a job that the ledger now counts. Returns whether it existed.
     pub fn settle(&mut self, uid: &str) -> bool {
         self.remove(uid).is_some()
     }
 
-    /// Ends those that nobody has seen for too long, and returns them. `told`: when the watch of jobs last told
-    /// something; only after a job would have been there its absence from the watch proves anything.
+    /// Removes and returns expired reservations. `last_activity` is when the BackupJob watch last received
+    /// data; a stalled watch does not prove that a job is absent.
     pub fn expire(&mut self, now: Duration, told: Option<Duration>) -> Vec<Reservation> {
         let is_proof = |at: Duration| told.is_some_and(|told| told >= at.saturating_add(ARRIVES));
         let old: Vec<String> = self
@@ -78,24 +76,24 @@ impl Reservations {
         old.iter().filter_map(|uid| self.remove(uid)).collect()
     }
 
-    /// Those of a namespace.
+    /// The reservations of a namespace.
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Reservation> {
         let uids = self.by_namespace.get(namespace).into_iter().flatten();
         uids.filter_map(|uid| self.by_uid.get(uid))
     }
 
-    /// All of them.
+    /// All reservations.
     pub fn all(&self) -> impl Iterator<Item = &Reservation> {
         self.by_uid.values()
     }
 
-    /// How many there are.
+    /// Number of reservations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.by_uid.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_uid.is_empty()
@@ -111,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_a_dead_watch_does_not_show_goes_on_counting() {
+    fn reservation_does_not_expire_while_watch_is_stalled() {
         let mut desk = Reservations::default();
         desk.reserve(Reservation {
             uid: "u".to_owned(),
@@ -121,15 +119,15 @@ mod tests {
         });
         assert!(
             desk.expire(at(5_000), None).is_empty(),
-            "the watch never told anything"
+            "the watch never received data"
         );
         assert!(
             desk.expire(at(5_000), Some(at(159))).is_empty(),
-            "the job may have come after the watch fell silent"
+            "the job may have been created after the watch stalled"
         );
         assert!(
             desk.expire(at(189), Some(at(189))).is_empty(),
-            "it may be on its way"
+            "the reservation has not timed out"
         );
         assert_eq!(desk.expire(at(190), Some(at(160))).len(), 1);
         assert!(desk.is_empty());

@@ -1,12 +1,13 @@
-//! What BackupJobs do to records: a run is recorded when it is seen, and counted until it is over
-//! (`docs/design.md` 4.1).
+//! Tracks running BackupJobs in the quota ledger, so that they count against limits before their Backup
+//! exists.
 //!
-//! **Promises.** A run whose BackupJob was deleted goes on counting. A job that no controller ever takes up stops
-//! counting after a day. A run whose Backup is recorded is never counted beside it. A run that wrote bytes, or that had
-//! begun when its BackupJob was deleted and was never seen to fail, is charged when it ends, Backup or not.
+//! - A run keeps counting after its BackupJob is deleted, because the driver may still be writing.
+//! - A job that no controller starts stops counting after 24 hours.
+//! - A run and its Backup are never both counted.
+//! - A run that wrote data, or was deleted midway with no known outcome, is charged even without a Backup.
 //!
-//! **Assumes.** A Backup has the name of its BackupJob, and is created before the job says `Succeeded`; watches of
-//! two kinds may show them in the other order.
+//! A Backup has its BackupJob's name and is created before the job succeeds, but the two watches may deliver
+//! them in either order (`docs/design.md` 4.1).
 
 use super::capability::{IdentityKind, InForce, built_in};
 use super::identity::{Identity, StrategyKind, Thing};
@@ -15,81 +16,81 @@ use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, S
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// After this long a run without a deadline of its driver's no longer counts.
+/// The deadline of a run whose driver has none.
 pub const RUN_LIMIT: SignedDuration = SignedDuration::from_hours(24);
 
 /// Phase of a BackupJob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Phase {
-    /// Absent or empty: nobody has taken it up.
+    /// Absent or empty: no controller has processed the job.
     None,
-    /// Taken up.
+    /// Accepted by a controller.
     Pending,
-    /// Under way.
+    /// In progress.
     Running,
     /// A Backup was created.
     Succeeded,
-    /// It failed, or was given up.
+    /// Failed or timed out.
     Failed,
-    /// A word we do not know: as if it were under way.
+    /// An unrecognized phase, treated as running.
     Unknown,
 }
 
-/// What the driver's own object says about the run.
+/// The state of a run according to the driver's object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DriverRun {
-    /// Nobody looked, or there is none to look at.
+    /// No driver object was observed.
     NotKnown,
-    /// It runs.
+    /// The driver is still running.
     Running,
-    /// It is over, and wrote bytes.
+    /// The driver finished and wrote data.
     Completed,
-    /// It is over, and came to nothing.
+    /// The driver failed.
     Failed,
 }
 
-/// Whether the run's Backup exists, when the job says `Succeeded` and no record has it.
+/// The result of looking up the unrecorded Backup of a succeeded job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ResultLookup {
-    /// Nobody looked; the watch may still bring it.
+    /// Not looked up; the watch may still deliver the Backup.
     NotLooked,
-    /// A live read found no Backup that this run can have made.
+    /// An uncached read found no matching Backup.
     Absent,
-    /// The same, and the job was created while this ledger was kept: not having its record is no sign that it was
-    /// before the ledger began, but that it ended before anybody looked.
+    /// Absent, and the job was created after tracking began, so it must be charged even if it was never
+    /// recorded.
     AbsentOfNewJob,
 }
 
-/// What is read of a BackupJob and its run.
+/// The observed state of a BackupJob and its run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunFact {
-    /// The job.
+    /// Identity of the BackupJob.
     pub job: JobEntry,
-    /// Its namespace.
+    /// Namespace of the BackupJob.
     pub namespace: String,
     /// UID of the namespace, if it is known.
     pub namespace_uid: Option<String>,
     /// The strategy that its BackupClass names, if that could be resolved.
     pub strategy: Option<StrategyKind>,
-    /// What that driver does.
+    /// The driver's capabilities.
     pub in_force: InForce,
-    /// What is backed up.
+    /// The application being backed up.
     pub application: Application,
     /// `status.phase`.
     pub phase: Phase,
     /// `status.startedAt`.
     pub started_at: Option<Timestamp>,
-    /// What the driver's own object says.
+    /// The state of the driver's object.
     pub driver: DriverRun,
-    /// Whether its Backup was looked for.
+    /// The result of the Backup lookup.
     pub result: ResultLookup,
 }
 
-/// The platform's group of strategies, by which the built-in table is chosen.
+/// Cozystack's strategy API group, to which the built-in driver table applies.
 #[derive(Debug, Clone, Copy)]
 pub struct Platform<'a>(pub &'a str);
 
-/// A BackupJob was seen, for the first time or again.
+/// Computes the ledger changes for an observed BackupJob. Idempotent.
 #[must_use]
 pub fn run_seen(platform: Platform<'_>, ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> {
     let recorded = ledger
@@ -104,13 +105,13 @@ pub fn run_seen(platform: Platform<'_>, ledger: &Ledger, fact: &RunFact, now: Ti
     let seen = seen(recorded, fact, now);
     if fact.phase == Phase::Succeeded {
         return match (recorded, fact.result) {
-            // Watches of two kinds are not ordered: the Backup may be on its way.
+            // The Backup watch may lag behind the BackupJob watch.
             (_, ResultLookup::NotLooked) => Vec::new(),
             (Some(run), ResultLookup::Absent | ResultLookup::AbsentOfNewJob) => {
                 left_behind(ledger, run, Some(run), Wrote::Something, now)
             }
             (None, ResultLookup::AbsentOfNewJob) => left_behind(ledger, &seen, None, Wrote::Something, now),
-            // A result that was deleted before anybody looked: what is counted begins with the ledger.
+            // The Backup was deleted before tracking began.
             (None, ResultLookup::Absent) => Vec::new(),
         };
     }
@@ -132,7 +133,7 @@ pub fn run_seen(platform: Platform<'_>, ledger: &Ledger, fact: &RunFact, now: Ti
     }
 }
 
-/// The run's record as it is with this fact.
+/// The run's record, updated from the observation.
 fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
     let times = recorded.map(|run| run.times).unwrap_or_else(|| Times {
         recorded_at: Some(now),
@@ -166,16 +167,16 @@ fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
     }
 }
 
-/// Who says that a run without a Backup wrote something of its own.
+/// Whether a run without a Backup is known to have written separate data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wrote {
-    /// The driver's own object, which stands for these bytes and no others.
+    /// The driver has an object for this run's data.
     ItsOwn,
-    /// Nobody: where runs write over one key, it may be what another record stands for.
+    /// Unknown: a driver that reuses one key may have overwritten data that is already charged.
     Something,
 }
 
-/// What a run that wrote bytes, or may have, leaves when no Backup records it. `recorded`: its record, which goes.
+/// Charges a run that may have written data but has no Backup, and removes its in-flight record `recorded`.
 fn left_behind(
     ledger: &Ledger,
     run: &Record,
@@ -198,7 +199,7 @@ fn left_behind(
     changes
 }
 
-/// The record of it; none if its driver is not known, or if it wrote over what is charged already.
+/// The retained record for such a run; `None` if its driver is unknown or it overwrote charged data.
 fn what_is_left(ledger: &Ledger, run: &Record, wrote: Wrote, now: Timestamp) -> Option<Record> {
     let strategy = run.subject.strategy().cloned()?;
     let over_another = match (run.in_force.capabilities.identity, wrote) {
@@ -229,8 +230,8 @@ fn what_is_left(ledger: &Ledger, run: &Record, wrote: Wrote, now: Timestamp) -> 
     })
 }
 
-/// A BackupJob is gone. Its run goes on, unless it was a pod that the job owned. `begun`: when it had begun, if its
-/// last state said so.
+/// Handles a deleted BackupJob. The run keeps counting unless it was a pod owned by the job. `begun` is the
+/// job's last observed `status.startedAt`.
 #[must_use]
 pub fn run_gone(
     platform: Platform<'_>,
@@ -262,16 +263,16 @@ pub fn run_gone(
     })
 }
 
-/// How a run ended whose BackupJob is gone, as the driver's own object says.
+/// The outcome that the driver reports for a run whose BackupJob was deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RunEnd {
-    /// It wrote bytes, and a live read found no Backup that records them.
+    /// The run wrote data, and an uncached read found no Backup.
     Completed,
-    /// It came to nothing.
+    /// The run failed.
     Failed,
 }
 
-/// The driver's own object says that the run of a BackupJob that is gone is over.
+/// Handles the end of a run whose BackupJob was deleted.
 #[must_use]
 pub fn run_over(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp) -> Vec<Change> {
     let in_flight = |record: &&Record| record.state == State::InFlight;
@@ -289,7 +290,7 @@ pub fn run_over(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp) -> 
     }
 }
 
-/// UIDs of runs whose BackupJob is not there, as a complete list says: deleted while nobody looked.
+/// UIDs of recorded runs whose BackupJob is missing from a complete list.
 #[must_use]
 pub fn runs_gone_since(ledger: &Ledger, is_there: impl Fn(&str) -> bool) -> Vec<String> {
     ledger
@@ -299,8 +300,8 @@ pub fn runs_gone_since(ledger: &Ledger, is_there: impl Fn(&str) -> bool) -> Vec<
         .collect()
 }
 
-/// What time alone does to a run. One that had begun when its BackupJob was deleted may have ended well, and nobody
-/// will say: its driver's bytes are charged. One whose BackupJob is there is spoken of by it.
+/// Ends a run that is past its deadline. A run deleted midway may have succeeded unobserved, so it is
+/// charged.
 #[must_use]
 pub fn overdue(platform: Platform<'_>, ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
     let Some(reason) = limit_passed(platform, run, now) else {
@@ -316,7 +317,7 @@ pub fn overdue(platform: Platform<'_>, ledger: &Ledger, run: &Record, now: Times
     }
 }
 
-/// When a run stops counting if nothing else ends it, and why.
+/// The time at which a run stops counting, and the reason.
 #[must_use]
 pub fn limit(platform: Platform<'_>, run: &Record) -> Option<(Timestamp, RemoveReason)> {
     let driver = run
@@ -328,7 +329,7 @@ pub fn limit(platform: Platform<'_>, run: &Record) -> Option<(Timestamp, RemoveR
     let since = |at: Timestamp, limit: SignedDuration| at.checked_add(limit).unwrap_or(Timestamp::MAX);
     match (run.times.started_at, run.reason, run.times.deleted_at) {
         (Some(started), _, _) => Some((since(started, driver), RemoveReason::DeadlinePassed)),
-        // What had not begun when its job was deleted can hardly begin later, but its driver may have been asked.
+        // The driver may have been invoked just before the job was deleted.
         (None, Reason::JobDeleted, Some(deleted)) => {
             Some((since(deleted, driver), RemoveReason::DeadlinePassed))
         }

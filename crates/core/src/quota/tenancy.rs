@@ -1,9 +1,8 @@
-//! Who is charged for the records of a namespace that is gone (`docs/design.md` 4.1).
+//! Charges the backup storage of a deleted tenant namespace to its nearest existing ancestor
+//! (`docs/design.md` 4.1).
 //!
-//! **Promises.** Nothing is forgotten: what no living namespace can be charged with is told as stranded.
-//!
-//! **Assumes.** The tenant tree is in the names: a child's namespace is its parent's, a dash and the tenant's name,
-//! and the children of `tenant-root` leave its name out. Namespaces of other names have no known parent.
+//! Cozystack encodes the hierarchy in names: `tenant-a-b` is a child of `tenant-a`, which is a child of
+//! `tenant-root`. Usage without an existing ancestor is reported as stranded.
 
 use super::figures::Figures;
 use super::ledger::Ledger;
@@ -12,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const PREFIX: &str = "tenant-";
 const ROOT: &str = "tenant-root";
 
-/// The nearest ancestor of a tenant's namespace that is alive.
+/// The nearest ancestor of a tenant namespace that is in `live`.
 #[must_use]
 pub fn nearest_living_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>) -> Option<&'a str> {
     let mut rest = namespace.strip_prefix(PREFIX)?;
@@ -29,16 +28,16 @@ pub fn nearest_living_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>) 
     live.contains(ROOT).then_some(ROOT)
 }
 
-/// Records of namespaces that are gone.
+/// The usage of deleted namespaces.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stranded {
-    /// What living namespaces are charged with for them.
+    /// Inherited usage, by the ancestor that is charged.
     pub by_heir: BTreeMap<String, Figures>,
-    /// What nobody is charged with.
+    /// Usage that no namespace inherits, by deleted namespace.
     pub without_heir: BTreeMap<String, Figures>,
 }
 
-/// Who is charged for what of namespaces that are not among the living.
+/// Assigns the usage of namespaces that are not in `live` to their ancestors.
 #[must_use]
 pub fn stranded(ledger: &Ledger, live: &BTreeSet<String>) -> Stranded {
     let mut all = Stranded::default();

@@ -1,10 +1,9 @@
-//! What Backups, drivers and administrators do to records (`docs/design.md` 4.1).
+//! The state machine of quota ledger records: how Backup events, deletion results, write-offs and timeouts
+//! change the storage charged to a namespace (`docs/design.md` 4.1).
 //!
-//! **Promises.** The new record is written before the old one goes. Seeing the same object again changes nothing.
-//! Deleting a Backup releases nothing by itself.
-//!
-//! **Assumes.** Backups and BackupJobs are shown in any order, again after a restart, and their disappearance either
-//! by an event or by comparing records with a complete list ([`gone_since`]).
+//! Transitions are idempotent and accept events in any order. A new record is written before the one it
+//! replaces is removed, and deleting a Backup never frees quota by itself. [`gone_since`] finds missed
+//! deletions.
 
 use super::capability::{Capabilities, DeclaredBy, Deletion, InForce};
 use super::identity::{self, Identity, StrategyKind};
@@ -14,40 +13,40 @@ use super::runs::Platform;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// How long a driver has to say how a deletion came out, before a person is asked to look.
+/// How long a driver has to confirm a deletion before the record becomes Retained.
 pub const PURGE_PATIENCE: SignedDuration = SignedDuration::from_hours(24);
-/// How long a released record stays, so that releasing is not done twice.
+/// How long a released record is kept, so that it is not released twice.
 pub const REMEMBERED: SignedDuration = SignedDuration::from_hours(7 * 24);
 
-/// What is read of a Backup. Its phase is not: whatever it says, bytes may exist.
+/// The observed state of a Backup. The phase is omitted because data may exist in any phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupFact {
-    /// UID.
+    /// `metadata.uid`.
     pub uid: String,
     /// Name, the same as its BackupJob's.
     pub name: String,
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: String,
     /// UID of the namespace, if it is known.
     pub namespace_uid: Option<String>,
-    /// When the API server created it.
+    /// `metadata.creationTimestamp`.
     pub created_at: Timestamp,
-    /// Who wrote the bytes.
+    /// The driver that wrote the data.
     pub strategy: StrategyKind,
-    /// What that driver does, now.
+    /// The driver's current capabilities.
     pub in_force: InForce,
-    /// What was backed up.
+    /// The application that was backed up.
     pub application: Application,
     /// `status.artifact.uri`.
     pub uri: Option<String>,
     /// `spec.driverMetadata`.
     pub driver_metadata: BTreeMap<String, String>,
-    /// `status.artifact.sizeBytes`, as it is.
+    /// `status.artifact.sizeBytes`, unvalidated.
     pub size_bytes: Option<i64>,
 }
 
 impl BackupFact {
-    /// What it refers to.
+    /// The identity of the referenced artifact.
     #[must_use]
     pub fn identity(&self) -> Identity {
         identity::of_backup(
@@ -59,14 +58,14 @@ impl BackupFact {
         )
     }
 
-    /// Its size is negative: worth a warning, and otherwise unknown.
+    /// Whether the reported size is negative, and therefore treated as unknown.
     #[must_use]
     pub fn size_is_nonsense(&self) -> bool {
         self.size_bytes.is_some_and(|bytes| bytes < 0)
     }
 }
 
-/// A Backup was seen, for the first time or again.
+/// Computes the ledger changes for an observed Backup. Idempotent.
 #[must_use]
 pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Change> {
     let identity = fact.identity();
@@ -78,7 +77,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
         changes.push(Change::Write(Box::new(record)));
     }
     flag_shared(ledger, fact, &name, &mut changes);
-    // A Backup that names another place now leaves the old one behind, with whatever is there.
+    // If the Backup moved, its data may still exist at the old location.
     let elsewhere = ledger.of_backup(&fact.uid).filter(|old| old.name != name);
     for old in elsewhere.filter(|old| old.state != State::Unknown) {
         changes.push(Change::Write(Box::new(without_backup(
@@ -100,7 +99,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
     changes
 }
 
-/// What the record of the artifact says with this Backup; `None` when it is not touched.
+/// The artifact's record updated with this Backup; `None` if it must not change.
 fn seen_at(
     ledger: &Ledger,
     fact: &BackupFact,
@@ -129,15 +128,15 @@ fn seen_at(
             ..record.moved(State::Attributed, Reason::BackupSeen)
         },
         State::Released | State::WrittenOff => {
-            // Another Backup stands for new bytes, unless a listing that began after it was made did not have them.
+            // A new Backup means new data, unless a listing that started after its creation found none.
             let listed_since = record.reason == Reason::NoLongerListed
                 && record
                     .listing
                     .as_ref()
                     .is_some_and(|entry| entry.judged > fact.created_at);
             if let Some(before) = before {
-                // What it claims from now on is noted and not charged: its bytes are gone, or written off. Otherwise the
-                // next Backup over this artifact would be charged with it, depending on which was seen first.
+                // Record the reported size without charging it. Otherwise a later Backup of this artifact
+                // could be charged that size, depending on event order.
                 let noted = entry(Some(before), fact);
                 return (noted != *before).then(|| {
                     let mut record = record.clone();
@@ -146,7 +145,7 @@ fn seen_at(
                 });
             }
             if listed_since {
-                // It is noted all the same: as long as it lives, the record is not forgotten.
+                // Keep the reference, so that the record is not garbage collected while the Backup exists.
                 let mut noted = record.clone();
                 noted.backups.insert(fact.uid.clone(), entry(None, fact));
                 return Some(noted);
@@ -170,7 +169,7 @@ fn seen_at(
         ..renewed
     };
     if !known {
-        // What listings have seen was another run's bytes.
+        // Earlier listings saw the data of a previous run.
         renewed.listing = None;
         renewed.times.last_backup_at = Some(now);
         renewed.in_force = more_careful(renewed.in_force, fact.in_force);
@@ -179,7 +178,7 @@ fn seen_at(
     Some(renewed)
 }
 
-/// A size with what this Backup claims, as far as it has not claimed as much before.
+/// Applies the Backup's reported size if it exceeds the Backup's earlier reports.
 fn with_claim(size: Size, before: Option<&BackupEntry>, fact: &BackupFact) -> Size {
     let claimed = before.and_then(|entry| entry.claimed);
     match Size::claim(fact.size_bytes) {
@@ -222,7 +221,7 @@ fn first_seen(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp)
     }
 }
 
-/// What a record whose status was never written says of its driver is nobody's word: it stands in for what follows.
+/// Replaces the placeholder capabilities of a record whose status was never written.
 fn written(recorded: InForce, seen: InForce) -> InForce {
     match recorded.from {
         DeclaredBy::Unwritten => seen,
@@ -230,7 +229,7 @@ fn written(recorded: InForce, seen: InForce) -> InForce {
     }
 }
 
-/// Of two Backups over one artifact, the driver that proves less decides what deleting the last one means.
+/// When Backups share an artifact, the weaker deletion guarantee applies.
 fn more_careful(one: InForce, other: InForce) -> InForce {
     fn proof(capabilities: Capabilities) -> u8 {
         match capabilities.deletion {
@@ -248,7 +247,7 @@ fn more_careful(one: InForce, other: InForce) -> InForce {
     }
 }
 
-/// Flags the record of `name` and those of other namespaces at the same place and key.
+/// Marks the record `name`, and other namespaces' records at the same location, as shared.
 fn flag_shared(ledger: &Ledger, fact: &BackupFact, name: &str, changes: &mut Vec<Change>) {
     let identity = fact.identity();
     let Some(location) = identity.location() else {
@@ -288,18 +287,18 @@ fn flagged(record: &Record) -> Change {
     }))
 }
 
-/// How a Backup left a record.
+/// How a Backup stopped referencing an artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Left {
-    /// It was deleted.
+    /// The Backup was deleted.
     Deleted,
-    /// It was let go, and whoever let it go says that the data was kept.
+    /// The Backup was removed and its data kept deliberately.
     Kept,
-    /// It names another place now.
+    /// The Backup now references another location.
     Moved,
 }
 
-/// A Backup is gone.
+/// Computes the ledger changes for a deleted Backup.
 #[must_use]
 pub fn backup_gone(ledger: &Ledger, uid: &str, left: Left, now: Timestamp) -> Vec<Change> {
     ledger
@@ -330,7 +329,7 @@ fn without_backup(record: &Record, uid: &str, left: Left, now: Timestamp) -> Rec
     }
 }
 
-/// Where an artifact goes when its last Backup has left it.
+/// The state of an artifact after its last Backup is removed.
 #[must_use]
 pub fn after_last(deletion: Deletion, left: Left) -> (State, Reason) {
     match (left, deletion) {
@@ -344,8 +343,8 @@ pub fn after_last(deletion: Deletion, left: Left) -> (State, Reason) {
     }
 }
 
-/// UIDs of Backups that records refer to and that are not there, as a complete list of Backups says, begun after the
-/// records were read: deleted while nobody looked.
+/// UIDs of recorded Backups that no longer exist. `exists` must reflect a complete list started after the
+/// records were read.
 #[must_use]
 pub fn gone_since(ledger: &Ledger, is_there: impl Fn(&str) -> bool) -> Vec<String> {
     let mut gone: Vec<String> = ledger
@@ -357,20 +356,20 @@ pub fn gone_since(ledger: &Ledger, is_there: impl Fn(&str) -> bool) -> Vec<Strin
     gone
 }
 
-/// What is known about a deletion that was asked for.
+/// Evidence about the outcome of a requested deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Evidence {
-    /// The driver's object says that the deletion succeeded, without errors.
+    /// The driver reports that the deletion succeeded.
     Succeeded,
-    /// The driver's own record of the backup, seen before, is gone after the request.
+    /// The driver's previously observed backup object disappeared after the request.
     DriverRecordGone,
-    /// We read the place back, connected to the right repository, and it is not there.
+    /// Reading the correct repository confirmed that the data is absent.
     ReadBack,
-    /// The driver's object says that it failed.
+    /// The driver reports that the deletion failed.
     Failed,
 }
 
-/// Evidence about a deletion came in. It changes only records whose deletion was asked for.
+/// Applies deletion evidence. Only records whose deletion was requested are affected.
 #[must_use]
 pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) -> Option<Change> {
     let record = ledger.get(name)?;
@@ -385,7 +384,7 @@ pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) ->
     let proven = match (evidence, record.in_force.capabilities.deletion) {
         (Evidence::ReadBack, _) => Some(Reason::ReadBack),
         (Evidence::Succeeded | Evidence::DriverRecordGone, Deletion::Requested) => Some(Reason::PurgeProven),
-        // Who promises to confirm is held to it.
+        // A driver that declares `confirmed` must provide verification.
         (
             Evidence::Succeeded | Evidence::DriverRecordGone,
             Deletion::Confirmed | Deletion::None | Deletion::RecordOnly | Deletion::Unknown,
@@ -409,22 +408,24 @@ pub(super) fn released(record: &Record, reason: Reason, now: Timestamp) -> Recor
     }
 }
 
-/// What became of one record that was to be written off.
+/// The result of a write-off request for one record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WriteOff {
-    /// It is to be written.
+    /// The change to persist.
     Done(Change),
-    /// It is not charged already.
+    /// The record is already uncharged.
     Already(State),
-    /// It cannot be, and this sentence says why.
+    /// The record cannot be written off; holds the message for the user.
     Refused(String),
 }
 
-/// An administrator writes a record off: it is not charged from then on, and no listing charges it again.
+/// Cancels the charge for a record on an administrator's request. Later listings do not charge it again.
 #[must_use]
 pub fn write_off(ledger: &Ledger, name: &str, who: &str, now: Timestamp) -> WriteOff {
     let Some(record) = ledger.get(name) else {
-        return WriteOff::Refused(format!("there is no artifact {name}: look at the list again"));
+        return WriteOff::Refused(format!(
+            "Artifact {name} not found: check the name with `kubectl get artifacts`"
+        ));
     };
     match record.state {
         State::PendingPurge | State::Retained => WriteOff::Done(Change::Write(Box::new(Record {
@@ -437,18 +438,18 @@ pub fn write_off(ledger: &Ledger, name: &str, who: &str, now: Timestamp) -> Writ
         }))),
         State::Released | State::WrittenOff => WriteOff::Already(record.state),
         State::Attributed => WriteOff::Refused(format!(
-            "{name} has a Backup that refers to it: delete the Backup first, then what is left can be written off"
+            "Artifact {name} is still referenced by a Backup: delete the Backup first"
         )),
         State::InFlight => WriteOff::Refused(format!(
-            "{name} is a run under way, which is not charged: wait until it is over"
+            "Artifact {name} tracks a running backup: wait until the backup finishes"
         )),
         State::Unknown => WriteOff::Refused(format!(
-            "{name} was written by a newer version of Holdfast: update Holdfast"
+            "Artifact {name} was written by a newer version of Holdfast: upgrade Holdfast"
         )),
     }
 }
 
-/// A namespace was seen: one that was made again under the same name inherits its records.
+/// Updates the namespace UID in records. A recreated namespace inherits the records of its predecessor.
 #[must_use]
 pub fn namespace_seen(ledger: &Ledger, namespace: &str, uid: &str) -> Vec<Change> {
     ledger
@@ -463,7 +464,7 @@ pub fn namespace_seen(ledger: &Ledger, namespace: &str, uid: &str) -> Vec<Change
         .collect()
 }
 
-/// What time alone does to one record ([`Ledger::timed`]); runs are in [`super::runs::overdue`].
+/// Applies timeouts to a record from [`Ledger::timed`]. For runs, see [`super::runs::overdue`].
 #[must_use]
 pub fn overdue(platform: Platform<'_>, ledger: &Ledger, record: &Record, now: Timestamp) -> Vec<Change> {
     let passed = |since: Option<Timestamp>, limit: SignedDuration| {

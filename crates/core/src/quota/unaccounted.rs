@@ -1,33 +1,33 @@
-//! Bytes that no record explains, of all stores together (`docs/design.md` 4.5).
+//! Sums, across all BackupStores, the stored bytes that belong to no known backup (`docs/design.md` 4.5).
 //!
-//! **Promises.** What a store does not tell of a namespace is not known, and never zero: a store names the namespaces
-//! with the most such bytes, and only the sum of the others.
+//! A store's status lists only the namespaces with the most such bytes. For a namespace omitted from a
+//! truncated list, the total is unknown rather than zero.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What one store says.
+/// The unaccounted bytes reported by one store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Told {
-    /// Bytes by namespace; the empty one stands for keys that fit no layout.
+    /// Bytes by namespace. Keys that do not match the layout are under the empty string.
     pub by_namespace: BTreeMap<String, i64>,
-    /// Every namespace that has such bytes is named.
+    /// Whether `by_namespace` is complete rather than truncated.
     pub names_all: bool,
 }
 
-/// See the module.
+/// Unaccounted bytes by namespace, summed over all stores.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Unaccounted {
     sums: BTreeMap<String, i64>,
-    /// If a store does not name all: those that every such store names.
+    /// The namespaces present in every truncated report; `None` if no report is truncated.
     named: Option<BTreeSet<String>>,
 }
 
 impl Unaccounted {
-    /// Of these stores.
+    /// Sums the reports of several stores.
     pub fn of<'a>(stores: impl IntoIterator<Item = &'a Told>) -> Self {
         let mut all = Self::default();
         for told in stores {
-            // Keys that fit no layout are of no namespace.
+            // Keys that do not match the layout belong to no namespace.
             let parts = told
                 .by_namespace
                 .iter()
@@ -47,7 +47,7 @@ impl Unaccounted {
         all
     }
 
-    /// Bytes in this namespace's part of the stores; `None`: not told.
+    /// The namespace's unaccounted bytes, or `None` if unknown.
     #[must_use]
     pub fn of_namespace(&self, namespace: &str) -> Option<i64> {
         if self
@@ -60,7 +60,7 @@ impl Unaccounted {
         Some(self.sums.get(namespace).copied().unwrap_or_default())
     }
 
-    /// Namespaces that are named.
+    /// The namespaces that appear in any report.
     pub fn namespaces(&self) -> impl Iterator<Item = &str> {
         self.sums.keys().map(String::as_str)
     }
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_store_does_not_tell_is_not_known_and_what_all_tell_is_added_up() {
+    fn reports_are_summed_and_truncated_namespaces_are_unknown() {
         let whole = told(&[("a", 1), ("", 9)], true);
         let part = told(&[("a", 10), ("b", 20)], false);
         let other = told(&[("b", 200), ("c", 300)], false);
@@ -90,10 +90,18 @@ mod tests {
         };
         assert_eq!(of(&[], "a"), Some(0), "no store: nothing");
         assert_eq!(of(&[&whole], "a"), Some(1));
-        assert_eq!(of(&[&whole], "b"), Some(0), "it would be named");
+        assert_eq!(
+            of(&[&whole], "b"),
+            Some(0),
+            "a complete report would list the namespace"
+        );
         assert_eq!(of(&[&whole, &part], "a"), Some(11));
         assert_eq!(of(&[&whole, &part], "c"), None);
         assert_eq!(of(&[&part, &other], "b"), Some(220));
-        assert_eq!(of(&[&part, &other], "a"), None, "the other may have more of it");
+        assert_eq!(
+            of(&[&part, &other], "a"),
+            None,
+            "a truncated report omits the namespace"
+        );
     }
 }

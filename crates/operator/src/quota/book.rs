@@ -1,11 +1,12 @@
-//! The ledger as this process knows it: what the watch of records shows, with what we wrote ourselves on top.
+//! A write-through cache of the quota ledger: the Artifact objects that record each stored or running backup.
 //!
-//! **Promises.** A decision and the versions it rests on are taken under one lock, so a write that another one
-//! overtook is refused by the API server, never carried out. What we wrote counts at once; an older event of the
-//! watch does not bring the former state back. A record that somebody else deletes stays in the ledger of the leader,
-//! who writes it again: what is used never falls because an object was deleted (`docs/design.md` 8, promise 7).
+//! - A decision and the resourceVersions it used are read under one lock, so the API server rejects stale
+//!   writes.
+//! - The operator's own writes take effect immediately, and older watch events do not revert them.
+//! - If another client deletes an Artifact, the leader keeps and recreates the record, so usage does not
+//!   drop.
 //!
-//! **Assumes.** Resource versions of one kind grow; one that is no number is taken for new.
+//! resourceVersions are compared numerically; a non-numeric version is treated as newer.
 
 use super::cache::is_older;
 use holdfast_api::Artifact;
@@ -14,19 +15,19 @@ use holdfast_core::quota::{Change, Ledger, Record};
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Which object, in which version, a decision rests on.
+/// The preconditions for writing an Artifact.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
     /// UID of the object.
     pub uid: String,
-    /// Its resource version.
+    /// `metadata.resourceVersion`.
     pub resource_version: String,
-    /// It has got its status.
+    /// Whether the status has been written.
     pub is_told: bool,
 }
 
 impl Version {
-    /// Of an object as the API server answered it.
+    /// The version of an object returned by the API server.
     #[must_use]
     pub fn of(artifact: &Artifact) -> Self {
         Self {
@@ -37,14 +38,14 @@ impl Version {
     }
 }
 
-/// One change, with what it rests on.
+/// A ledger change with the state it was computed from.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// The change.
+    /// The change to persist.
     pub change: Change,
-    /// The object as it was when this was decided; `None`: there was none.
+    /// The object's version at decision time; `None` if it did not exist.
     pub version: Option<Version>,
-    /// The record as it was.
+    /// The record before the change.
     pub before: Option<Record>,
 }
 
@@ -52,26 +53,26 @@ pub struct Step {
 struct Inner {
     ledger: Ledger,
     versions: HashMap<String, Version>,
-    /// Names that the list under way has shown.
+    /// Names seen during the current relist.
     listing: Option<HashSet<String>>,
-    /// UIDs of objects that we are deleting.
+    /// UIDs of the Artifacts that this process is deleting.
     removing: HashSet<String>,
-    /// Records whose object somebody else deleted.
+    /// Records whose Artifact was deleted by another client.
     lost: BTreeSet<String>,
 }
 
-/// See the module.
+/// The ledger with the version of each Artifact.
 #[derive(Default)]
 pub struct Book {
     inner: Mutex<Inner>,
 }
 
-/// What an event of the watch of records changed.
+/// The effect of an Artifact watch event.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Touched {
-    /// Namespaces whose figures may be others now.
+    /// Namespaces whose usage may have changed.
     pub namespaces: BTreeSet<String>,
-    /// Records that have to be written again.
+    /// Records that must be recreated.
     pub lost: Vec<String>,
 }
 
@@ -80,12 +81,12 @@ impl Book {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads the ledger. Short: everything else waits.
+    /// Runs `read` under the ledger lock. The closure must be fast.
     pub fn read<T>(&self, read: impl FnOnce(&Ledger) -> T) -> T {
         read(&self.lock().ledger)
     }
 
-    /// Decides, and takes note of what that rests on.
+    /// Computes changes and captures the versions they depend on, under one lock.
     pub fn decide(&self, decide: impl FnOnce(&Ledger) -> Vec<Change>) -> Vec<Step> {
         let inner = self.lock();
         let steps = decide(&inner.ledger).into_iter().map(|change| Step {
@@ -96,12 +97,12 @@ impl Book {
         steps.collect()
     }
 
-    /// The list of records begins.
+    /// Marks the start of an Artifact relist.
     pub fn list_begins(&self) {
         self.lock().listing = Some(HashSet::new());
     }
 
-    /// The list ended; what it did not name is gone. `keep`: this process leads.
+    /// Ends a relist and treats unlisted Artifacts as deleted. The leader sets `keep` to recreate them.
     pub fn list_ends(&self, keep: bool) -> Touched {
         let mut inner = self.lock();
         let listed = inner.listing.take().unwrap_or_default();
@@ -115,7 +116,7 @@ impl Book {
         for name in gone {
             inner.gone(&name, keep, &mut touched);
         }
-        // The events of deletions that fell into the gap never come.
+        // Delete events from before the relist will never arrive.
         let there: HashSet<String> = inner
             .versions
             .values()
@@ -125,7 +126,7 @@ impl Book {
         touched
     }
 
-    /// A record's object was seen.
+    /// Handles an added or modified Artifact.
     pub fn seen(&self, artifact: &Artifact) -> Touched {
         let mut inner = self.lock();
         let mut touched = Touched::default();
@@ -147,13 +148,13 @@ impl Book {
         touched
     }
 
-    /// A record's object was deleted. `keep`: this process leads.
+    /// Handles a deleted Artifact. The leader sets `keep` to recreate it.
     pub fn deleted(&self, artifact: &Artifact, keep: bool) -> Touched {
         let mut inner = self.lock();
         let mut touched = Touched::default();
         let name = artifact.metadata.name.clone().unwrap_or_default();
         let uid = artifact.metadata.uid.as_deref().unwrap_or_default();
-        // An older object of the name went; the one we know is another.
+        // Ignore the deletion of an earlier object with the same name.
         if inner.versions.get(&name).is_some_and(|known| known.uid == uid) {
             inner.gone(&name, keep, &mut touched);
         }
@@ -161,17 +162,17 @@ impl Book {
         touched
     }
 
-    /// We are about to delete this object.
+    /// Marks an Artifact as being deleted by this process.
     pub fn removing(&self, uid: &str) {
         self.lock().removing.insert(uid.to_owned());
     }
 
-    /// It was not deleted.
+    /// Clears the deletion mark after a failed request.
     pub fn not_removed(&self, uid: &str) {
         self.lock().removing.remove(uid);
     }
 
-    /// A change was written; `version` is what the API server answered. Returns the namespaces that it touches.
+    /// Applies a persisted change with the version the API server returned. Returns the affected namespaces.
     pub fn wrote(&self, change: &Change, version: Option<Version>) -> BTreeSet<String> {
         let mut inner = self.lock();
         let mut touched = Touched::default();
@@ -184,7 +185,7 @@ impl Book {
                     inner.set((**record).clone(), version, &mut touched);
                 }
             }
-            // Nothing to write: the object says the same already.
+            // The object already matched, so no request was sent.
             (Change::Write(record), None) => {
                 touched.namespaces.insert(record.namespace().to_owned());
                 inner.ledger.apply(change);
@@ -197,7 +198,7 @@ impl Book {
         touched.namespaces
     }
 
-    /// A record that somebody else deleted, to be written again.
+    /// The record to recreate, if another client deleted its Artifact.
     pub fn lost(&self, name: &str) -> Option<Record> {
         let inner = self.lock();
         inner
@@ -224,7 +225,7 @@ impl Inner {
             touched.namespaces.insert(record.namespace().to_owned());
             self.ledger.apply(&Change::Remove {
                 name: name.to_owned(),
-                // Nobody reads it: the object is gone.
+                // The reason is unused here.
                 reason: holdfast_core::quota::RemoveReason::Forgotten,
             });
         }

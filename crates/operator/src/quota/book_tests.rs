@@ -24,7 +24,7 @@ fn fact(uid: &str, size: i64) -> BackupFact {
     }
 }
 
-/// The object of a record, as the API server would answer it.
+/// The Artifact that the API server would return for a record.
 fn object(record: &Record, uid: &str, version: u64) -> Artifact {
     let mut object = convert::artifact(record);
     object.metadata.uid = Some(uid.to_owned());
@@ -62,7 +62,7 @@ fn used(book: &Book) -> i64 {
 }
 
 #[test]
-fn an_older_event_does_not_bring_a_former_state_back() {
+fn stale_event_does_not_revert_own_write() {
     let book = Book::default();
     let first = seen(&book, "b", 7);
     let old = object(&record(&first), "object", 10);
@@ -77,22 +77,22 @@ fn an_older_event_does_not_bring_a_former_state_back() {
     assert_eq!(
         book.seen(&old),
         Touched::default(),
-        "it is older than what we wrote"
+        "the event predates the last write"
     );
     assert_eq!(used(&book), 9);
-    // What somebody else wrote after us counts.
+    // A later write by another client applies.
     let mut off = record(&second);
     off.state = State::WrittenOff;
     off.reason = holdfast_core::quota::Reason::WrittenOff;
     assert_eq!(book.seen(&object(&off, "object", 13)).namespaces.len(), 1);
     assert_eq!(used(&book), 0);
-    // And an answer to our own write that comes later than that does not undo it.
+    // A delayed response to the earlier write does not revert it.
     book.wrote(&second.change, Some(Version::of(&new)));
     assert_eq!(used(&book), 0);
 }
 
 #[test]
-fn a_record_that_somebody_else_deletes_stays_with_the_leader_and_leaves_a_standby() {
+fn externally_deleted_record_is_kept_only_by_leader() {
     for leads in [true, false] {
         let book = Book::default();
         let name = written(&book, "b", 10);
@@ -101,14 +101,14 @@ fn a_record_that_somebody_else_deletes_stays_with_the_leader_and_leaves_a_standb
         assert_eq!(touched.lost, if leads { vec![name.clone()] } else { Vec::new() });
         assert_eq!(used(&book), if leads { 7 } else { 0 });
         assert_eq!(book.lost(&name).is_some(), leads);
-        // Decided anew, it is created, not patched.
+        // The leader recreates the Artifact.
         if leads {
             book.wrote(
                 &Change::Write(Box::new(there.clone())),
                 Some(Version::of(&object(&there, "second", 20))),
             );
             assert_eq!((book.lost(&name), used(&book)), (None, 7));
-            // The event of the first one's end comes late.
+            // The delete event of the original arrives late.
             assert_eq!(
                 book.deleted(&object(&there, "object", 11), true),
                 Touched::default()
@@ -118,7 +118,7 @@ fn a_record_that_somebody_else_deletes_stays_with_the_leader_and_leaves_a_standb
 }
 
 #[test]
-fn what_we_delete_ourselves_is_not_lost_whichever_comes_first() {
+fn own_deletion_is_not_recreated_in_either_event_order() {
     for event_first in [true, false] {
         let book = Book::default();
         let name = written(&book, "b", 10);
@@ -141,7 +141,7 @@ fn what_we_delete_ourselves_is_not_lost_whichever_comes_first() {
 }
 
 #[test]
-fn a_list_that_does_not_name_a_record_loses_it_and_one_that_does_keeps_it() {
+fn relist_marks_unlisted_records_as_lost() {
     let book = Book::default();
     let kept = written(&book, "kept", 10);
     let lost = written(&book, "lost", 11);
@@ -150,11 +150,11 @@ fn a_list_that_does_not_name_a_record_loses_it_and_one_that_does_keeps_it() {
     book.seen(&object(&there, "object", 10));
     let touched = book.list_ends(true);
     assert_eq!(touched.lost, vec![lost]);
-    assert_eq!(used(&book), 14, "nothing falls because an object is missing");
+    assert_eq!(used(&book), 14, "a missing object must not lower usage");
 }
 
 #[test]
-fn an_object_without_a_status_is_written_whole() {
+fn artifact_without_status_gets_full_status() {
     let book = Book::default();
     let step = seen(&book, "b", 7);
     let mut bare = object(&record(&step), "object", 10);
@@ -164,7 +164,7 @@ fn an_object_without_a_status_is_written_whole() {
     assert_eq!(
         record(&again).size.bytes,
         Some(7),
-        "what it claims counts, although it is named in the spec"
+        "the reported size applies even though the spec already names the Backup"
     );
     assert!(again.version.is_some_and(|version| !version.is_told));
 }

@@ -1,9 +1,7 @@
-//! Which kinds are installed: their watches are started and ended as their definitions come and go.
+//! Starts and stops the quota watches as the CRDs of Cozystack, Velero and CNPG are installed and removed.
 //!
-//! **Promises.** A kind that is not installed is no error and costs nothing. One that is installed later is watched
-//! within seconds. Every kind of the strategies' groups is found, whatever its name.
-//!
-//! **Assumes.** A definition can be watched once it is established and serves the version that we read.
+//! A missing CRD is not an error. A kind is watched once its CRD is established and serves the expected
+//! version. Every kind in the configured strategy API groups is discovered automatically.
 
 use super::Account;
 use super::cache::{Change, Kind};
@@ -21,28 +19,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// How soon a definition that cannot be used yet is looked at again.
+/// The polling interval for a CRD that is not usable yet.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// The kinds of Account that are installed, of those that may be missing.
+/// The quota-related CRDs that are installed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Installed {
-    /// Kinds whose names never change.
+    /// Kinds other than strategies.
     pub kinds: BTreeSet<Kind>,
     /// Kinds of strategies.
     pub strategies: BTreeSet<StrategyKind>,
 }
 
-/// A definition that concerns us, as far as it is known.
+/// The state of a relevant CRD.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Definition {
     /// Not established, or not read yet.
     NotYet,
-    /// It can be watched.
+    /// Ready to be watched.
     Usable(Watched),
 }
 
-/// What a name of a definition (`<plural>.<group>`) means to us.
+/// The role of a CRD, derived from its name (`<plural>.<group>`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Interest {
     Fixed(Kind, &'static str),
@@ -70,7 +68,7 @@ fn interest(name: &str, strategy_groups: &BTreeSet<String>) -> Option<Interest> 
 
 type Slim = Object<SlimSpec, SlimStatus>;
 
-/// What is read of a definition; its schemas are left on the API server's side of the decoder.
+/// A CRD spec without its large schemas.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct SlimSpec {
@@ -107,7 +105,7 @@ struct SlimCondition {
     status: String,
 }
 
-/// What can be watched through a definition; `None` while it cannot.
+/// The resource to watch, or `None` while the CRD is not usable.
 fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
     let established = slim
         .status
@@ -118,7 +116,7 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
     let served = |wanted: &str| spec.versions.iter().any(|v| v.served && v.name == wanted);
     let version = match interest {
         Interest::Fixed(_, wanted) => served(wanted).then(|| (*wanted).to_owned()),
-        // Of a strategy only the metadata is read: any version serves.
+        // Only a strategy's metadata is read, so any served version works.
         Interest::Strategy => {
             let all = spec.versions.iter().filter(|version| version.served);
             all.max_by_key(|version| version.storage)
@@ -144,7 +142,7 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
     })
 }
 
-/// Watches definitions, and through them everything else. Ends only when it is dropped, and its watches with it.
+/// Watches CRDs and manages the watches of their kinds. Dropping the future stops them all.
 pub async fn run(account: Arc<Account>) {
     let definitions: Api<PartialObjectMeta<CustomResourceDefinition>> = Api::all(account.client.clone());
     let slim = ApiResource::from_gvk_with_plural(
@@ -171,7 +169,7 @@ pub async fn run(account: Arc<Account>) {
             event = events.next() => match event {
                 Some(Ok(event)) => keeper.seen(event),
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "the watch of definitions broke and is taken up again");
+                    tracing::warn!(%error, "CRD watch failed; retrying");
                     continue;
                 }
                 None => return,
@@ -216,7 +214,7 @@ impl Keeper {
                 if let Some(listed) = &mut self.listed {
                     listed.insert(name.clone());
                 }
-                // Whatever changed may be whether it can be used.
+                // Any change may affect whether the CRD is usable.
                 self.known.insert(name, Definition::NotYet);
             }
             watcher::Event::InitDone => {
@@ -230,7 +228,7 @@ impl Keeper {
         }
     }
 
-    /// Reads the definitions that are not known to be usable.
+    /// Fetches the CRDs that are not known to be usable.
     async fn look(&mut self) {
         for (name, definition) in &mut self.known {
             let Some(interest) = interest(name, &self.account.settings.strategy_groups) else {
@@ -246,12 +244,12 @@ impl Keeper {
                     }
                 }
                 Ok(None) => {}
-                Err(error) => tracing::warn!(%error, name, "a definition cannot be read; trying again"),
+                Err(error) => tracing::warn!(%error, name, "cannot read CRD; retrying"),
             }
         }
     }
 
-    /// Ends the watches of what is gone, tells the world, starts the watches of what is new.
+    /// Stops the watches of removed CRDs, updates the cache and starts the watches of new CRDs.
     async fn apply(&mut self) {
         let wanted: BTreeMap<Kind, Watched> = self
             .known
@@ -261,7 +259,7 @@ impl Keeper {
                 Definition::Usable(watched) => Some((watched.kind.clone(), watched.clone())),
             })
             .collect();
-        // One that is only being read again keeps its watch.
+        // Keep watches running while a CRD is being fetched again.
         let unsettled = self
             .known
             .values()
@@ -279,7 +277,7 @@ impl Keeper {
             if let Some((_, task)) = self.running.remove(&kind) {
                 task.abort();
                 let _ = task.await;
-                tracing::info!(?kind, "not installed any more: its watch has ended");
+                tracing::info!(?kind, "CRD was removed; stopped its watch");
             }
         }
         let kinds = wanted.keys().chain(self.running.keys());
@@ -327,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn any_kind_of_a_strategy_group_concerns_us_and_other_kinds_of_other_groups_do_not() {
+    fn only_known_kinds_and_strategy_groups_are_relevant() {
         let of = |name| interest(name, &groups());
         assert_eq!(
             of("rabbitmqs.strategy.backups.cozystack.io"),
@@ -346,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_definition_is_usable_when_it_is_established_and_serves_our_version() {
+    fn crd_is_usable_when_established_and_serving_expected_version() {
         let fixed = Interest::Fixed(Kind::VeleroBackup, "v1");
         let served = json!([{ "name": "v1", "served": true, "storage": true }]);
         let other = json!([{ "name": "v2", "served": true, "storage": true }]);

@@ -1,10 +1,9 @@
-//! The installation marker: it tells a first start from a lost ledger (`docs/design.md` 4.1).
+//! Detects lost Artifact objects by keeping their count in the `holdfast-ledger` ConfigMap (`docs/design.md`
+//! 4.1).
 //!
-//! **Promises.** When the marker says that there were records and there is none, or that there were more that stand for
-//! something in storage, that is said loudly: what Backups that are gone left behind is not known any more, and is
-//! charged to nobody. The Backups that live are recorded anew.
-//!
-//! **Assumes.** The marker is in the operator's namespace, the records are not: whoever loses the one keeps the other.
+//! If a new leader finds fewer Artifacts than the ConfigMap records, it emits a Warning event and a metric.
+//! Existing Backups are recorded again, but the data of deleted Backups no longer counts against any quota.
+//! The ConfigMap is namespaced and Artifacts are cluster-scoped, so they are unlikely to be lost together.
 
 use super::Account;
 use crate::context::Error;
@@ -15,21 +14,21 @@ use kube::runtime::events::EventType;
 use serde_json::json;
 
 const RECORDS: &str = "records";
-/// Those of them that stand for something in storage.
+/// The key for the record count excluding running backups.
 const ARTIFACTS: &str = "artifacts";
 const REBUILT_AT: &str = "ledgerRebuiltAt";
 
-/// How many records there are.
+/// Number of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counted {
-    /// All of them.
+    /// Total number of records.
     pub records: u64,
-    /// Those that stand for something in storage; `None`: an older version did not note it.
+    /// Records excluding running backups; `None` in markers written by an older version.
     pub artifacts: Option<u64>,
 }
 
 impl Counted {
-    /// As the ledger has them.
+    /// The ledger's current counts.
     #[must_use]
     pub fn of(account: &Account) -> Self {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
@@ -39,8 +38,8 @@ impl Counted {
         })
     }
 
-    /// Whether what is noted has to be put right at once: whether there is any record is what the marker is for, and
-    /// one that was removed rightly must not be missed later.
+    /// Whether the marker must be updated immediately: the ledger became empty or non-empty, or a legitimate
+    /// removal could later be mistaken for a loss.
     #[must_use]
     pub fn is_urgent(self, noted: Option<Self>) -> bool {
         noted.is_none_or(|noted| {
@@ -49,21 +48,21 @@ impl Counted {
     }
 }
 
-/// What was found at the first look of a term.
+/// The result of comparing the marker with the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found {
-    /// There never was a ledger.
+    /// No marker exists.
     FirstStart,
-    /// It is as it was left.
+    /// No record is missing.
     Known,
-    /// Some of its records are gone.
+    /// Some records are missing.
     Fewer {
-        /// How many.
+        /// Number of missing records.
         missing: u64,
     },
-    /// It had records, and has none.
+    /// All records are missing.
     Lost {
-        /// How many it had when they were last counted.
+        /// The last stored record count.
         records: u64,
     },
 }
@@ -92,10 +91,7 @@ fn api(account: &Account) -> Api<ConfigMap> {
     Api::namespaced(account.client.clone(), &account.settings.namespace)
 }
 
-/// Compares the marker with the records, before any is written.
-///
-/// # Errors
-/// [`Error`] when the marker cannot be read or written: then nothing is decided yet.
+/// Compares the marker with the ledger and reports losses. Must succeed before any record is written.
 pub async fn compare(account: &Account) -> Result<Found, Error> {
     let marker = api(account).get_opt(names::LEDGER_MARKER).await?;
     let counted = marker.as_ref().map(|marker| {
@@ -112,10 +108,10 @@ pub async fn compare(account: &Account) -> Result<Found, Error> {
         Found::FirstStart | Found::Known => {}
         Found::Fewer { missing } => {
             let note = format!(
-                "{missing} records of the ledger were deleted while nobody led (one that was removed rightly in the \
-                 seconds before the last leader ended may be among them). What Backups that exist stand for is recorded \
-                 anew; what deleted Backups left in storage is charged to nobody until a listing of the store finds it. \
-                 Look in the audit log for who deletes artifacts"
+                "{missing} Artifact objects were deleted while Holdfast had no leader, so backup \
+                 quota usage may be too low. Existing Backups are counted again, but data left by \
+                 deleted Backups is not. Check the audit log for deletions of artifacts; routine \
+                 cleanup just before the last leader stopped can also cause this warning"
             );
             account.metrics.quota.missing(missing);
             say(account, uid, "RecordsMissing", &note).await;
@@ -123,8 +119,9 @@ pub async fn compare(account: &Account) -> Result<Found, Error> {
         }
         Found::Lost { records } => {
             let note = format!(
-                "the records of the ledger are gone: there were {records}. The Backups that exist are recorded anew; what \
-                 deleted Backups left in storage is charged to nobody until a listing of the store finds it"
+                "All {records} Artifact objects were lost, so backup quota usage may be too low. \
+                 Existing Backups are counted again, but data left by deleted Backups is not. Check \
+                 the audit log for deletions of artifacts or their CRD"
             );
             account.metrics.quota.rebuilt();
             say(account, uid, "LedgerRebuilt", &note).await;
@@ -151,10 +148,7 @@ async fn say(account: &Account, uid: Option<String>, reason: &str, note: &str) {
         .await;
 }
 
-/// Notes how many records there are.
-///
-/// # Errors
-/// [`Error`].
+/// Stores the record counts in the marker.
 pub async fn note_counted(account: &Account, counted: Counted) -> Result<(), Error> {
     let artifacts = counted.artifacts.unwrap_or_default().to_string();
     write(
@@ -204,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_ledger_that_had_records_can_be_lost() {
+    fn only_non_empty_ledger_can_be_lost() {
         assert_eq!(judge(None, counted(0, 0)), Found::FirstStart);
         assert_eq!(judge(None, counted(5, 5)), Found::FirstStart);
         assert_eq!(judge(Some(counted(0, 0)), counted(0, 0)), Found::Known);
@@ -215,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn records_of_storage_that_are_missing_are_told_and_runs_that_ended_are_not() {
+    fn missing_artifacts_are_reported_but_finished_runs_are_not() {
         assert_eq!(
             judge(Some(counted(7, 7)), counted(3, 3)),
             Found::Fewer { missing: 4 }
@@ -237,12 +231,12 @@ mod tests {
         assert_eq!(
             judge(Some(older), counted(3, 3)),
             Found::Known,
-            "an older version noted no more"
+            "an older marker has no artifact count"
         );
     }
 
     #[test]
-    fn what_was_removed_rightly_is_noted_at_once() {
+    fn legitimate_removal_updates_marker_immediately() {
         assert!(counted(3, 3).is_urgent(None));
         assert!(counted(3, 2).is_urgent(Some(counted(3, 3))));
         assert!(counted(1, 0).is_urgent(Some(counted(0, 0))));

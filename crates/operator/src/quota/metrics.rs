@@ -1,9 +1,7 @@
-//! What is counted of backup storage, under names that dashboards and alerts use.
+//! Prometheus metrics for backup storage usage, limits and admission.
 //!
-//! **Promises.** Figures of a namespace are set together and go together, when the namespace has neither a record nor
-//! a limit any more. Nothing is labelled with the name of a single Backup.
-//!
-//! **Assumes.** Figures are the leader's to say; a replica that stops leading takes them back ([`QuotaMetrics::clear`]).
+//! A namespace's gauges are removed when it has neither usage nor a limit. No label names an individual
+//! Backup. Only the leader exports usage; a replica that loses leadership calls [`QuotaMetrics::clear`].
 
 use holdfast_core::quota::Record;
 use holdfast_core::quota::RemoveReason;
@@ -47,7 +45,7 @@ struct ByTransition {
 
 type PerNamespace = Family<ByNamespace, Gauge>;
 
-/// Every figure of Account.
+/// The `cozystack_backup_quota_*` metrics.
 #[derive(Debug, Default)]
 pub struct QuotaMetrics {
     attributed: PerNamespace,
@@ -79,7 +77,7 @@ pub struct QuotaMetrics {
     reservations: Gauge,
 }
 
-/// How long the gate took for an answer, inside the operator.
+/// The latency of the webhook handler.
 #[derive(Debug)]
 struct AnswerSeconds(Histogram);
 
@@ -94,62 +92,70 @@ impl Default for AnswerSeconds {
 /// The smallest limits of a namespace's quotas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Limits {
-    /// Bytes.
+    /// The size limit in bytes.
     pub size: Option<i64>,
-    /// Things.
+    /// The limit on the number of artifacts.
     pub count: Option<i64>,
 }
 
 impl QuotaMetrics {
-    /// Registers every figure.
+    /// Registers all metrics.
     pub fn register(&self, r: &mut Registry) {
         let per_namespace = [
             (
                 "attributed_bytes",
-                "Bytes to which Backups refer",
+                "Stored bytes referenced by existing Backups",
                 &self.attributed,
             ),
             (
                 "retained_bytes",
-                "Bytes charged to which no Backup refers any more, pending purge included",
+                "Bytes counted against quota that no Backup references, including pending deletions",
                 &self.retained,
             ),
             (
                 "pending_purge_bytes",
-                "Bytes whose deletion was asked for and is not proven",
+                "Bytes whose deletion was requested but is not yet confirmed by the backup driver",
                 &self.pending_purge,
             ),
             (
                 "written_off_bytes",
-                "Bytes that an administrator wrote off, not charged",
+                "Bytes that an administrator excluded from quota",
                 &self.written_off,
             ),
             (
                 "unaccounted_bytes",
-                "Bytes in the stores that no record explains, not charged",
+                "Stored bytes that belong to no known backup and are not counted against quota",
                 &self.unaccounted,
             ),
-            ("used_bytes", "Bytes charged, as published", &self.used_bytes),
+            (
+                "used_bytes",
+                "Bytes counted against the backup quota",
+                &self.used_bytes,
+            ),
             (
                 "used_artifacts",
-                "Things in storage that are charged",
+                "Stored backups counted against the backup quota",
                 &self.used_count,
             ),
             (
                 "unreported_artifacts",
-                "Things charged whose size nobody knows",
+                "Stored backups of unknown size counted against the backup quota",
                 &self.unreported,
             ),
-            ("in_flight", "Runs under way", &self.in_flight),
-            ("limit_bytes", "The smallest limit of bytes", &self.limit_bytes),
+            ("in_flight", "Backups in progress", &self.in_flight),
+            (
+                "limit_bytes",
+                "Lowest backup size limit among the namespace's ResourceQuotas",
+                &self.limit_bytes,
+            ),
             (
                 "limit_artifacts",
-                "The smallest limit of things in storage",
+                "Lowest backup count limit among the namespace's ResourceQuotas",
                 &self.limit_count,
             ),
             (
                 "stranded_bytes",
-                "Bytes of namespaces that are gone and nobody is charged with, by their name",
+                "Backup bytes of a deleted namespace that has no parent tenant to charge",
                 &self.stranded,
             ),
         ];
@@ -158,93 +164,93 @@ impl QuotaMetrics {
         }
         r.register(
             "cozystack_backup_quota_writes",
-            "Figures written to ResourceQuotas, by why",
+            "Updates of backup usage in ResourceQuota status, by reason",
             self.writes.clone(),
         );
         r.register(
             "cozystack_backup_quota_write_refused",
-            "1 while somebody forbids that figures are written to the quota",
+            "1 while the API server denies updates of the ResourceQuota's status",
             self.refused.clone(),
         );
         r.register(
             "cozystack_backup_quota_misspelt_keys",
-            "Keys of the quota that do not do what they look like, by why",
+            "Misconfigured backup keys in the ResourceQuota, by reason",
             self.misspelt.clone(),
         );
         r.register(
             "cozystack_backup_quota_transitions",
-            "Records that came into a state, by why",
+            "Artifact state transitions, by new state and reason",
             self.transitions.clone(),
         );
         r.register(
             "cozystack_backup_quota_records",
-            "Records of the ledger",
+            "Number of Artifact objects",
             self.records.clone(),
         );
         r.register(
             "cozystack_backup_quota_ledger_behind",
-            "Objects that were seen and are not in the ledger yet",
+            "Observed changes not yet written to Artifact objects",
             self.behind.clone(),
         );
         r.register(
             "cozystack_backup_quota_ledger_complete",
-            "1 when every list has been added up",
+            "1 when the initial quota sync is complete and all watches are healthy",
             self.complete.clone(),
         );
         r.register(
             "cozystack_backup_quota_ledger_rebuilt",
-            "Times the records were found to be lost and were made again from the Backups that live",
+            "Times all Artifact objects were lost and rebuilt from existing Backups",
             self.rebuilt.clone(),
         );
         r.register(
             "cozystack_backup_quota_records_removed",
-            "Records that went, by reason: how runs ended, and what was forgotten",
+            "Artifact objects deleted by the operator, by reason",
             self.removed.clone(),
         );
         r.register(
             "cozystack_backup_quota_records_missing",
-            "Records that were noted and that were not there when an operator began to lead",
+            "Artifact objects found missing when a replica became leader",
             self.missing.clone(),
         );
         r.register(
             "cozystack_backup_quota_records_restored",
-            "Records that somebody else deleted and that were written again",
+            "Artifact objects recreated after another client deleted them",
             self.restored.clone(),
         );
         r.register(
             "cozystack_backup_quota_bad_declarations",
-            "Strategies whose declaration of capabilities cannot be read",
+            "Backup strategies with an invalid capabilities annotation",
             self.bad_declarations.clone(),
         );
         r.register(
             "cozystack_backup_quota_admissions",
-            "Answers of the gate, by the decision's one word",
+            "Decisions of the quota admission webhook, by reason",
             self.answers.clone(),
         );
         r.register(
             "cozystack_backup_quota_admission_seconds",
-            "How long an answer of the gate took inside the operator",
+            "Time the quota admission webhook spent handling a request",
             self.answer_seconds.0.clone(),
         );
         r.register(
             "cozystack_backup_quota_reservations",
-            "BackupJobs that were admitted and have no record yet",
+            "Admitted BackupJobs that have no Artifact object yet",
             self.reservations.clone(),
         );
     }
 
-    /// The gate answered.
+    /// Records an admission decision.
     pub fn answered(&self, reason: &'static str, took: Duration) {
         self.answers.get_or_create(&ByReason { reason }).inc();
         self.answer_seconds.0.observe(took.as_secs_f64());
     }
 
-    /// How many BackupJobs are reserved.
+    /// Sets the number of reservations.
     pub fn reserved(&self, reservations: usize) {
         self.reservations.set(figure(reservations));
     }
 
-    /// What a namespace is charged with and limited to.
+    /// Sets a namespace's usage and limit gauges.
     pub fn figures(&self, namespace: &str, published: &Published, limits: Limits) {
         let at = ByNamespace {
             namespace: namespace.to_owned(),
@@ -274,7 +280,7 @@ impl QuotaMetrics {
         }
     }
 
-    /// The namespace has neither a record nor a limit any more.
+    /// Removes a namespace's gauges.
     pub fn forget(&self, namespace: &str) {
         let at = ByNamespace {
             namespace: namespace.to_owned(),
@@ -301,7 +307,7 @@ impl QuotaMetrics {
         ]
     }
 
-    /// Bytes of a namespace that is gone and that nobody is charged with; `None`: there are none.
+    /// Sets the uninherited bytes of a deleted namespace; `None` removes the series.
     pub fn stranded(&self, namespace: &str, bytes: Option<i64>) {
         let at = ByNamespace {
             namespace: namespace.to_owned(),
@@ -312,13 +318,13 @@ impl QuotaMetrics {
         }
     }
 
-    /// A quota was written.
+    /// Counts a ResourceQuota status update.
     pub fn written(&self, reason: WriteReason) {
         let reason = reason.as_str();
         self.writes.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// Whether somebody forbids that a quota is written; `None`: it is gone.
+    /// Sets whether status updates of a quota are denied; `None` removes the series.
     pub fn refused(&self, namespace: &str, quota: &str, refused: Option<bool>) {
         let at = ByQuota {
             namespace: namespace.to_owned(),
@@ -330,7 +336,7 @@ impl QuotaMetrics {
         }
     }
 
-    /// A key of a quota that does not do what it looks like appeared or went.
+    /// Sets the number of misconfigured keys in a quota; zero removes the series.
     pub fn misspelt(&self, namespace: &str, quota: &str, reason: WarningReason, keys: usize) {
         let at = ByQuotaAndReason {
             namespace: namespace.to_owned(),
@@ -344,7 +350,7 @@ impl QuotaMetrics {
         }
     }
 
-    /// A record was written in a state that it was not in before.
+    /// Counts a record's state transition.
     pub fn transition(&self, record: &Record) {
         self.transitions
             .get_or_create(&ByTransition {
@@ -354,40 +360,40 @@ impl QuotaMetrics {
             .inc();
     }
 
-    /// A record went, for this reason.
+    /// Counts a deleted record.
     pub fn removed(&self, reason: RemoveReason) {
         let reason = reason.as_str();
         self.removed.get_or_create(&ByReason { reason }).inc();
     }
 
-    /// How the ledger stands.
+    /// Sets the ledger's size, backlog and sync gauges.
     pub fn ledger(&self, records: usize, behind: usize, complete: bool) {
         self.records.set(figure(records));
         self.behind.set(figure(behind));
         self.complete.set(i64::from(complete));
     }
 
-    /// The records were lost.
+    /// Counts a complete loss of the ledger.
     pub fn rebuilt(&self) {
         self.rebuilt.inc();
     }
 
-    /// Some records were deleted while nobody led.
+    /// Counts records found missing at the start of a term.
     pub fn missing(&self, records: u64) {
         self.missing.inc_by(records);
     }
 
-    /// A record that somebody else deleted was written again.
+    /// Counts a record recreated after an external deletion.
     pub fn restored(&self) {
         self.restored.inc();
     }
 
-    /// Strategies whose declaration cannot be read.
+    /// Strategies with an invalid capabilities annotation.
     pub fn bad_declarations(&self, strategies: usize) {
         self.bad_declarations.set(figure(strategies));
     }
 
-    /// This replica does not lead any more: what it said is another's to say.
+    /// Removes the leader-only series.
     pub fn clear(&self) {
         for family in self.per_namespace() {
             family.clear();

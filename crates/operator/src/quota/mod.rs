@@ -1,11 +1,14 @@
-//! Account: what backups occupy, in a ledger that deleting objects cannot game (`docs/design.md` section 4).
+//! Backup storage quota: tracks how much each namespace stores and enforces ResourceQuota limits on it.
 //!
-//! **Promises.** Data goes one way: [`watch`] shows objects to the [`cache`] and records to the [`book`]; [`ledger`]
-//! decides with `holdfast_core::quota` and writes records; [`publish`] writes what they add up to into ResourceQuotas.
-//! Only the leader writes. Nothing is published, and [`Account::knowledge`] tells the gate that nothing is known,
-//! until every list has been added up once. Switched off, nothing of this is started.
+//! Usage comes from the ledger, a set of cluster-scoped Artifact objects that outlive the Backups they
+//! describe (`docs/design.md` section 4).
 //!
-//! **Assumes.** One process leads at a time; a write that another leader overtook is refused by its version.
+//! - [`watch`] feeds the [`cache`].
+//! - [`ledger`] maintains the Artifacts, and [`enumerate`] corrects them from bucket listings.
+//! - [`publisher`] writes usage into ResourceQuota status.
+//! - [`gate`] rejects BackupJobs that exceed a limit.
+//!
+//! Only the leader writes. Usage is unknown, and is not published, until the initial sync completes.
 
 pub mod book;
 pub mod cache;
@@ -40,46 +43,46 @@ use settings::AccountSettings;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The names of the two dimensions.
+/// The ResourceQuota keys of the two backup limits.
 pub const DIMENSIONS: Dimensions<'static> = Dimensions {
     size: names::QUOTA_SIZE,
     count: names::QUOTA_COUNT,
 };
 
-/// What every part of Account is handed.
+/// State shared by the quota controllers.
 pub struct Account {
-    /// Client with the operator's rights.
+    /// The operator's Kubernetes client.
     pub client: kube::Client,
-    /// What it was told.
+    /// Startup configuration.
     pub settings: AccountSettings,
-    /// What time it is.
+    /// The wall clock.
     pub clock: Clock,
     /// Whether this process may write.
     pub leadership: Leadership,
-    /// Tells people what happened.
+    /// The Kubernetes event recorder.
     pub events: Events,
-    /// Tells machines how much happened.
+    /// Prometheus metrics.
     pub metrics: Arc<Metrics>,
-    /// What is observed.
+    /// The watch cache.
     pub cache: Arc<Cache>,
-    /// Whether the watches still tell what happens.
+    /// Detects stalled watches.
     pub pulse: Arc<Pulse>,
-    /// The ledger.
+    /// The cached ledger.
     pub book: Book,
-    /// What was seen and is not in the ledger yet.
+    /// Observed changes that await a ledger write.
     pub arrears: Arrears,
-    /// Objects and records that have to be looked at.
+    /// The ledger controller's work queue.
     pub items: Arc<Queue<Item>>,
-    /// Namespaces whose quotas have to be looked at.
+    /// The publisher's work queue.
     pub namespaces: Arc<Queue<String>>,
-    /// What was published, to whom not, and what was warned of.
+    /// The publisher's in-memory state.
     desk: Mutex<publish::Desk>,
-    /// Bytes that no record explains, by namespace, as listings of stores found them.
+    /// Stored bytes that match no record, from bucket listings.
     unaccounted: Mutex<Unaccounted>,
 }
 
 impl Account {
-    /// Nothing is watched until [`start`].
+    /// Creates the context. Call [`start`] to run the watches and workers.
     #[must_use]
     pub fn new(
         client: kube::Client,
@@ -107,15 +110,15 @@ impl Account {
         })
     }
 
-    /// Applies one observation and queues what it concerns.
+    /// Applies a watch event and queues the affected items.
     pub fn observe(&self, change: Change) {
-        // A standby looks at everything when it takes over.
+        // A standby replica resyncs everything when it becomes leader.
         if !self.leadership.is_leader() {
             self.cache.apply(change);
             self.cache.forget_all_begun();
             return;
         }
-        // A job that is seen and not owed is in the ledger: there is no moment in between.
+        // Add to the backlog first: the webhook treats a cached job that is not in the backlog as recorded.
         if let Change::Set(Observed::Job(view)) = &change
             && !self.cache.has_job(&view.uid)
         {
@@ -159,7 +162,7 @@ impl Account {
         }
     }
 
-    /// Queues something that the ledger does not have yet.
+    /// Adds an item to the backlog and the work queue.
     fn owe(&self, item: Item) {
         self.arrears.owe(&item, self.namespace_of(&item));
         self.items.add(item);
@@ -193,12 +196,12 @@ impl Account {
         }
     }
 
-    /// The figures of a namespace may be others now: its quotas are looked at when the window ends.
+    /// Queues a debounced update of the namespace's ResourceQuotas.
     pub fn touch(&self, namespace: String) {
         self.namespaces.add_after(namespace, self.settings.debounce);
     }
 
-    /// The same for whoever is charged with what the namespace leaves behind.
+    /// Also queues the ancestor that inherits the namespace's usage.
     fn touch_family(&self, namespace: &str) {
         let live = self.cache.namespaces();
         if let Some(heir) = holdfast_core::quota::tenancy::nearest_living_ancestor(namespace, &live) {
@@ -219,41 +222,41 @@ impl Account {
             }
         }
         for name in touched.lost {
-            tracing::warn!(name, "somebody else deleted a record; it is written again");
+            tracing::warn!(name, "another client deleted an Artifact; recreating it");
             self.owe(Item::Record(name.into()));
         }
     }
 
-    /// The list of records begins.
+    /// Marks the start of an Artifact relist.
     pub fn records_list_begins(&self) {
         self.book.list_begins();
     }
 
-    /// The list of records ended.
+    /// Marks the end of an Artifact relist.
     pub fn records_list_ends(&self) {
         let touched = self.book.list_ends(self.leadership.is_leader());
         self.touched(touched);
     }
 
-    /// A record's object was seen.
+    /// Handles an added or modified Artifact.
     pub fn record_seen(&self, artifact: &Artifact) {
         let touched = self.book.seen(artifact);
         self.touched(touched);
     }
 
-    /// A record's object was deleted.
+    /// Handles a deleted Artifact.
     pub fn record_gone(&self, artifact: &Artifact) {
         let touched = self.book.deleted(artifact, self.leadership.is_leader());
         self.touched(touched);
     }
 
-    /// Bytes that no record explains, as a listing of a store found them.
+    /// Replaces the unaccounted bytes and queues the affected namespaces.
     pub fn set_unaccounted(&self, all: Unaccounted) {
         let before = {
             let mut known = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *known, all.clone())
         };
-        // One that is named no more, or again, is told another way too.
+        // A namespace in neither report can still change between zero and unknown.
         let quotas = self.cache.namespaces_with_quotas();
         let named = before.namespaces().chain(all.namespaces()).map(str::to_owned);
         let all_of_them: BTreeSet<String> = named.chain(quotas).collect();
@@ -267,15 +270,15 @@ impl Account {
         known.of_namespace(namespace)
     }
 
-    /// Kinds that a figure rests on and whose watch is silent: refused, failing, or dead.
+    /// The kinds that affect usage and whose watch has stalled.
     #[must_use]
     pub fn silent_kinds(&self) -> Vec<Kind> {
         let watched = Kind::FIXED.into_iter().filter(|kind| self.cache.is_synced(kind));
         watched.filter(|kind| self.pulse.is_silent(kind)).collect()
     }
 
-    /// How far the figures of a namespace can be trusted: a ledger that is not complete knows nothing; one whose
-    /// watches are silent, or with old arrears in this namespace, is stale.
+    /// Whether a namespace's usage is current, not yet synced, or stale because of a stalled watch or an old
+    /// backlog.
     #[must_use]
     pub fn knowledge(&self, namespace: &str, figures: Figures) -> Knowledge {
         if !self.cache.is_complete() || !self.arrears.is_added_up(namespace) {
@@ -287,7 +290,7 @@ impl Account {
         Knowledge::Current(figures)
     }
 
-    /// What a namespace is charged with.
+    /// A namespace's charged usage, including inherited usage.
     #[must_use]
     pub fn figures(&self, namespace: &str) -> Figures {
         self.published(namespace).charged()

@@ -1,7 +1,7 @@
-//! The ledger and the quotas, as the gate asks them.
+//! Gives the admission webhook a consistent view of a namespace's backup usage, running backups and limits.
 //!
-//! **Promises.** What is used and what is under way are of one moment: read under one lock. A BackupJob counts as
-//! recorded only after everything that was seen of it is in the ledger.
+//! Usage and running backups are read under one lock. A BackupJob counts as recorded only once it has an
+//! Artifact object or has been fully reconciled.
 
 use super::Account;
 use super::cache::Kind;

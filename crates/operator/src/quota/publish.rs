@@ -1,11 +1,8 @@
-//! The publisher: what a namespace is charged with, in every quota that has a limit for it (`docs/design.md` 4.3).
+//! Writes each namespace's backup usage into `status.used` of its ResourceQuotas (`docs/design.md` 4.3).
 //!
-//! **Promises.** `status.used` alone, by server-side apply as `holdfast-quota`, the full set of our keys in
-//! `spec.hard`; only when a value changes, at most once in a debounce window. A hand in the status is put right and
-//! told. A quota that somebody forbids to write is left alone for a while that grows, and says why. A namespace that
-//! is terminating gets nothing.
-//!
-//! **Assumes.** The namespace is added up; before that nothing is published.
+//! Updates use server-side apply as `holdfast-quota`, are debounced, and are sent only when a value changes.
+//! Edits by other clients are reverted, and denied writes are retried with backoff; both produce an event.
+//! Namespaces that are terminating or not yet synced are skipped.
 
 use super::cache::Change;
 use super::cache::views::QuotaView;
@@ -25,23 +22,23 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-/// First pause after a refusal; it doubles up to [`LONGEST_PAUSE`].
+/// Delay after the first denied write; doubles up to [`LONGEST_PAUSE`].
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
-/// Longest pause after refusals.
+/// Maximum delay after denied writes.
 const LONGEST_PAUSE: Duration = Duration::from_secs(30 * 60);
 
-/// What this process remembers of its publications. Nothing rests on it after a restart.
+/// The publisher's in-memory state, which is safe to lose on restart.
 #[derive(Default)]
 pub struct Desk {
-    /// What was published last, by UID of the quota.
+    /// The last published usage, by quota UID.
     published: HashMap<String, Published>,
-    /// Quotas that somebody forbids to write, by UID.
+    /// The backoff after denied writes, by quota UID.
     refused: HashMap<String, Refusal>,
-    /// Keys that were warned of, by UID of the quota.
+    /// Keys already warned about, by quota UID.
     warned: HashMap<String, BTreeSet<(WarningReason, String)>>,
-    /// Quotas that metrics know, by namespace.
+    /// UID and name of the quotas with metric series, by namespace.
     quotas: HashMap<String, BTreeMap<String, String>>,
-    /// Namespaces that metrics know as stranded.
+    /// Namespaces with a stranded-bytes series.
     stranded: BTreeSet<String>,
 }
 
@@ -49,7 +46,7 @@ pub struct Desk {
 struct Refusal {
     until: Instant,
     times: u32,
-    /// Limits when it was refused: with others it is tried at once.
+    /// The limits at the time of the denial. Changing them ends the backoff.
     hard: BTreeMap<String, String>,
 }
 
@@ -58,7 +55,7 @@ impl Account {
         self.desk.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is published of a namespace.
+    /// The usage reported for a namespace.
     #[must_use]
     pub fn published(&self, namespace: &str) -> Published {
         let live = self.cache.namespaces();
@@ -72,14 +69,14 @@ impl Account {
         }
     }
 
-    /// Another process leads: what was said is its to say.
+    /// Clears the publisher's state and metrics after leadership is lost.
     pub fn leave_desk(&self) {
         *self.desk() = Desk::default();
         self.metrics.quota.clear();
     }
 }
 
-/// What a namespace is charged with for others that are gone.
+/// The usage that a namespace inherits from its deleted descendants.
 pub(super) fn stranded(ledger: &Ledger, live: &BTreeSet<String>, heir: &str) -> Figures {
     let gone = ledger.namespaces().filter(|namespace| !live.contains(*namespace));
     gone.filter(|namespace| tenancy::nearest_living_ancestor(namespace, live) == Some(heir))
@@ -88,13 +85,10 @@ pub(super) fn stranded(ledger: &Ledger, live: &BTreeSet<String>, heir: &str) -> 
         })
 }
 
-/// One pass over the quotas of a namespace.
-///
-/// # Errors
-/// [`Error`].
+/// Reconciles the ResourceQuotas of a namespace.
 pub async fn reconcile(account: &Account, namespace: &str) -> Result<Next, Error> {
     if !account.cache.is_complete() || !account.arrears.is_added_up(namespace) {
-        // The end of the first look brings it back.
+        // The namespace is requeued when its initial sync completes.
         return Ok(Next::Settled);
     }
     let Some(view) = account.cache.namespace(namespace) else {
@@ -148,7 +142,7 @@ fn sooner(next: Next, wait: Duration) -> Next {
     }
 }
 
-/// How long a quota is left alone still.
+/// The remaining backoff of a quota.
 fn paused(account: &Account, view: &QuotaView) -> Option<Duration> {
     let desk = account.desk();
     let refusal = desk.refused.get(&view.uid)?;
@@ -167,7 +161,7 @@ async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(),
         "metadata": {
             "name": write.quota,
             "namespace": view.namespace,
-            // One that was made again under the same name is another quota: a conflict, and the next pass sees it.
+            // The UID makes the write conflict if the quota was recreated.
             "uid": view.uid,
             "annotations": { names::BREAKDOWN: write.breakdown },
         },
@@ -181,7 +175,7 @@ async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(),
         .patch_status(&write.quota, &params, &Patch::Apply(&patch))
         .await?;
     account.metrics.quota.written(write.reason);
-    // The watch brings it later; until then it must not look as if somebody had changed it.
+    // Cache the response, so that the old value is not mistaken for drift before the watch catches up.
     account.observe(Change::Set(wire::quota(answer)));
     let before = account.desk().refused.remove(&view.uid);
     if before.is_some() {
@@ -194,7 +188,7 @@ async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(),
             view,
             EventType::Normal,
             "FigurePublished",
-            "figures can be written again",
+            "Holdfast can update the backup usage in this ResourceQuota again",
         )
         .await;
     }
@@ -206,10 +200,13 @@ async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(),
                 .iter()
                 .filter_map(|(key, value)| {
                     let found = there.get(key).filter(|found| !amount::same(found, value))?;
-                    Some(format!("{key} was {found} and is {value} again"))
+                    Some(format!("{key} was reset from {found} to {value}"))
                 })
                 .collect();
-            let note = format!("somebody changed what Holdfast publishes: {}", found.join(", "));
+            let note = format!(
+                "another client changed the backup usage in status.used: {}",
+                found.join(", ")
+            );
             tracing::warn!(namespace = view.namespace, quota = write.quota, "{note}");
             tell_quota(account, view, EventType::Warning, "FigureDrifted", &note).await;
         }
@@ -218,7 +215,7 @@ async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(),
     Ok(())
 }
 
-/// Gone, or another quota of the same name: its own event brings it back.
+/// Whether the quota was deleted or recreated, in which case a watch event requeues it.
 fn is_final(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 404 || status.code == 409)
 }
@@ -227,7 +224,7 @@ fn is_forbidden(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.code == 403 || status.code == 422)
 }
 
-/// Notes that a quota cannot be written; answers how long it is left alone.
+/// Records a denied write and returns the backoff.
 async fn refused(account: &Account, view: &QuotaView, error: &kube::Error) -> Duration {
     let (pause, first) = {
         let mut desk = account.desk();
@@ -244,9 +241,9 @@ async fn refused(account: &Account, view: &QuotaView, error: &kube::Error) -> Du
     let name = &view.quota.name;
     account.metrics.quota.refused(&view.namespace, name, Some(true));
     if first {
-        tracing::warn!(namespace = view.namespace, quota = name, %error, "figures may not be written; left alone for a while");
+        tracing::warn!(namespace = view.namespace, quota = name, %error, "ResourceQuota status update was denied; retrying with backoff");
         let note = format!(
-            "the figures of backups cannot be written here, so what `kubectl describe quota` shows of them is old: \
+            "Cannot update the backup usage in this ResourceQuota, so status.used is out of date: \
              {error}. Allow Holdfast to patch resourcequotas/status."
         );
         tell_quota(account, view, EventType::Warning, "FigureRefused", &note).await;
@@ -270,7 +267,7 @@ async fn tell_quota(account: &Account, view: &QuotaView, kind: EventType, reason
         .await;
 }
 
-/// Warns of keys that do not do what they look like, once each.
+/// Emits one Warning event per misconfigured key.
 async fn warn(account: &Account, namespace: &str, views: &[Arc<QuotaView>]) {
     for view in views {
         let warnings = publish::warnings(DIMENSIONS, &view.quota);
@@ -311,7 +308,7 @@ async fn warn(account: &Account, namespace: &str, views: &[Arc<QuotaView>]) {
     }
 }
 
-/// Sets or takes back the metrics of a namespace that exists.
+/// Updates the metrics of an existing namespace.
 fn tell(account: &Account, namespace: &str, views: &[Arc<QuotaView>], published: &Published) {
     forget_quotas(account, namespace, views);
     if account.desk().stranded.remove(namespace) {
@@ -338,7 +335,7 @@ fn limit(views: &[Arc<QuotaView>], key: &str) -> Option<i64> {
         .min()
 }
 
-/// What is remembered of quotas that are gone goes.
+/// Drops the state and metrics of deleted quotas.
 fn forget_quotas(account: &Account, namespace: &str, views: &[Arc<QuotaView>]) {
     let now: BTreeMap<String, String> = views
         .iter()
@@ -357,7 +354,7 @@ fn forget_quotas(account: &Account, namespace: &str, views: &[Arc<QuotaView>]) {
         desk.refused.remove(&uid);
         desk.published.remove(&uid);
         let warned = desk.warned.remove(&uid).unwrap_or_default();
-        // Another quota of the same name says its own.
+        // A recreated quota sets its own series.
         account.metrics.quota.refused(namespace, &name, None);
         for (reason, _) in warned {
             account.metrics.quota.misspelt(namespace, &name, reason, 0);
@@ -365,7 +362,7 @@ fn forget_quotas(account: &Account, namespace: &str, views: &[Arc<QuotaView>]) {
     }
 }
 
-/// The namespace does not exist: what it leaves behind is its heir's, or nobody's.
+/// Updates the metrics of a deleted namespace, whose usage is inherited or stranded.
 fn gone(account: &Account, namespace: &str) {
     forget_quotas(account, namespace, &[]);
     account.metrics.quota.forget(namespace);

@@ -1,8 +1,7 @@
-//! When each watch last told something.
+//! Records when each Kubernetes watch last received data, so that quota admission can detect a stale cache.
 //!
-//! **Promises.** What counts is what the API server sent: the end of a list, an accepted watch, and everything that
-//! comes through one, bookmarks included, which nobody else gets to see. While a list is under way nothing counts until
-//! it has ended: what happened before it began is only known then.
+//! A completed list, an accepted watch request and every watch frame, including bookmarks, count as activity.
+//! During a relist nothing counts until the list completes.
 
 use super::cache::Kind;
 use axum::body::Bytes;
@@ -20,11 +19,11 @@ use tokio::time::Instant;
 #[derive(Debug, Clone, Copy, Default)]
 struct Beat {
     told: Option<Instant>,
-    /// When the list under way began.
+    /// When the current relist started.
     listing: Option<Instant>,
 }
 
-/// See the module.
+/// The last activity of each kind's watch.
 pub struct Pulse {
     beats: Mutex<HashMap<Kind, Beat>>,
     began: Instant,
@@ -44,12 +43,12 @@ impl Pulse {
         self.beats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A list of this kind begins.
+    /// Marks the start of a relist.
     pub fn list_begins(&self, kind: &Kind) {
         self.lock().entry(kind.clone()).or_default().listing = Some(Instant::now());
     }
 
-    /// It ended: what it told is as of its beginning.
+    /// Marks the end of a relist, whose data is as old as its start.
     pub fn list_ends(&self, kind: &Kind) {
         let mut beats = self.lock();
         let beat = beats.entry(kind.clone()).or_default();
@@ -58,7 +57,7 @@ impl Pulse {
         }
     }
 
-    /// The API server sent something on this kind's watch.
+    /// Records data received on a watch.
     fn tells(&self, kind: &Kind) {
         if let Some(beat) = self.lock().get_mut(kind)
             && beat.listing.is_none()
@@ -71,13 +70,13 @@ impl Pulse {
         self.lock().get(kind).and_then(|beat| beat.told)
     }
 
-    /// How long ago the watch of this kind last told something; `None`: never.
+    /// Time since the watch last received data; `None` if it never has.
     #[must_use]
     pub fn silent_for(&self, kind: &Kind) -> Option<Duration> {
         self.told(kind).map(|told| told.elapsed())
     }
 
-    /// Whether the watch of this kind has been silent for too long.
+    /// Whether the kind's watch has stalled.
     #[must_use]
     pub fn is_silent(&self, kind: &Kind) -> bool {
         let told = self
@@ -86,8 +85,8 @@ impl Pulse {
         is_silent(told, self.began.elapsed(), SILENCE)
     }
 
-    /// A client whose watches are those of this kind, and are noted. An answer that does not begin, and a list that
-    /// does not arrive, within one length is an error: a dead connection ends nothing by itself.
+    /// Wraps a client to record watch activity for `kind`. Lists and response headers get a timeout, because
+    /// a half-open connection would otherwise hang forever.
     #[must_use]
     pub fn listening(self: &Arc<Self>, client: &Client, kind: &Kind) -> Client {
         let (pulse, inner, kind) = (Arc::clone(self), client.clone(), kind.clone());
@@ -123,7 +122,7 @@ impl Pulse {
 }
 
 async fn in_time<T>(answer: impl Future<Output = kube::Result<T>>) -> kube::Result<T> {
-    let late = || format!("the API server did not answer within {} s", LENGTH.as_secs());
+    let late = || format!("the API server did not respond within {} s", LENGTH.as_secs());
     tokio::time::timeout(LENGTH, answer)
         .await
         .unwrap_or_else(|_| Err(kube::Error::Service(late().into())))

@@ -1,22 +1,21 @@
-//! What Account is told at start (`docs/design.md` 4.4: visibility and enforcement are two switches).
+//! Operator flags for backup storage quota. Accounting and enforcement are enabled separately.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Flags of Account, each also an environment variable.
+/// Quota flags, each also available as an environment variable.
 #[derive(Debug, Clone, clap::Args)]
 pub struct QuotaArgs {
-    /// Keeps the ledger of backup storage and publishes its figures in ResourceQuotas.
+    /// Track backup storage usage and publish it in ResourceQuota status.
     #[arg(long = "quota-accounting", env = "HOLDFAST_QUOTA_ACCOUNTING", default_value_t = false, action = clap::ArgAction::Set)]
     pub accounting: bool,
-    /// Refuses BackupJobs above the limits. Needs the accounting.
+    /// Reject BackupJobs that exceed a backup quota. Implies --quota-accounting.
     #[arg(long = "quota-enforcement", env = "HOLDFAST_QUOTA_ENFORCEMENT", default_value_t = false, action = clap::ArgAction::Set)]
     pub enforcement: bool,
-    /// Touches a Plan whose run was refused when room appears while its tick is still due: one annotation.
+    /// Annotate a Plan to retry its rejected backup if quota is freed shortly after the scheduled time.
     #[arg(long = "quota-touch-plans", env = "HOLDFAST_QUOTA_TOUCH_PLANS", default_value_t = true, action = clap::ArgAction::Set)]
     pub touch_plans: bool,
-    /// API groups of strategies besides `strategy.backups.cozystack.io`, whose objects may declare what their drivers
-    /// do; joined by commas.
+    /// Comma-separated API groups of backup strategies, in addition to `strategy.backups.cozystack.io`.
     #[arg(
         long = "quota-strategy-groups",
         env = "HOLDFAST_QUOTA_STRATEGY_GROUPS",
@@ -26,32 +25,32 @@ pub struct QuotaArgs {
 }
 
 impl QuotaArgs {
-    /// Whether anything of Account is on. With nothing on, nothing of it is watched or written.
+    /// Whether the quota controllers run at all.
     #[must_use]
     pub fn is_on(&self) -> bool {
         self.accounting || self.enforcement
     }
 }
 
-/// What the controllers of Account are told.
+/// Configuration of the quota controllers.
 #[derive(Debug, Clone)]
 pub struct AccountSettings {
     /// The operator's namespace.
     pub namespace: String,
     /// Name of this pod.
     pub pod_name: String,
-    /// Objects of one kind worked on at once.
+    /// Number of workers per queue.
     pub concurrency: usize,
-    /// Reads first lists as streams.
+    /// Whether initial lists use streaming.
     pub streaming_lists: bool,
-    /// Groups of strategies.
+    /// API groups of backup strategies.
     pub strategy_groups: BTreeSet<String>,
-    /// How long changes of a namespace's figures are collected before they are written.
+    /// How long usage changes are collected before a ResourceQuota is updated.
     pub debounce: Duration,
 }
 
 impl AccountSettings {
-    /// From what the operator is told.
+    /// Extracts the quota configuration from the operator's settings.
     #[must_use]
     pub fn of(settings: &crate::settings::Settings) -> Self {
         let own = [holdfast_api::names::STRATEGY_GROUP.to_owned()];

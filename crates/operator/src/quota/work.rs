@@ -1,7 +1,7 @@
-//! Starting Account, and its workers.
+//! Starts the watches, workers and periodic tasks of the quota controllers.
 //!
-//! **Promises.** Only the leader works. Every new term, and every time the lists have become complete, begins with a
-//! look at everything; until that is done nothing is published. Told to end, a worker finishes the pass it is in.
+//! Only the leader reconciles. Each leadership term and each completed cache sync triggers a full resync
+//! before usage is published. On shutdown, workers finish their current reconcile.
 
 use super::ledger::{self, first_look};
 use super::{Account, definitions, enumerate, marker, publish, watch};
@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// How often what only time ends is looked for.
+/// The interval between checks for timed-out records.
 const TICK: Duration = Duration::from_secs(5);
-/// How often records are compared with what exists, whatever events said.
+/// The interval between checks for missed Backup deletions.
 const COMPARE: Duration = Duration::from_secs(15);
-/// How often the marker is brought up to date.
+/// The interval between routine updates of the marker ConfigMap.
 const MARK: Duration = Duration::from_secs(60);
 
-/// Starts the watches and the workers of Account; they have ended when the set is empty.
+/// Starts all quota tasks. Join the returned set to wait for shutdown.
 #[must_use = "the Lease is released only after the workers have ended"]
 pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
     let mut set = JoinSet::new();
@@ -84,7 +84,7 @@ pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
     set
 }
 
-/// Looks at everything when this process has begun to lead and the lists are complete.
+/// Runs a full resync whenever this replica is the leader and the cache becomes complete.
 async fn look_first(account: Arc<Account>, end: CancellationToken) {
     let mut standing = account.leadership.changed();
     let mut complete = account.cache.completeness();
@@ -106,17 +106,18 @@ async fn look_first(account: Arc<Account>, end: CancellationToken) {
                         let began = Instant::now();
                         let owed = first_look(&account);
                         let records = account.book.read(|ledger| ledger.len());
-                        tracing::info!(?found, records, owed, took = ?began.elapsed(), "every list is added up");
+                        tracing::info!(?found, records, owed, took = ?began.elapsed(), "initial quota sync completed");
                         looked_in = Some(now);
                         failed = false;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "the marker of the ledger cannot be read or written; nothing is decided before it is");
+                        tracing::warn!(%error, "cannot read or write the holdfast-ledger ConfigMap; quota accounting is \
+                         paused until a retry succeeds");
                         failed = true;
                     }
                 }
             }
-            // A kind was installed: what it says counts only from its whole list on.
+            // A CRD was installed; resync once its kind has been listed.
             Standing::Leader { .. } if !is_complete => looked_in = None,
             Standing::Leader { .. } => {}
         }
@@ -130,7 +131,7 @@ async fn look_first(account: Arc<Account>, end: CancellationToken) {
     }
 }
 
-/// Queues what only time ends, tells how the ledger stands, and keeps the marker.
+/// Queues timed-out records and updates the ledger metrics and the marker ConfigMap.
 async fn keep_time(account: Arc<Account>, end: CancellationToken) {
     let mut marked: Option<marker::Counted> = None;
     let mut last_mark = Instant::now();
@@ -157,16 +158,16 @@ async fn keep_time(account: Arc<Account>, end: CancellationToken) {
             .ledger(records, account.arrears.len(), looked && silent_now.is_empty());
         if silent_now != silent {
             if silent_now.is_empty() {
-                tracing::info!("every watch tells again");
+                tracing::info!("quota watches recovered");
             } else {
-                tracing::warn!(silent = ?silent_now, "watches tell nothing: the count is stale until they do");
+                tracing::warn!(silent = ?silent_now, "quota watches stalled; usage is stale until they recover");
             }
             silent = silent_now;
         }
         if !looked {
             let waits_for = account.cache.waits_for();
             if waits_for != waited_for {
-                tracing::info!(?waits_for, "the ledger is not complete yet");
+                tracing::info!(?waits_for, "waiting for quota caches to sync");
                 waited_for = waits_for;
             }
             continue;
@@ -184,25 +185,25 @@ async fn keep_time(account: Arc<Account>, end: CancellationToken) {
             match marker::note_counted(&account, counted).await {
                 Ok(()) => (marked, last_mark) = (Some(counted), Instant::now()),
                 Err(error) => {
-                    tracing::warn!(%error, "the marker of the ledger cannot be written; trying again")
+                    tracing::warn!(%error, "cannot update the holdfast-ledger ConfigMap; retrying")
                 }
             }
         }
     }
 }
 
-/// Queues Backups that records refer to and that are gone, if that was so at the last comparison already: an event alone
-/// is not relied upon. Returns those that are gone now.
+/// Queues recorded Backups that were missing in two consecutive checks, in case an event was lost. Returns
+/// the Backups missing now.
 fn compare(account: &Account, before: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
     let gone = ledger::gone_backups(account);
     for uid in gone.intersection(before) {
-        tracing::warn!(%uid, "a Backup is gone and its record did not follow; it is looked at again");
+        tracing::warn!(%uid, "an Artifact still references a deleted Backup; requeuing");
         account.items.add(ledger::Item::Backup(Arc::clone(uid)));
     }
     gone
 }
 
-/// Tells of declarations that cannot be read, those that were there before we began included.
+/// Queues strategies with an invalid capabilities annotation, including those that predate this process.
 fn declarations(account: &Account, known: &mut BTreeSet<super::cache::views::StrategyRef>) {
     let bad = account.cache.bad_declarations();
     if bad == *known {

@@ -1,4 +1,5 @@
-//! What drivers' own objects prove, and kinds that are installed late or not at all.
+//! Tests that Velero's deletion results free quota, and that CRDs can be added and removed while the operator
+//! runs.
 
 use super::office::{Tenant, define, may_read, permissive};
 use holdfast_api::names;
@@ -11,7 +12,7 @@ fn velero(tenant: &Tenant, kind: &str, plural: &str) -> Api<DynamicObject> {
     Api::namespaced_with(tenant.lab.client.clone(), tenant.namespace(), &resource)
 }
 
-/// Installs Velero's kinds, and waits until they are watched.
+/// Installs Velero's CRDs and waits until they are watched.
 pub async fn install(tenant: &Tenant) {
     for (kind, plural) in [
         ("Backup", "backups"),
@@ -44,7 +45,7 @@ async fn create(api: &Api<DynamicObject>, kind: &str, name: &str, spec: Value) {
         .expect("created");
 }
 
-/// Makes a Velero Backup and the platform's Backup that stands for it.
+/// Creates a Velero Backup and the corresponding Cozystack Backup.
 async fn backed_up(tenant: &Tenant, name: &str) {
     create(&velero(tenant, "Backup", "backups"), "Backup", name, json!({})).await;
     let spec = json!({
@@ -64,7 +65,7 @@ async fn backed_up(tenant: &Tenant, name: &str) {
         .await;
 }
 
-/// The driver's object of the run of a BackupJob, in this phase.
+/// Applies the Velero Backup of a BackupJob in the given phase.
 pub async fn run_of(tenant: &Tenant, job: &str, phase: &str) {
     let object = json!({
         "apiVersion": "velero.io/v1", "kind": "Backup",
@@ -79,7 +80,7 @@ pub async fn run_of(tenant: &Tenant, job: &str, phase: &str) {
     applied.expect("applied");
 }
 
-/// The platform's cleanup: a request, and the Backup goes at once.
+/// Mimics Cozystack's cleanup: creates a DeleteBackupRequest and deletes the Backup immediately.
 async fn deleted(tenant: &Tenant, name: &str) {
     let request = json!({ "backupName": name });
     create(
@@ -103,7 +104,7 @@ async fn processed(tenant: &Tenant, name: &str, errors: Value) {
 
 /// Case ledger 5.
 #[tokio::test]
-async fn a_requested_deletion_is_charged_until_the_driver_says_it_succeeded() {
+async fn requested_deletion_is_charged_until_driver_confirms() {
     let Some(tenant) = Tenant::new("velero").await else {
         return;
     };
@@ -122,7 +123,7 @@ async fn a_requested_deletion_is_charged_until_the_driver_says_it_succeeded() {
     assert_eq!(
         tenant.lab.used("cap").await[super::lab::COUNT],
         "3",
-        "asking frees nothing"
+        "a request alone frees no quota"
     );
 
     let backups = velero(&tenant, "Backup", "backups");
@@ -140,7 +141,7 @@ async fn a_requested_deletion_is_charged_until_the_driver_says_it_succeeded() {
         ])
         .await;
     tenant.until_used("0", "2").await;
-    // Velero sweeps what succeeded at once: its own record, gone after the request, says the same.
+    // Velero removes successful requests immediately, so the deletion of its Backup also counts as evidence.
     backups
         .delete("swept", &DeleteParams::default())
         .await
@@ -152,14 +153,13 @@ async fn a_requested_deletion_is_charged_until_the_driver_says_it_succeeded() {
     tenant.end().await;
 }
 
-/// A kind of strategy that nobody knew, installed while the operator runs, and one that is removed again.
 #[tokio::test]
-async fn a_kind_that_is_installed_late_is_watched_and_one_that_goes_is_no_error() {
+async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
     let Some(tenant) = Tenant::new("late").await else {
         return;
     };
     tenant.quota().await;
-    // One that may not be read keeps nobody waiting.
+    // A kind that RBAC forbids must not block the sync.
     let locked = permissive(names::STRATEGY_GROUP, "v1alpha1", "Locked", "lockeds", "Cluster");
     define(&tenant.lab.client, locked).await;
     let (kind, plural) = ("Tape", "tapes");
@@ -190,7 +190,7 @@ async fn a_kind_that_is_installed_late_is_watched_and_one_that_goes_is_no_error(
     };
     tenant
         .lab
-        .until("its declaration to be read", async || {
+        .until("the strategy to be cached", async || {
             account.cache.strategy(&known).is_some()
         })
         .await;
@@ -216,7 +216,7 @@ async fn a_kind_that_is_installed_late_is_watched_and_one_that_goes_is_no_error(
         .expect("deleted");
     tenant
         .lab
-        .until("it to be known as gone", async || {
+        .until("the strategy to leave the cache", async || {
             account.cache.strategy(&known).is_none()
         })
         .await;

@@ -1,4 +1,4 @@
-//! What is published, and into what.
+//! Tests that the operator publishes backup usage in ResourceQuota status on a real control plane.
 
 use super::lab::{COUNT, Lab, MANAGER, SIZE};
 use super::office::{Tenant, USER};
@@ -17,10 +17,9 @@ async fn version(lab: &Lab) -> String {
     quota.metadata.resource_version.expect("a version")
 }
 
-/// Cases real 2 and 10: the figure is ours, survives resyncs, and comes back, retained bytes included, when the quota is
-/// made again.
+/// Cases real 2 and 10: usage, including retained bytes, survives resyncs and recreation of the quota.
 #[tokio::test]
-async fn a_figure_survives_resyncs_and_returns_with_what_is_retained_when_the_quota_is_made_again() {
+async fn usage_survives_resyncs_and_quota_recreation() {
     let Some(tenant) = Tenant::new("returns").await else {
         return;
     };
@@ -52,7 +51,7 @@ async fn a_figure_survives_resyncs_and_returns_with_what_is_retained_when_the_qu
     assert_eq!(
         used.as_object().expect("used").len(),
         2,
-        "our two keys and nothing else: {used}"
+        "Holdfast must own exactly its two keys: {used}"
     );
 
     tenant
@@ -64,7 +63,7 @@ async fn a_figure_survives_resyncs_and_returns_with_what_is_retained_when_the_qu
     tenant.lab.quota("cap", hard).await;
     tenant
         .lab
-        .until("the figures to return", async || {
+        .until("usage to be published again", async || {
             tenant.lab.used("cap").await.get(SIZE) == Some(&"50Mi".to_owned())
         })
         .await;
@@ -74,7 +73,7 @@ async fn a_figure_survives_resyncs_and_returns_with_what_is_retained_when_the_qu
 
 /// Cases real 8 and 9.
 #[tokio::test]
-async fn a_key_that_leaves_the_limits_takes_its_figure_along_and_a_key_that_returns_gets_it_again() {
+async fn usage_follows_keys_removed_from_and_added_to_spec_hard() {
     let Some(tenant) = Tenant::new("leaves").await else {
         return;
     };
@@ -90,9 +89,9 @@ async fn a_key_that_leaves_the_limits_takes_its_figure_along_and_a_key_that_retu
     tenant.end().await;
 }
 
-/// Cases real 11 and 12: every quota with a key shows the same, one with scopes nothing.
+/// Cases real 11 and 12.
 #[tokio::test]
-async fn every_quota_with_a_key_shows_the_figure_and_a_scoped_one_is_left_alone() {
+async fn usage_is_published_to_every_unscoped_quota() {
     let Some(tenant) = Tenant::new("several").await else {
         return;
     };
@@ -117,7 +116,7 @@ async fn every_quota_with_a_key_shows_the_figure_and_a_scoped_one_is_left_alone(
         .await;
     tenant
         .lab
-        .until("the warning about the scoped one", async || {
+        .until("the ScopedQuota warning", async || {
             !tenant.events("ScopedQuota").await.is_empty()
         })
         .await;
@@ -125,9 +124,9 @@ async fn every_quota_with_a_key_shows_the_figure_and_a_scoped_one_is_left_alone(
     tenant.end().await;
 }
 
-/// Case real 21: an amount that is written another way is the same amount.
+/// Case real 21.
 #[tokio::test]
-async fn an_amount_that_is_written_another_way_is_not_written_again() {
+async fn equal_quantity_is_not_rewritten() {
     let Some(tenant) = Tenant::new("spelling").await else {
         return;
     };
@@ -139,7 +138,7 @@ async fn an_amount_that_is_written_another_way_is_not_written_again() {
         .merge_status("cap", json!({ "used": { SIZE: "1073741824" } }))
         .await;
     let before = version(&tenant.lab).await;
-    // Something else has to be looked at meanwhile, so that a pass is made.
+    // Force a reconcile.
     tenant.office.account().touch(tenant.namespace().to_owned());
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert_eq!(version(&tenant.lab).await, before);
@@ -149,7 +148,7 @@ async fn an_amount_that_is_written_another_way_is_not_written_again() {
 
 /// Case real 23.
 #[tokio::test]
-async fn a_restart_of_the_controller_manager_between_two_figures_loses_neither() {
+async fn usage_is_published_across_controller_manager_restart() {
     let Some(tenant) = Tenant::new("kcm").await else {
         return;
     };
@@ -166,9 +165,9 @@ async fn a_restart_of_the_controller_manager_between_two_figures_loses_neither()
     tenant.end().await;
 }
 
-/// Case real 27: who changes a figure by hand sees it put right, and told.
+/// Case real 27.
 #[tokio::test]
-async fn a_hand_in_the_status_is_put_right_and_told() {
+async fn manual_status_edit_is_reverted_with_event() {
     let Some(tenant) = Tenant::new("hand").await else {
         return;
     };
@@ -189,15 +188,14 @@ async fn a_hand_in_the_status_is_put_right_and_told() {
         .await;
     let note = &tenant.events("FigureDrifted").await[0];
     assert!(
-        note.contains("backups.cozystack.io/size was 1Gi and is 3Mi again"),
+        note.contains("backups.cozystack.io/size was reset from 1Gi to 3Mi"),
         "{note}"
     );
     tenant.end().await;
 }
 
-/// Keys that do not do what they look like are warned of, once each; nothing is published for them.
 #[tokio::test]
-async fn misspelt_keys_are_warned_of_once() {
+async fn misconfigured_keys_get_one_warning_each() {
     let Some(tenant) = Tenant::new("misspelt").await else {
         return;
     };
@@ -243,9 +241,9 @@ async fn misspelt_keys_are_warned_of_once() {
     tenant.end().await;
 }
 
-/// The breakdown says what a figure is made of: an unsized archive is not nothing.
+/// An artifact of unknown size is reported as such, not as empty.
 #[tokio::test]
-async fn the_breakdown_says_what_a_figure_is_made_of() {
+async fn breakdown_annotation_and_metrics_show_usage_components() {
     let Some(tenant) = Tenant::new("breakdown").await else {
         return;
     };
@@ -263,7 +261,7 @@ async fn the_breakdown_says_what_a_figure_is_made_of() {
     };
     tenant
         .lab
-        .until("what was deleted to be told as retained", async || {
+        .until("the deleted Backup to be reported as retained", async || {
             breakdown().await["retained"] == json!(2 << 20)
         })
         .await;
@@ -286,9 +284,9 @@ async fn the_breakdown_says_what_a_figure_is_made_of() {
     tenant.end().await;
 }
 
-/// Cases real 17 and ledger 16, our writes: a thousand Backups at once cost one write in each debounce window.
+/// Cases real 17 and ledger 16, status writes.
 #[tokio::test]
-async fn a_thousand_backups_cost_one_write_in_a_window() {
+async fn thousand_backups_cause_one_write_per_debounce_window() {
     let Some(tenant) = Tenant::new("thousand").await else {
         return;
     };
@@ -345,9 +343,8 @@ async fn a_thousand_backups_cost_one_write_in_a_window() {
     tenant.end().await;
 }
 
-/// Whoever forbids the write is told on the quota and left alone for a while; figures come again when it is allowed.
 #[tokio::test]
-async fn a_policy_that_forbids_the_write_is_told_and_not_pestered() {
+async fn denied_status_write_emits_event_backs_off_and_recovers() {
     let Some(tenant) = Tenant::new("forbidden").await else {
         return;
     };
@@ -363,7 +360,7 @@ async fn a_policy_that_forbids_the_write_is_told_and_not_pestered() {
     tenant.etcd("two", 1).await;
     tenant
         .lab
-        .until("the refusal to be told", async || {
+        .until("the FigureRefused event", async || {
             !tenant.events("FigureRefused").await.is_empty()
         })
         .await;
@@ -373,18 +370,22 @@ async fn a_policy_that_forbids_the_write_is_told_and_not_pestered() {
         tenant.etcd(&format!("more-{n}"), 1).await;
         tokio::time::sleep(Duration::from_millis(1_500)).await;
     }
-    assert_eq!(tenant.events("FigureRefused").await.len(), 1, "told once");
+    assert_eq!(
+        tenant.events("FigureRefused").await.len(),
+        1,
+        "reported only once"
+    );
     assert_eq!(version(&tenant.lab).await, before);
     let all = DeleteParams::default();
     let bindings: Api<ValidatingAdmissionPolicyBinding> = Api::all(tenant.lab.client.clone());
     bindings.delete(&policy, &all).await.expect("deleted");
     let policies: Api<ValidatingAdmissionPolicy> = Api::all(tenant.lab.client.clone());
     policies.delete(&policy, &all).await.expect("deleted");
-    // Other limits end the pause; the API server forgets the policy in its own time.
+    // Changing the limits ends the backoff. The policy's deletion takes a moment to propagate.
     let mut limit = 11;
     tenant
         .lab
-        .until("the figures to come again", async || {
+        .until("usage to be published again", async || {
             limit += 1;
             tenant
                 .lab
@@ -397,7 +398,7 @@ async fn a_policy_that_forbids_the_write_is_told_and_not_pestered() {
     let drifted = tenant.events("FigureDrifted").await;
     assert!(
         drifted.is_empty(),
-        "what could not be written was changed by nobody: {drifted:?}"
+        "a denied write must not be reported as drift: {drifted:?}"
     );
     tenant.end().await;
 }
@@ -438,7 +439,7 @@ async fn forbid(tenant: &Tenant, name: &str) {
     let patch = Patch::Merge(json!({ "metadata": { "annotations": { "probe": "1" } } }));
     tenant
         .lab
-        .until("the policy to be in force", async || {
+        .until("the policy to take effect", async || {
             let answer = quotas.patch_status("cap", &probe, &patch).await;
             answer.is_err_and(|error| error.to_string().contains("hands off"))
         })

@@ -1,4 +1,4 @@
-//! The gate as people meet it: through the API server.
+//! Tests the quota admission webhook by creating BackupJobs through a real API server.
 
 use super::driver;
 use super::lab::{CONTROLLER_MANAGER, COUNT, Lab, SIZE, refusal};
@@ -17,9 +17,9 @@ use serde_json::json;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Cases webhook 1 and 13: the kubeconfig of the tests is one of `system:masters`.
+/// Cases webhook 1 and 13: the test user is in `system:masters`.
 #[tokio::test]
-async fn a_dry_run_is_refused_at_the_limit_and_admitted_below_it_without_a_trace_also_for_an_administrator() {
+async fn dry_run_is_checked_without_reserving_even_for_cluster_admin() {
     let Some(tenant) = Tenant::new("dry-run").await else {
         return;
     };
@@ -47,7 +47,7 @@ async fn a_dry_run_is_refused_at_the_limit_and_admitted_below_it_without_a_trace
     }
     tenant.lab.merge_hard("cap", json!({ COUNT: "2" })).await;
     webhook.until(true).await;
-    // There is room for one: a trace of any of these would refuse the next.
+    // One slot is free, so a leaked reservation would reject the next request.
     for _ in 0..3 {
         webhook.ask("nightly", true).await.expect("admitted");
     }
@@ -66,7 +66,7 @@ async fn a_dry_run_is_refused_at_the_limit_and_admitted_below_it_without_a_trace
 
 /// Cases real 11, webhook 10 and 11.
 #[tokio::test]
-async fn a_quota_that_appears_below_usage_refuses_and_of_two_the_one_that_is_exceeded_is_named() {
+async fn new_quota_below_usage_rejects_and_is_named() {
     let Some(tenant) = Tenant::new("appears").await else {
         return;
     };
@@ -87,7 +87,7 @@ async fn a_quota_that_appears_below_usage_refuses_and_of_two_the_one_that_is_exc
         ),
         "{first}"
     );
-    // Another one that is exceeded too, earlier in the order of names.
+    // Add an exceeded quota that sorts first.
     tenant.lab.quota("also", json!({ COUNT: "1" })).await;
     tenant.lab.until_used("also", &[(COUNT, "1")]).await;
     let (_, second) = refusal(webhook.ask("nightly", false).await);
@@ -98,13 +98,13 @@ async fn a_quota_that_appears_below_usage_refuses_and_of_two_the_one_that_is_exc
     tenant.end().await;
 }
 
-/// Case webhook 14: the field does not exist, and the gate counts where the request goes.
+/// Case webhook 14: `applicationRef` has no namespace field.
 #[tokio::test]
-async fn a_job_cannot_name_an_application_of_another_namespace_and_counts_in_its_own() {
+async fn job_always_counts_in_its_own_namespace() {
     let Some(tenant) = Tenant::new("own").await else {
         return;
     };
-    let neighbour = Lab::new("neighbour").await.expect("as the tenant");
+    let neighbour = Lab::new("neighbour").await.expect("a control plane");
     tenant.lab.quota("cap", json!({ COUNT: "1" })).await;
     tenant.etcd("one", 1).await;
     tenant.lab.until_used("cap", &[(COUNT, "1")]).await;
@@ -118,14 +118,11 @@ async fn a_job_cannot_name_an_application_of_another_namespace_and_counts_in_its
     let made = webhook
         .ask_for(&neighbour.namespace, foreign.clone(), false)
         .await;
-    let made = made.expect("there is room where it is asked for");
+    let made = made.expect("the job's own namespace has quota");
     let kept = &made.data["spec"]["applicationRef"];
     assert!(kept["namespace"].is_null(), "{kept}");
     let (_, after) = refusal(webhook.ask("nightly", true).await);
-    assert_eq!(
-        before, after,
-        "it was counted where its application is said to be"
-    );
+    assert_eq!(before, after, "the job was counted in the referenced namespace");
     foreign["metadata"]["name"] = json!("another");
     let (_, sentence) = refusal(webhook.ask_for(&neighbour.namespace, foreign, true).await);
     assert!(sentence.contains("count=0 (+1 running)"), "{sentence}");
@@ -134,9 +131,9 @@ async fn a_job_cannot_name_an_application_of_another_namespace_and_counts_in_its
     tenant.end().await;
 }
 
-/// Case webhook 8: only what begins a backup waits for somebody to answer.
+/// Case webhook 8.
 #[tokio::test]
-async fn while_nobody_answers_a_new_run_is_refused_by_name_and_everything_else_goes_on() {
+async fn webhook_outage_blocks_only_new_backup_jobs() {
     let Some(tenant) = Tenant::new("silent").await else {
         return;
     };
@@ -151,7 +148,7 @@ async fn while_nobody_answers_a_new_run_is_refused_by_name_and_everything_else_g
         sentence.contains("failed calling webhook \"quota.holdfast.backups.cozystack.io\""),
         "{sentence}"
     );
-    // The run that there is goes on to its end, and what it made may go.
+    // The existing job can still finish, be restored and be deleted.
     let label = Patch::Merge(json!({ "metadata": { "labels": { "looked": "at" } } }));
     let labelled = tenant
         .jobs()
@@ -181,9 +178,9 @@ async fn while_nobody_answers_a_new_run_is_refused_by_name_and_everything_else_g
     tenant.end().await;
 }
 
-/// Cases real 22 and webhook 15: the API server's own quota refuses after the gate, and what the gate had reserved ends.
+/// Cases real 22 and webhook 15: native quota admission runs after the webhook.
 #[tokio::test]
-async fn the_native_limit_of_jobs_refuses_after_the_gate_and_leaks_no_reservation() {
+async fn native_quota_rejection_leaks_no_reservation() {
     let Some(tenant) = Tenant::new("native").await else {
         return;
     };
@@ -203,7 +200,9 @@ async fn the_native_limit_of_jobs_refuses_after_the_gate_and_leaks_no_reservatio
     tenant.until_states(&[("InFlight Admitted", 2)]).await;
     tenant
         .lab
-        .until("both to be settled", async || webhook.gate.settle_recorded() == 0)
+        .until("both jobs to be recorded", async || {
+            webhook.gate.settle_recorded() == 0
+        })
         .await;
     let before = webhook.answers();
     let (code, sentence) = refusal(webhook.ask("three", false).await);
@@ -216,12 +215,16 @@ async fn the_native_limit_of_jobs_refuses_after_the_gate_and_leaks_no_reservatio
     );
     assert!(
         !sentence.contains("admission webhook"),
-        "it was not the gate's: {sentence}"
+        "the rejection must come from native quota: {sentence}"
     );
-    assert_eq!(webhook.answers(), before + 1, "the gate was asked first");
-    assert_eq!(webhook.gate.settle_recorded(), 1, "and reserved");
+    assert_eq!(webhook.answers(), before + 1, "the webhook was called first");
+    assert_eq!(webhook.gate.settle_recorded(), 1, "the webhook reserved quota");
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(webhook.gate.settle_recorded(), 1, "its job might still come");
+    assert_eq!(
+        webhook.gate.settle_recorded(),
+        1,
+        "the reservation has not expired yet"
+    );
     tenant
         .lab
         .until("the reservation to end", async || {
@@ -233,9 +236,9 @@ async fn the_native_limit_of_jobs_refuses_after_the_gate_and_leaks_no_reservatio
     tenant.end().await;
 }
 
-/// Case real 18: the gate reads `spec.hard`, which no controller manager has to mirror first.
+/// Case real 18: the webhook reads `spec.hard`, not `status.hard`.
 #[tokio::test]
-async fn a_limit_that_is_raised_counts_while_the_controller_manager_is_paused() {
+async fn raised_limit_applies_while_controller_manager_is_paused() {
     let Some(tenant) = Tenant::new("paused").await else {
         return;
     };
@@ -260,14 +263,14 @@ async fn a_limit_that_is_raised_counts_while_the_controller_manager_is_paused() 
     tenant.lab.program("resume", CONTROLLER_MANAGER).await;
     answer.expect("the raised limit decides");
     let mirrored = quota.status.and_then(|status| status.hard).unwrap_or_default();
-    assert_eq!(mirrored[SIZE].0, "1Gi", "it was not mirrored yet");
+    assert_eq!(mirrored[SIZE].0, "1Gi", "status.hard is not updated yet");
     webhook.close().await;
     tenant.end().await;
 }
 
 /// Case webhook 3.
 #[tokio::test]
-async fn a_run_whose_job_was_deleted_a_second_after_admission_is_in_the_way_until_it_ends() {
+async fn job_deleted_after_admission_counts_until_run_ends() {
     let Some(tenant) = Tenant::new("deleted").await else {
         return;
     };
@@ -290,9 +293,9 @@ async fn a_run_whose_job_was_deleted_a_second_after_admission_is_in_the_way_unti
     tenant.end().await;
 }
 
-/// Case webhook 4: told as an event on the job, in a metric and in the log.
+/// Case webhook 4.
 #[tokio::test]
-async fn a_job_that_nobody_takes_up_for_a_day_is_in_nobodys_way_and_says_so() {
+async fn unstarted_job_stops_counting_after_a_day_with_event() {
     let Some(tenant) = Tenant::alone("never").await else {
         return;
     };
@@ -326,17 +329,17 @@ async fn a_job_that_nobody_takes_up_for_a_day_is_in_nobodys_way_and_says_so() {
         .expect("deleted");
     tenant.office.stop();
     tenant.office.start();
-    // Of other tests too: a day has passed for all.
+    // The metric includes other tests' jobs, because the clock is shared.
     assert!(removed.is_some_and(|jobs| jobs >= 1.0), "{removed:?}");
     assert_eq!(told.len(), 1, "{told:?}");
     assert!(told[0].contains("within a day"), "{told:?}");
     tenant.end().await;
 }
 
-/// The stages of a rotation, all of them good now: one authority; its successor beside it; the successor signs.
+/// The stages of a CA rotation, all currently valid: one CA; the next CA published; the next CA signing.
 fn rotation() -> [Material; 3] {
     let (names, now) = (server_names(), Timestamp::now());
-    // The successor has been published for so long that it has just begun to sign.
+    // Backdate the rotation so that the next CA has just started signing.
     let promoted = now - SignedDuration::from_hours(1);
     let introduced = promoted - OVERLAP;
     let made = introduced - (AUTHORITY_LIFE - AUTHORITY_RENEW);
@@ -346,27 +349,27 @@ fn rotation() -> [Material; 3] {
         then = changed.or(then);
     }
     let published = then.expect("made");
-    assert!(published.next.is_some(), "the successor is there");
+    assert!(published.next.is_some(), "the next CA exists");
     let alone = Material {
         next: None,
         ..published.clone()
     };
     let (rotated, _) = settle(Some(published.clone()), &names, now).expect("made");
-    let rotated = rotated.expect("it signs now");
+    let rotated = rotated.expect("the next CA signs");
     assert_ne!(rotated.leaf.issuer, published.leaf.issuer);
     [alone, published, rotated]
 }
 
-/// Case webhook 9: each question shakes hands anew, while certificates and what the API server trusts change under it.
+/// Case webhook 9: every request uses a new TLS handshake while the certificate and `caBundle` change.
 #[tokio::test]
-async fn while_the_certificates_are_rotated_no_question_is_refused() {
+async fn certificate_rotation_fails_no_request() {
     let Some(tenant) = Tenant::new("rotated").await else {
         return;
     };
     let stages = rotation();
     let webhook = Webhook::open_as(
         &tenant,
-        names::GATE_CONFIGURATION,
+        names::QUOTA_WEBHOOK_CONFIGURATION,
         &[tenant.namespace()],
         &stages[0],
     )
@@ -380,7 +383,10 @@ async fn while_the_certificates_are_rotated_no_question_is_refused() {
     ));
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(tenant.lab.client.clone());
     let trusted = async || {
-        let configuration = configurations.get(names::GATE_CONFIGURATION).await.expect("read");
+        let configuration = configurations
+            .get(names::QUOTA_WEBHOOK_CONFIGURATION)
+            .await
+            .expect("read");
         let webhook = configuration.webhooks.unwrap_or_default().remove(0);
         let bundle = webhook.client_config.ca_bundle.map(|bundle| bundle.0);
         String::from_utf8(bundle.unwrap_or_default()).expect("PEM")
@@ -393,14 +399,14 @@ async fn while_the_certificates_are_rotated_no_question_is_refused() {
         while published < 20 {
             webhook.cut().await;
             let answer = webhook.ask("nightly", true).await;
-            answer.unwrap_or_else(|error| panic!("refused after {asked} questions: {error}"));
+            answer.unwrap_or_else(|error| panic!("failed after {asked} requests: {error}"));
             asked += 1;
             published += i32::from(trusted().await == stage.bundle());
             assert!(asked < 1_000, "the bundle is never published");
         }
     }
-    println!("{asked} questions, each over a connection of its own");
-    // That the handshake is looked at: an authority that nobody published.
+    println!("{asked} requests, each on a new connection");
+    // Control: an unpublished CA must fail the handshake.
     end.cancel();
     webhook.certs.load(&material()).expect("served");
     webhook.cut().await;

@@ -1,7 +1,8 @@
-//! Quotas of a tree of tenants, with the platform's own controller: a program that is not built here.
+//! Tests that backup usage is shared within a tenant hierarchy, using Cozystack's real tenant quota
+//! controller.
 //!
-//! `HOLDFAST_E2E_TENANT_QUOTA_CONTROLLER` is a command that runs it in the foreground against `$KUBECONFIG`; elsewhere
-//! the test says that it was skipped.
+//! Skipped unless `HOLDFAST_E2E_TENANT_QUOTA_CONTROLLER` is a command that runs that controller in the
+//! foreground against `$KUBECONFIG`.
 
 use super::lab::SIZE;
 use super::office::{ETCD, Tenant};
@@ -13,10 +14,10 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const CONTROLLER: &str = "HOLDFAST_E2E_TENANT_QUOTA_CONTROLLER";
-/// The declared budget of a tenant, and what the platform's controller leaves to each member of its pool.
+/// The tenant's declared quota, and the share that Cozystack allocates to each namespace of the pool.
 const BUDGET: &str = "tenant-quota";
 const ALLOCATED: &str = "tenant-quota-allocated";
-/// The platform looks again after a minute at the latest.
+/// The resync period of Cozystack's controller.
 const RESYNC: Duration = Duration::from_secs(60);
 
 async fn create<K>(api: &Api<K>, object: Value)
@@ -29,7 +30,7 @@ where
         .expect("created");
 }
 
-/// What a quota has of our key in `spec.hard` and in `status.used`.
+/// The size key's values in `spec.hard` and `status.used`.
 async fn size(quotas: &Api<ResourceQuota>, name: &str) -> (Option<String>, Option<String>) {
     let Some(quota) = quotas.get_opt(name).await.expect("read") else {
         return (None, None);
@@ -45,9 +46,9 @@ async fn size(quotas: &Api<ResourceQuota>, name: &str) -> (Option<String>, Optio
 
 /// Case real 28.
 #[tokio::test]
-async fn what_a_child_publishes_falls_off_what_its_parent_may_still_use_within_a_minute() {
+async fn child_usage_reduces_parent_allocation_within_a_minute() {
     let Ok(command) = std::env::var(CONTROLLER) else {
-        println!("skipped: no controller of tenants' quotas ({CONTROLLER} is not set)");
+        println!("skipped: no Cozystack tenant quota controller ({CONTROLLER} is not set)");
         return;
     };
     let Some(tenant) = Tenant::new("tree").await else {
@@ -73,7 +74,7 @@ async fn what_a_child_publishes_falls_off_what_its_parent_may_still_use_within_a
     create(&of_parent, budget).await;
     tenant
         .lab
-        .until("the controller to share the budget out", async || {
+        .until("the controller to allocate the quota", async || {
             assert_eq!(controller.try_wait().expect("asked"), None, "{command} ended");
             let whole = Some("10Gi".to_owned());
             size(&of_parent, ALLOCATED).await.0 == whole && size(&of_child, ALLOCATED).await.0 == whole
@@ -93,20 +94,23 @@ async fn what_a_child_publishes_falls_off_what_its_parent_may_still_use_within_a
     create(&backups, backup).await;
     tenant
         .lab
-        .until("the child's figure", async || {
+        .until("the child's usage", async || {
             size(&of_child, ALLOCATED).await.1.as_deref() == Some("4Gi")
         })
         .await;
     let published = Instant::now();
     tenant
         .lab
-        .until("it to fall off what the parent may use", async || {
+        .until("the parent's allocation to shrink", async || {
             size(&of_parent, ALLOCATED).await.0.as_deref() == Some("6Gi")
         })
         .await;
     let after = published.elapsed();
     assert!(after <= RESYNC, "it took {after:?}");
-    println!("the parent may use less after {:.1} s", after.as_secs_f64());
+    println!(
+        "the parent's allocation shrank after {:.1} s",
+        after.as_secs_f64()
+    );
     for name in [&child, &parent] {
         namespaces
             .delete(name, &DeleteParams::default())

@@ -1,4 +1,5 @@
-//! A random history: whatever happens in whatever order, what is published is what a count from scratch gives.
+//! Tests that published backup usage matches an independent count after random operations and operator
+//! restarts.
 
 use super::lab::{COUNT, SIZE};
 use super::office::Tenant;
@@ -8,7 +9,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-/// Small and good enough to choose from; the seed is printed.
+/// A xorshift generator; the test prints its seed.
 struct Dice(u64);
 
 impl Dice {
@@ -20,10 +21,9 @@ impl Dice {
     }
 }
 
-/// Case ledger 23. Backups come and go under few names and addresses, jobs run and fail, claims change, and the operator
-/// is ended in the middle. The model counts an address once, at the largest size that was ever claimed of it.
+/// Case ledger 23. The model charges each URI once, at the largest size ever reported for it.
 #[tokio::test]
-async fn after_any_history_the_figures_are_what_a_count_from_scratch_gives() {
+async fn usage_matches_recount_after_random_history() {
     use std::hash::{BuildHasher, Hasher, RandomState};
     let Some(tenant) = Tenant::alone("history").await else {
         return;
@@ -55,7 +55,7 @@ async fn after_any_history_the_figures_are_what_a_count_from_scratch_gives() {
                 let names: Vec<String> = live.keys().cloned().collect();
                 if !names.is_empty() {
                     let name = &names[dice.roll(names.len())];
-                    // What lived and died while nobody looked leaves no trace to count.
+                    // A Backup created and deleted while the operator is down cannot be counted.
                     if !stopped {
                         settle(&tenant).await;
                         tenant.delete_backup(name).await;

@@ -1,9 +1,8 @@
-//! Account itself against a real API server and controller manager: the operator's half runs in this process, as a
-//! user that has the rights of the chart and no others (`docs/design.md` section 4).
+//! Integration tests of the quota controllers against a real API server and controller manager.
 //!
-//! The numbers in the comments are those of the cases (`xtask/src/checks/quota_cases.rs`). Runs
-//! where `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig, after the target `quota_keys`; elsewhere each test says that
-//! it was skipped.
+//! The controllers run in this process with exactly the chart's RBAC permissions. Case numbers refer to
+//! `xtask/src/checks/quota_cases.rs`. Run after `quota_keys`; skipped unless `HOLDFAST_E2E_CONTROL_PLANE`
+//! names a kubeconfig.
 
 mod driver;
 mod figures;

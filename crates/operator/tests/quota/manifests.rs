@@ -1,4 +1,4 @@
-//! The platform's manifests as they are: applied, counted, and refused where the API server has to refuse.
+//! Applies sample Cozystack manifests unchanged and checks their validation and the resulting backup usage.
 
 use super::lab::{COUNT, SIZE};
 use super::office::{Tenant, define, permissive};
@@ -44,7 +44,7 @@ fn api(tenant: &Tenant, value: &Value) -> Api<DynamicObject> {
     let version = value["apiVersion"].as_str().expect("a version");
     let (group, version) = version.split_once('/').unwrap_or(("", version));
     let kind = value["kind"].as_str().expect("a kind");
-    // An application may be called as a strategy is.
+    // An application kind may have the same name as a strategy kind.
     let plural = if group == "apps.cozystack.io" {
         format!("{}s", kind.to_lowercase())
     } else {
@@ -58,7 +58,7 @@ fn api(tenant: &Tenant, value: &Value) -> Api<DynamicObject> {
 }
 
 #[tokio::test]
-async fn the_manifests_of_the_platform_are_applied_as_they_are_and_counted() {
+async fn cozystack_manifests_are_applied_and_counted() {
     let Some(tenant) = Tenant::new("manifests").await else {
         return;
     };
@@ -87,7 +87,7 @@ async fn the_manifests_of_the_platform_are_applied_as_they_are_and_counted() {
         let answer = api(&tenant, &value).create(&PostParams::default(), &object).await;
         if file.starts_with("30-") {
             let Err(kube::Error::Api(status)) = answer else {
-                panic!("{file}: {} was not refused", value["metadata"]["name"]);
+                panic!("{file}: {} was not rejected", value["metadata"]["name"]);
             };
             assert_eq!(status.code, 422, "{file}: {}", status.message);
             refused += 1;
@@ -95,13 +95,13 @@ async fn the_manifests_of_the_platform_are_applied_as_they_are_and_counted() {
         }
         let created = answer.unwrap_or_else(|error| panic!("{file}: {error}"));
         applied += 1;
-        // These say what state their controllers have brought them to.
+        // Apply the status that Cozystack's controller would write.
         if value["kind"] == "BackupJob" && !value["status"].is_null() {
             let patch = Patch::Merge(json!({ "status": value["status"] }));
             let name = value["metadata"]["name"].as_str().expect("a name");
             let uid = created.metadata.uid.expect("a UID");
             let account = tenant.office.account();
-            // A run that is over before it was seen leaves nothing: these were seen.
+            // Wait until the run is recorded before finishing it.
             let recorded = async || account.book.read(|ledger| ledger.get(&uid).is_some());
             tenant.lab.until("the run to be recorded", recorded).await;
             let jobs = api(&tenant, &value);
@@ -110,7 +110,7 @@ async fn the_manifests_of_the_platform_are_applied_as_they_are_and_counted() {
                 .expect("patched");
         }
     }
-    println!("{applied} manifests applied, {refused} refused");
+    println!("{applied} manifests applied, {refused} rejected");
     assert_eq!(refused, 5);
 
     let used = async |namespace: &str, name: &str| -> BTreeMap<String, String> {
@@ -123,7 +123,7 @@ async fn the_manifests_of_the_platform_are_applied_as_they_are_and_counted() {
             .map(|(key, value)| (key, value.0))
             .collect()
     };
-    // Two of Etcd with 48 and 49 Mi, five without a size, and what a run left that says it succeeded and has no Backup.
+    // Two Etcd Backups (48 and 49 Mi), five of unknown size, and one succeeded job without a Backup.
     tenant
         .lab
         .until("tenant-acme to be counted", async || {
@@ -155,7 +155,7 @@ async fn the_manifests_of_the_platform_are_applied_as_they_are_and_counted() {
             .await
             .expect("deleted");
     }
-    // Cluster-scoped ones stay until the control plane goes; another run begins with a fresh one.
+    // Clean up the cluster-scoped objects.
     for (_, value) in documents() {
         if value["metadata"]["namespace"].is_null() && value["apiVersion"] != names::LEDGER_GROUP {
             let name = value["metadata"]["name"].as_str().expect("a name");

@@ -1,4 +1,4 @@
-//! The operator's half in this process, and a tenant's namespace with backups in it.
+//! Test fixtures: the quota controllers running in this process, and a tenant namespace with Backups.
 
 use super::lab::{COUNT, Lab, PATIENCE, SIZE};
 use holdfast_api::backups::{Backup, BackupJob};
@@ -23,16 +23,16 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio_util::sync::CancellationToken;
 
-/// The operator as the API server knows it here.
+/// The username that the operator impersonates.
 pub const USER: &str = "holdfast-test-operator";
-/// Platform's group and the only driver that reports sizes.
+/// The only built-in driver that reports sizes.
 pub const ETCD: &str = "Etcd";
 
 static OFFICE: OnceCell<Office> = OnceCell::const_new();
-/// Who ends the operator, or takes its records away, is alone.
+/// Held exclusively by tests that stop the operator or delete its records.
 static ALONE: RwLock<()> = RwLock::const_new(());
 
-/// The one operator of all tests.
+/// The operator instance shared by all tests.
 pub struct Office {
     running: Mutex<Option<Running>>,
 }
@@ -45,7 +45,7 @@ struct Running {
 
 impl Office {
     async fn open(lab: &Lab) -> Self {
-        for definition in holdfast_api::crd::platform()
+        for definition in holdfast_api::crd::cozystack()
             .into_iter()
             .chain(holdfast_api::crd::all())
         {
@@ -61,19 +61,19 @@ impl Office {
         office
     }
 
-    /// Starts the operator, as a process would.
+    /// Starts the operator.
     pub fn start(&self) {
         self.start_ahead(SignedDuration::ZERO);
     }
 
-    /// The same with a clock that is so much ahead: a day has passed for what is there.
+    /// Starts the operator with its clock advanced by `ahead`.
     pub fn start_ahead(&self, ahead: SignedDuration) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        assert!(running.is_none(), "it runs already");
+        assert!(running.is_none(), "the operator is already running");
         let end = CancellationToken::new();
         let (sender, receiver) = std::sync::mpsc::channel();
         let until = end.clone();
-        // A runtime of its own: those of the tests end with each test.
+        // Use a separate runtime, which outlives each test's runtime.
         let thread = std::thread::spawn(move || {
             let mut runtime = tokio::runtime::Builder::new_multi_thread();
             let runtime = runtime.worker_threads(2).enable_all().build().expect("a runtime");
@@ -97,35 +97,35 @@ impl Office {
                     Arc::new(Metrics::new()),
                 );
                 let mut work = quota::start(&account, &until);
-                sender.send(account).expect("somebody waits");
+                sender.send(account).expect("the receiver is waiting");
                 while work.join_next().await.is_some() {}
             });
         });
-        // `RUST_LOG` shows what it says; without, nothing.
+        // Set `RUST_LOG` to see the operator's log.
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_test_writer()
             .try_init();
-        let account = receiver.recv().expect("it starts");
+        let account = receiver.recv().expect("the operator starts");
         *running = Some(Running { account, end, thread });
     }
 
-    /// Ends the operator.
+    /// Stops the operator.
     pub fn stop(&self) {
         let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        let running = running.take().expect("it runs");
+        let running = running.take().expect("the operator is running");
         running.end.cancel();
-        running.thread.join().expect("it ended well");
+        running.thread.join().expect("the operator did not panic");
     }
 
-    /// What the running operator knows.
+    /// The running operator's context.
     pub fn account(&self) -> Arc<Account> {
         let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(&running.as_ref().expect("it runs").account)
+        Arc::clone(&running.as_ref().expect("the operator is running").account)
     }
 
-    /// A figure of the metrics, by its whole name with labels.
+    /// The value of a metric, given its full name with labels.
     pub fn metric(&self, name: &str) -> Option<f64> {
         let text = self.account().metrics.text();
         let line = text
@@ -146,7 +146,7 @@ async fn client_config() -> kube::Config {
     config
 }
 
-/// Gives the operator what the chart gives it: the rules are read from the chart, with the quota switched on.
+/// Grants the operator the chart's RBAC rules, with quota enabled.
 async fn rights(client: &Client) {
     let namespace =
         json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": names::OPERATOR_NAMESPACE } });
@@ -171,7 +171,7 @@ async fn rights(client: &Client) {
     }
 }
 
-/// What the chart gives for an entry of `quota.strategies`.
+/// Grants the permissions that the chart adds for an entry of `quota.strategies`.
 pub async fn may_read(client: &Client, plural: &str) {
     let name = format!("holdfast-{plural}");
     let rules = json!([{ "apiGroups": [names::STRATEGY_GROUP], "resources": [plural], "verbs": ["get", "list", "watch"] }]);
@@ -209,7 +209,7 @@ async fn apply(client: &Client, kind: &str, api_version: &str, plural: &str, val
         .expect("applied");
 }
 
-/// Installs a definition and waits until it is served.
+/// Installs a CRD and waits until it is established.
 pub async fn define(client: &Client, mut definition: Value) {
     definition["apiVersion"] = json!("apiextensions.k8s.io/v1");
     definition["kind"] = json!("CustomResourceDefinition");
@@ -240,7 +240,7 @@ pub async fn define(client: &Client, mut definition: Value) {
     panic!("{name} is not established");
 }
 
-/// A definition that takes anything.
+/// A CRD without schema validation.
 pub fn permissive(group: &str, version: &str, kind: &str, plural: &str, scope: &str) -> Value {
     json!({
         "metadata": { "name": format!("{plural}.{group}") },
@@ -257,7 +257,7 @@ pub fn permissive(group: &str, version: &str, kind: &str, plural: &str, scope: &
 
 /// A tenant.
 pub struct Tenant {
-    /// Its namespace, and hands in the cluster.
+    /// The tenant's namespace and an admin client.
     pub lab: Lab,
     /// The operator.
     pub office: &'static Office,
@@ -266,7 +266,7 @@ pub struct Tenant {
 }
 
 impl Tenant {
-    /// A fresh namespace; the operator runs, and nobody ends it meanwhile.
+    /// Creates a namespace and keeps the operator running for the test's duration.
     pub async fn new(test: &str) -> Option<Self> {
         let lab = Lab::new(test).await?;
         let shared = ALONE.read().await;
@@ -279,7 +279,7 @@ impl Tenant {
         })
     }
 
-    /// The same, for a test that ends the operator itself.
+    /// Like `new`, with exclusive control of the operator.
     pub async fn alone(test: &str) -> Option<Self> {
         let lab = Lab::new(test).await?;
         let alone = ALONE.write().await;
@@ -304,7 +304,7 @@ impl Tenant {
             .await;
     }
 
-    /// Waits until the quota shows these figures.
+    /// Waits until the quota shows this usage.
     pub async fn until_used(&self, size: &str, count: &str) {
         self.lab.until_used("cap", &[(SIZE, size), (COUNT, count)]).await;
     }
@@ -319,7 +319,7 @@ impl Tenant {
         self.lab.api()
     }
 
-    /// Makes a Backup as the platform's drivers do: with its status, by a plain create.
+    /// Creates a Backup with its status in one request, as Cozystack's drivers do.
     pub async fn backup(&self, name: &str, strategy: &str, uri: Option<&str>, size: Option<i64>) -> Backup {
         let mut artifact = json!({});
         if let Some(uri) = uri {
@@ -341,7 +341,7 @@ impl Tenant {
         .await
     }
 
-    /// Makes a Backup.
+    /// Creates a Backup from a spec and status.
     pub async fn backup_of(&self, name: &str, spec: Value, status: Value) -> Backup {
         let backup = json!({ "metadata": { "name": name }, "spec": spec, "status": status });
         let backup: Backup = serde_json::from_value(backup).expect("a Backup");
@@ -351,12 +351,12 @@ impl Tenant {
             .expect("created")
     }
 
-    /// An address of its own in the tenant's part of a bucket.
+    /// A unique URI under the tenant's prefix.
     pub fn uri(&self, name: &str) -> String {
         format!("s3://shared-archive/{}/control/{name}.db", self.namespace())
     }
 
-    /// Makes an Etcd Backup with an address of its own.
+    /// Creates an Etcd Backup with a unique URI.
     pub async fn etcd(&self, name: &str, mebibytes: i64) -> Backup {
         let uri = self.uri(name);
         self.backup(name, ETCD, Some(&uri), Some(mebibytes << 20)).await
@@ -370,7 +370,7 @@ impl Tenant {
             .expect("deleted");
     }
 
-    /// Makes a BackupJob.
+    /// Creates a BackupJob whose class does not exist.
     pub async fn job(&self, name: &str) -> BackupJob {
         let job = json!({
             "metadata": { "name": name },
@@ -406,7 +406,7 @@ impl Tenant {
         list.items
     }
 
-    /// How many records there are in each state and for which reason.
+    /// Record counts by state and reason.
     pub async fn states(&self) -> BTreeMap<String, usize> {
         let mut all = BTreeMap::new();
         for record in self.records().await {
@@ -436,7 +436,7 @@ impl Tenant {
         }
     }
 
-    /// What the operator knows of the namespace, for a test that fails.
+    /// The operator's view of the namespace, for failure messages.
     fn known(&self) -> String {
         let account = self.office.account();
         let backups = account.cache.backups();
@@ -449,7 +449,8 @@ impl Tenant {
             .book
             .read(|ledger| ledger.of_namespace(self.namespace()).cloned().collect());
         format!(
-            "Backups known: {backups:?}\nrecords known: {records:#?}\nowed: {}, queued: {}, waits for {:?}",
+            "cached Backups: {backups:?}\ncached records: {records:#?}\nbacklog: {}, queued: {}, \
+             unsynced: {:?}",
             account.arrears.len(),
             account.items.len(),
             account.cache.waits_for(),
@@ -467,7 +468,7 @@ impl Tenant {
         of_reason.filter_map(|event| event.note).collect()
     }
 
-    /// What was added up bit by bit is what the records are, counted from scratch: in memory and on the API server.
+    /// Asserts that the running totals equal a recount, both in memory and on the API server.
     pub async fn assert_recount(&self) {
         let namespace = self.namespace();
         let account = self.office.account();
@@ -477,7 +478,7 @@ impl Tenant {
         assert_eq!(figures, recount, "in memory");
         // A record that is being written has no status for a moment.
         self.lab
-            .until("the records to add up to what is published", async || {
+            .until("the Artifacts to sum to the published usage", async || {
                 let figures = account.figures(namespace);
                 let told = self.counted().await;
                 told == Some((figures.used_size(), figures.used_count()))
@@ -485,7 +486,7 @@ impl Tenant {
             .await;
     }
 
-    /// The records on the API server, added up; `None` while one has no status.
+    /// Total size and count of the charged Artifacts; `None` while any lacks a status.
     async fn counted(&self) -> Option<(i64, i64)> {
         let (mut size, mut count) = (0, 0);
         for record in self.records().await {

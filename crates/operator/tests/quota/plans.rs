@@ -1,4 +1,4 @@
-//! What a Plan is told of a refused run, and when it is touched, with the rights of the chart.
+//! Tests the event and the retry annotation that a Plan gets when the quota rejects its BackupJob.
 
 use super::lab::COUNT;
 use super::office::{ETCD, Tenant};
@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// Longer than the pause between two looks for room, several times.
+/// Several times the polling interval for available quota.
 const A_WHILE: Duration = Duration::from_secs(7);
 
-/// A gate as the leader has it, asked over HTTP; it ends when dropped.
+/// The webhook served over plain HTTP; stops when dropped.
 struct Door {
     client: Client,
     end: CancellationToken,
@@ -66,10 +66,10 @@ impl Door {
             client: Client::try_from(config).expect("a client"),
             end,
         };
-        // Until it has taken over it refuses everything, for a reason that is not what is tested here.
+        // Every request is rejected until the leader takeover completes.
         tenant
             .lab
-            .until("the gate to have taken over", async || {
+            .until("the leader takeover to complete", async || {
                 let (_, sentence) = door.ask(tenant, "none", "first", true).await;
                 !sentence.contains("just taken over")
             })
@@ -77,7 +77,7 @@ impl Door {
         door
     }
 
-    /// Asks as the API server does; whether it is allowed, and the sentence.
+    /// Sends an AdmissionReview. Returns whether it was allowed, and the message.
     async fn ask(&self, tenant: &Tenant, plan: &str, job: &str, dry_run: bool) -> (bool, String) {
         let application = json!({ "apiGroup": "apps.cozystack.io", "kind": ETCD, "name": "control" });
         let object = json!({
@@ -104,9 +104,9 @@ impl Door {
         (response["allowed"] == true, sentence.to_owned())
     }
 
-    /// Asks until the answer is as expected: a limit that was changed is seen a moment later.
+    /// Polls until the decision matches, because limit changes take a moment to reach the cache.
     async fn until(&self, tenant: &Tenant, job: &str, allowed: bool) {
-        let what = format!("a question whose answer is {allowed}");
+        let what = format!("a dry run with allowed={allowed}");
         tenant
             .lab
             .until(&what, async || {
@@ -116,7 +116,7 @@ impl Door {
     }
 }
 
-/// A namespace with one Backup and room for no other, and a Plan.
+/// A namespace at its count limit, with a Plan.
 async fn full(test: &str) -> Option<Tenant> {
     let tenant = Tenant::new(test).await?;
     tenant.lab.quota("cap", json!({ COUNT: "1" })).await;
@@ -138,7 +138,7 @@ async fn full(test: &str) -> Option<Tenant> {
     Some(tenant)
 }
 
-/// The name that the platform gives the run of a tick so many minutes ago.
+/// The name that Cozystack gives a job scheduled `minutes_ago`.
 fn run_of(minutes_ago: i64) -> String {
     format!("shop-{}", jiff::Timestamp::now().as_second() / 60 - minutes_ago)
 }
@@ -149,13 +149,13 @@ async fn touched(tenant: &Tenant) -> Option<String> {
     plan.metadata.annotations?.remove(names::ROOM_APPEARED_AT)
 }
 
-/// How often the Plan was told something: repeats within six minutes are one event with a count.
+/// The number of events on the Plan, including repeats in an event series.
 async fn times(tenant: &Tenant) -> i32 {
     let once = |event: Event| event.series.map_or(1, |series| series.count);
     told(tenant).await.into_iter().map(once).sum()
 }
 
-/// Events on the Plan, all of them.
+/// All events on the Plan.
 async fn told(tenant: &Tenant) -> Vec<Event> {
     let events: Api<Event> = tenant.lab.api();
     let all = events.list(&ListParams::default()).await.expect("listed");
@@ -170,7 +170,7 @@ async fn told(tenant: &Tenant) -> Vec<Event> {
 
 /// Case webhook 5.
 #[tokio::test]
-async fn a_refused_scheduled_run_is_one_event_on_its_plan_which_is_touched_once_when_room_appears() {
+async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
     let Some(tenant) = full("plan-touched").await else {
         return;
     };
@@ -180,9 +180,9 @@ async fn a_refused_scheduled_run_is_one_event_on_its_plan_which_is_touched_once_
     let (allowed, sentence) = door.ask(&tenant, "shop", &run, true).await;
     assert!(!allowed && sentence.contains("exceeded quota: cap"), "{sentence}");
     tokio::time::sleep(A_WHILE).await;
-    assert!(told(&tenant).await.is_empty(), "a dry run was told");
+    assert!(told(&tenant).await.is_empty(), "a dry run emitted an event");
 
-    // Its controller tries again and again.
+    // Mimic the Plan controller's retries.
     for _ in 0..5 {
         assert!(!door.ask(&tenant, "shop", &run, false).await.0);
     }
@@ -197,41 +197,44 @@ async fn a_refused_scheduled_run_is_one_event_on_its_plan_which_is_touched_once_
     };
     assert_eq!(event.reason.as_deref(), Some("ExceededQuota"));
     assert_eq!(event.type_.as_deref(), Some("Warning"));
-    assert!(event.series.is_none(), "told again: {event:?}");
+    assert!(event.series.is_none(), "the event was repeated: {event:?}");
     let note = event.note.clone().unwrap_or_default();
     assert!(
         note.contains(&run) && note.contains("exceeded quota: cap"),
         "{note}"
     );
-    assert_eq!(touched(&tenant).await, None, "there is no room");
+    assert_eq!(touched(&tenant).await, None, "no quota is available");
 
     tenant.lab.merge_hard("cap", json!({ COUNT: "2" })).await;
     tenant
         .lab
-        .until("the Plan to be touched", async || {
+        .until("the Plan to be annotated", async || {
             touched(&tenant).await.is_some()
         })
         .await;
     let first = touched(&tenant).await;
     tokio::time::sleep(A_WHILE).await;
-    assert_eq!(touched(&tenant).await, first, "touched again");
-    assert!(door.ask(&tenant, "shop", &run, false).await.0, "there is room");
+    assert_eq!(touched(&tenant).await, first, "the Plan was annotated twice");
+    assert!(
+        door.ask(&tenant, "shop", &run, false).await.0,
+        "quota is available"
+    );
 
-    // The next tick is another matter.
+    // The next scheduled run gets its own event.
     let next = run_of(-1);
     assert!(
         !door.ask(&tenant, "shop", &next, false).await.0,
-        "the room was taken"
+        "the quota is used up again"
     );
     tenant
         .lab
-        .until("the Plan to be told again", async || times(&tenant).await == 2)
+        .until("a second event on the Plan", async || times(&tenant).await == 2)
         .await;
     tenant.end().await;
 }
 
 #[tokio::test]
-async fn a_plan_is_not_touched_when_that_is_switched_off_nor_when_its_tick_is_not_due_any_more() {
+async fn plan_is_not_annotated_if_disabled_or_past_retry_window() {
     let Some(tenant) = full("plan-untouched").await else {
         return;
     };

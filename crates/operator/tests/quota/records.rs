@@ -1,4 +1,4 @@
-//! What objects do to records.
+//! Tests how creating and deleting Backups, BackupJobs and namespaces changes Artifact objects and usage.
 
 use super::lab::SIZE;
 use super::office::{ETCD, Tenant};
@@ -10,7 +10,7 @@ use serde_json::json;
 
 /// Cases ledger 1, 2, 3 and 4.
 #[tokio::test]
-async fn deleting_backups_moves_nothing_and_writing_off_does() {
+async fn deleting_backups_frees_no_quota_but_write_off_does() {
     let Some(tenant) = Tenant::new("ledger").await else {
         return;
     };
@@ -20,7 +20,7 @@ async fn deleting_backups_moves_nothing_and_writing_off_does() {
     tenant.delete_backup("nightly").await;
     tenant.until_states(&[("Retained NotPurged", 1)]).await;
     assert_eq!(tenant.lab.used("cap").await[SIZE], "48Mi");
-    // The same name again, another archive.
+    // Reuse the name with another URI.
     tenant
         .backup("nightly", ETCD, Some(&tenant.uri("another")), Some(50 << 20))
         .await;
@@ -37,7 +37,7 @@ async fn deleting_backups_moves_nothing_and_writing_off_does() {
             let written = records
                 .patch_status(&name, &PatchParams::default(), &Patch::Merge(&off))
                 .await;
-            written.expect("written off, twice without harm");
+            written.expect("the write-off is idempotent");
         }
     }
     tenant.until_used("0", "0").await;
@@ -46,7 +46,7 @@ async fn deleting_backups_moves_nothing_and_writing_off_does() {
 
 /// Cases ledger 9, 18 and 19.
 #[tokio::test]
-async fn a_claim_grows_at_once_never_shrinks_and_a_negative_one_is_unknown() {
+async fn reported_size_only_grows_and_negative_size_is_unknown() {
     let Some(tenant) = Tenant::new("claims").await else {
         return;
     };
@@ -88,9 +88,9 @@ async fn a_claim_grows_at_once_never_shrinks_and_a_negative_one_is_unknown() {
     tenant.end().await;
 }
 
-/// Case ledger 10, and capabilities that a strategy declares: a copy of what was in force stays with the record.
+/// Case ledger 10: a record keeps the capabilities that applied when it was created.
 #[tokio::test]
-async fn an_unknown_driver_retains_and_a_declaration_counts_for_what_is_recorded_after_it() {
+async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     let Some(tenant) = Tenant::new("declared").await else {
         return;
     };
@@ -152,7 +152,7 @@ async fn an_unknown_driver_retains_and_a_declaration_counts_for_what_is_recorded
     };
     tenant
         .lab
-        .until("the declaration to be in force", async || {
+        .until("the annotation to take effect", async || {
             account.cache.in_force(&known).0.from == holdfast_core::quota::DeclaredBy::Annotation
         })
         .await;
@@ -168,11 +168,11 @@ async fn an_unknown_driver_retains_and_a_declaration_counts_for_what_is_recorded
             ("PendingPurge DeletionRequested", 1),
         ])
         .await;
-    // One that cannot be read changes nothing.
+    // An invalid annotation is ignored.
     declare(r#"{"deletoin":"none"}"#).await;
     tenant
         .lab
-        .until("the built-in row to be in force", async || {
+        .until("the annotation to be rejected", async || {
             account.cache.in_force(&known).1.is_some()
         })
         .await;
@@ -188,9 +188,9 @@ async fn an_unknown_driver_retains_and_a_declaration_counts_for_what_is_recorded
     tenant.end().await;
 }
 
-/// Cases ledger 12 and 13: one address is one thing however many Backups name it; two addresses are two.
+/// Cases ledger 12 and 13: each distinct URI is one artifact.
 #[tokio::test]
-async fn three_backups_of_one_address_are_charged_once_until_the_last_goes() {
+async fn shared_uri_is_charged_once_and_retained_after_last_backup() {
     let Some(tenant) = Tenant::new("shared").await else {
         return;
     };
@@ -218,7 +218,7 @@ async fn three_backups_of_one_address_are_charged_once_until_the_last_goes() {
     tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
     tenant.delete_backup("three").await;
     tenant.until_states(&[("Retained NotPurged", 1)]).await;
-    // The strategy moves to another bucket: what is in the first is there still.
+    // Moving to another bucket leaves the old data charged.
     let moved = format!("blobstore://other/{}", tenant.namespace());
     tenant
         .backup("four", "FoundationDB", Some(&moved), Some(7 << 20))
@@ -229,7 +229,7 @@ async fn three_backups_of_one_address_are_charged_once_until_the_last_goes() {
 
 /// Case ledger 14.
 #[tokio::test]
-async fn a_backup_that_waits_for_a_finalizer_is_still_attributed() {
+async fn backup_blocked_by_finalizer_stays_attributed() {
     let Some(tenant) = Tenant::new("waits").await else {
         return;
     };
@@ -256,16 +256,15 @@ async fn a_backup_that_waits_for_a_finalizer_is_still_attributed() {
     tenant.end().await;
 }
 
-/// A run is recorded when its BackupJob is seen, replaced by its Backup, and counted on when its job is deleted.
 #[tokio::test]
-async fn a_run_is_recorded_replaced_by_its_backup_and_outlives_its_job() {
+async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
     let Some(tenant) = Tenant::new("runs").await else {
         return;
     };
     tenant.quota().await;
     tenant.job("nightly").await;
     tenant.until_states(&[("InFlight Admitted", 1)]).await;
-    // The gate counts runs beside what is used.
+    // Running backups are not part of the published usage.
     tenant.until_used("0", "0").await;
     tenant.etcd("nightly", 5).await;
     tenant
@@ -295,7 +294,7 @@ async fn a_run_is_recorded_replaced_by_its_backup_and_outlives_its_job() {
     tenant.job("succeeds-with-nothing").await;
     tenant
         .lab
-        .until("it to be recorded", async || {
+        .until("the run to be recorded", async || {
             tenant.states().await.get("InFlight Admitted") == Some(&1)
         })
         .await;
@@ -308,9 +307,9 @@ async fn a_run_is_recorded_replaced_by_its_backup_and_outlives_its_job() {
     tenant.end().await;
 }
 
-/// Promise 8.7: a record that somebody else deletes is written again, and nothing falls meanwhile.
+/// Invariant 7 (`docs/design.md` section 8): deleting an object never lowers usage.
 #[tokio::test]
-async fn a_record_that_somebody_deletes_is_written_again() {
+async fn externally_deleted_artifact_is_recreated() {
     let Some(tenant) = Tenant::new("stolen").await else {
         return;
     };
@@ -328,7 +327,7 @@ async fn a_record_that_somebody_deletes_is_written_again() {
         .expect("deleted");
     tenant
         .lab
-        .until("it to be there again", async || {
+        .until("the Artifact to be recreated", async || {
             let now = records.get_opt(&name).await.expect("read");
             now.is_some_and(|now| now.metadata.uid != before.metadata.uid && now.status == before.status)
         })
@@ -337,9 +336,9 @@ async fn a_record_that_somebody_deletes_is_written_again() {
     tenant.end().await;
 }
 
-/// Cases real 24 and ledger 15 and 25: a namespace that goes is let go, its records stay, and one of the same name inherits.
+/// Cases real 24 and ledger 15 and 25: namespace deletion is not blocked.
 #[tokio::test]
-async fn a_namespace_that_goes_leaves_its_records_and_one_of_the_same_name_inherits() {
+async fn records_outlive_namespace_and_are_inherited_on_recreation() {
     let Some(tenant) = Tenant::new("again").await else {
         return;
     };
@@ -357,7 +356,7 @@ async fn a_namespace_that_goes_leaves_its_records_and_one_of_the_same_name_inher
     );
     tenant
         .lab
-        .until("it to be told as stranded", async || {
+        .until("the stranded-bytes metric", async || {
             tenant.office.metric(&stranded) == Some(f64::from(9 << 20))
         })
         .await;
@@ -366,7 +365,11 @@ async fn a_namespace_that_goes_leaves_its_records_and_one_of_the_same_name_inher
         "cozystack_backup_quota_used_bytes{{namespace=\"{}\"}}",
         tenant.namespace()
     );
-    assert_eq!(tenant.office.metric(&used), None, "gauges go with the namespace");
+    assert_eq!(
+        tenant.office.metric(&used),
+        None,
+        "the namespace's gauges are removed"
+    );
 
     let again: Namespace =
         serde_json::from_value(json!({ "metadata": { "name": tenant.namespace() } })).expect("a Namespace");
@@ -380,7 +383,7 @@ async fn a_namespace_that_goes_leaves_its_records_and_one_of_the_same_name_inher
     tenant.until_used("9Mi", "1").await;
     tenant
         .lab
-        .until("the record to know its new namespace", async || {
+        .until("the record to get the new namespace UID", async || {
             let records = tenant.records().await;
             records
                 .iter()

@@ -1,4 +1,4 @@
-//! What happens while nobody looks is found, and a ledger that was lost is said to be.
+//! Tests that quota accounting recovers from operator downtime, partial writes and lost Artifact objects.
 
 use super::lab::SIZE;
 use super::office::Tenant;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// Case ledger 7.
 #[tokio::test]
-async fn what_was_deleted_and_created_while_nobody_looked_is_found() {
+async fn changes_during_downtime_are_reconciled() {
     let Some(tenant) = Tenant::alone("down").await else {
         return;
     };
@@ -45,9 +45,9 @@ async fn what_was_deleted_and_created_while_nobody_looked_is_found() {
     tenant.end().await;
 }
 
-/// A leader that died between the two writes of a record leaves one that says nothing of its driver.
+/// Simulates a crash between creating an Artifact and writing its status.
 #[tokio::test]
-async fn a_record_whose_status_was_never_written_gets_it_from_its_backup() {
+async fn missing_artifact_status_is_rebuilt_from_backup() {
     let Some(tenant) = Tenant::alone("halfway").await else {
         return;
     };
@@ -89,9 +89,9 @@ async fn a_record_whose_status_was_never_written_gets_it_from_its_backup() {
     tenant.end().await;
 }
 
-/// Case ledger 8: live Backups are recorded anew, what was retained is not known any more, and both are said.
+/// Case ledger 8: existing Backups are recorded again, but retained usage is lost.
 #[tokio::test]
-async fn a_ledger_that_was_lost_is_rebuilt_from_what_lives_and_said_to_be() {
+async fn lost_ledger_is_rebuilt_and_reported() {
     let Some(tenant) = Tenant::alone("lost").await else {
         return;
     };
@@ -106,7 +106,7 @@ async fn a_ledger_that_was_lost_is_rebuilt_from_what_lives_and_said_to_be() {
     let markers: Api<ConfigMap> = Api::namespaced(tenant.lab.client.clone(), names::OPERATOR_NAMESPACE);
     tenant
         .lab
-        .until("the marker to know of records", async || {
+        .until("the marker to count the records", async || {
             let marker = markers.get_opt(names::LEDGER_MARKER).await.expect("read");
             marker
                 .and_then(|marker| marker.data)
@@ -121,7 +121,9 @@ async fn a_ledger_that_was_lost_is_rebuilt_from_what_lives_and_said_to_be() {
         .expect("deleted");
     tenant
         .lab
-        .until("them to be gone", async || tenant.records().await.is_empty())
+        .until("the Artifacts to be deleted", async || {
+            tenant.records().await.is_empty()
+        })
         .await;
     tenant.office.start();
     tenant.until_states(&[("Attributed BackupSeen", 1)]).await;

@@ -1,4 +1,4 @@
-//! BackupStores: what drivers do not report is measured, by listing a real S3 server.
+//! Tests the BackupStore controller against a real API server and an in-process S3 server.
 
 use super::lab::SIZE;
 use super::office::Tenant;
@@ -56,12 +56,12 @@ impl<'a> Archive<'a> {
 
     fn put(tenant: &Tenant, name: &str, bytes: usize) {
         let path = Self::path(tenant, name);
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
         std::fs::write(path, vec![1_u8; bytes]).expect("written");
     }
 
     fn prune(&self, name: &str) {
-        std::fs::remove_file(Self::path(self.tenant, name)).expect("it was there");
+        std::fs::remove_file(Self::path(self.tenant, name)).expect("the object exists");
     }
 
     async fn status(&self) -> BackupStoreStatus {
@@ -92,10 +92,10 @@ impl<'a> Archive<'a> {
         asked
     }
 
-    /// Asks for a listing and waits for its end.
+    /// Requests a listing and waits until it completes.
     async fn list(&self) -> BackupStoreStatus {
         let asked = self.ask().await;
-        self.until("the listing that was asked for", |status| {
+        self.until("the requested listing", |status| {
             let last = status.last_complete_listing.as_ref();
             last.is_some_and(|last| last.started_at >= asked)
         })
@@ -113,7 +113,7 @@ impl<'a> Archive<'a> {
     }
 }
 
-/// The tenant's part of a bucket, described under the tenant's name, and the keys to it.
+/// Creates a BackupStore and its credentials for the tenant's prefix.
 async fn describe(tenant: &Tenant, endpoint: &str) -> Api<BackupStore> {
     let namespace = tenant.namespace();
     let secrets: Api<Secret> = tenant.lab.api();
@@ -144,7 +144,7 @@ fn is_ready(status: &BackupStoreStatus, yes: &str, reason: &str) -> bool {
 }
 
 #[tokio::test]
-async fn a_store_is_measured_pruned_archives_are_released_and_large_releases_wait() {
+async fn listing_measures_and_releases_with_approval_for_large_releases() {
     let Some(tenant) = Tenant::new("stores").await else {
         return;
     };
@@ -159,18 +159,20 @@ async fn a_store_is_measured_pruned_archives_are_released_and_large_releases_wai
     let archive = Archive::open(&tenant).await;
     tenant.until_used("4Mi", "2").await;
     let status = archive
-        .until("it to be listed", |status| is_ready(status, "True", "Listed"))
+        .until("the store to be listed", |status| {
+            is_ready(status, "True", "Listed")
+        })
         .await;
-    let found = status.unaccounted.first().expect("what was left behind");
+    let found = status.unaccounted.first().expect("unaccounted data");
     assert_eq!(
         (found.namespace.as_str(), found.objects, found.bytes),
         (tenant.namespace(), 1, 5)
     );
-    assert_eq!(status.versioned, None, "the server does not say");
+    assert_eq!(status.versioned, None, "the server does not report versioning");
     let last = status.last_complete_listing.expect("one");
     assert_eq!((last.objects, last.bytes), (3, (4 << 20) + 5));
 
-    // Pruned behind our back: one listing is not enough.
+    // Data deleted directly is released only after two listings.
     tenant.delete_backup("one").await;
     archive.prune("one.db");
     archive.list().await;
@@ -178,12 +180,12 @@ async fn a_store_is_measured_pruned_archives_are_released_and_large_releases_wai
     archive.list().await;
     tenant.until_used("3Mi", "1").await;
 
-    // All that is left of the scope: that waits.
+    // Releasing all remaining bytes requires approval.
     tenant.delete_backup("two").await;
     archive.prune("two.db");
     archive.list().await;
     let status = archive.list().await;
-    let pending = status.pending_release.clone().expect("it waits");
+    let pending = status.pending_release.clone().expect("a pending release");
     assert_eq!(
         (pending.records, pending.bytes, pending.reason.as_str()),
         (1, 3 << 20, "HalfTheBytes")
@@ -199,7 +201,7 @@ async fn a_store_is_measured_pruned_archives_are_released_and_large_releases_wai
     archive.annotate(names::APPROVE_RELEASE, &pending.token).await;
     tenant.until_used("0", "0").await;
     archive
-        .until("the approval to be noted", |status| {
+        .until("the approval to be recorded", |status| {
             let noted = status.approved_release.as_ref();
             status.pending_release.is_none() && noted.is_some_and(|noted| noted.token == pending.token)
         })
@@ -209,7 +211,7 @@ async fn a_store_is_measured_pruned_archives_are_released_and_large_releases_wai
 }
 
 #[tokio::test]
-async fn a_store_that_cannot_be_listed_changes_nothing_and_says_why() {
+async fn failed_listing_keeps_usage_and_reports_error() {
     let Some(tenant) = Tenant::new("stores").await else {
         return;
     };
@@ -220,7 +222,9 @@ async fn a_store_that_cannot_be_listed_changes_nothing_and_says_why() {
     let archive = Archive::open(&tenant).await;
     tenant.until_used("1Mi", "1").await;
     let before = archive
-        .until("it to be listed", |status| is_ready(status, "True", "Listed"))
+        .until("the store to be listed", |status| {
+            is_ready(status, "True", "Listed")
+        })
         .await;
     let secrets: Api<Secret> = tenant.lab.api();
     let wrong = Patch::Merge(json!({ "stringData": { "AWS_SECRET_ACCESS_KEY": "hunter2" } }));
@@ -242,19 +246,18 @@ async fn a_store_that_cannot_be_listed_changes_nothing_and_says_why() {
         .expect("deleted");
     archive.ask().await;
     let status = archive
-        .until("the Secret to be missed", |status| {
+        .until("the missing Secret to be reported", |status| {
             is_ready(status, "False", "SecretUnusable")
         })
         .await;
-    assert!(status.last_error.expect("why").contains("/keys is not there"));
+    assert!(status.last_error.expect("why").contains("/keys not found"));
     assert_eq!(tenant.lab.used("cap").await[SIZE], "1Mi");
     archive.close().await;
     tenant.end().await;
 }
 
-/// Versions are noticed at each listing and said, as is that nobody is told any more.
 #[tokio::test]
-async fn a_bucket_that_keeps_versions_is_said_to_hide_bytes_that_nobody_is_charged_for() {
+async fn versioned_condition_follows_bucket_setting() {
     let Some(tenant) = Tenant::new("versions").await else {
         return;
     };
@@ -269,7 +272,7 @@ async fn a_bucket_that_keeps_versions_is_said_to_hide_bytes_that_nobody_is_charg
     ] {
         tenant
             .lab
-            .until(&format!("versioned to be told as {versioned:?}"), async || {
+            .until(&format!("status.versioned to be {versioned:?}"), async || {
                 let status = api.get(name).await.expect("there").status.unwrap_or_default();
                 status.last_complete_listing.is_some() && status.versioned == versioned
             })
@@ -284,7 +287,7 @@ async fn a_bucket_that_keeps_versions_is_said_to_hide_bytes_that_nobody_is_charg
             status.conditions
         );
         assert!(told.is_none_or(|told| told.message.contains(word)), "{told:?}");
-        // What is said next.
+        // Set the response for the next iteration.
         server.with(|script| match versioned {
             Some(true) => script.versions(None),
             Some(false) | None => script.forbid_versions(),

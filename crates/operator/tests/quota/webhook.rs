@@ -1,4 +1,4 @@
-//! The gate behind a webhook of its own: the API server asks it over TLS, as in a cluster.
+//! A fixture that serves the quota admission webhook over TLS and registers it with the test API server.
 
 use super::lab::Lab;
 use super::office::Tenant;
@@ -23,7 +23,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How often the gate has answered.
+/// The number of admission decisions so far.
 #[derive(Default)]
 struct Answers(AtomicUsize);
 
@@ -35,14 +35,14 @@ impl Count for Answers {
     fn reserved(&self, _: usize) {}
 }
 
-/// Whether connections go through; whatever is sent, those that there are end.
+/// Whether the proxy forwards connections. Any update closes the open ones.
 type Through = watch::Sender<bool>;
 
-/// See the module.
+/// A running, registered webhook.
 pub struct Webhook {
-    /// The gate that is asked.
+    /// The admission logic under test.
     pub gate: Arc<Gate>,
-    /// What it serves with.
+    /// The serving certificates.
     pub certs: Certs,
     lab: Lab,
     configuration: String,
@@ -51,13 +51,13 @@ pub struct Webhook {
     end: CancellationToken,
 }
 
-/// Certificates made just now.
+/// Generates fresh certificates.
 pub fn material() -> Material {
     let (made, _) = settle(None, &server_names(), Timestamp::now()).expect("made");
     made.expect("new")
 }
 
-/// Our address as the API server of the tests reaches it: its network may be one of its own.
+/// The local address that the API server can reach from its network namespace.
 fn our_address() -> IpAddr {
     let path = std::env::var("HOLDFAST_E2E_CONTROL_PLANE").expect("checked");
     let kubeconfig = Kubeconfig::read_from(path).expect("a kubeconfig");
@@ -67,25 +67,25 @@ fn our_address() -> IpAddr {
         .and_then(|named| named.cluster.clone());
     let server = cluster.and_then(|cluster| cluster.server).expect("an address");
     let server = server.trim_start_matches("https://").trim_end_matches('/');
-    // Nothing is sent: connecting only looks the way up.
+    // Connecting a UDP socket only selects a route.
     let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-    socket.connect(server).expect("a way there");
+    socket.connect(server).expect("a route");
     socket.local_addr().expect("an address").ip()
 }
 
-/// What the certificates are for.
+/// The subject alternative names of the certificate.
 pub fn server_names() -> Vec<String> {
     vec![our_address().to_string()]
 }
 
 impl Webhook {
-    /// A gate with nothing reserved, asked about BackupJobs of these namespaces.
+    /// Starts a webhook for the BackupJobs of these namespaces.
     pub async fn open(tenant: &Tenant, namespaces: &[&str]) -> Self {
         let configuration = format!("gate-{}", tenant.namespace());
         Self::open_as(tenant, &configuration, namespaces, &material()).await
     }
 
-    /// The same, under this name and with these certificates.
+    /// Like `open`, with a given configuration name and certificates.
     pub async fn open_as(tenant: &Tenant, configuration: &str, of: &[&str], served: &Material) -> Self {
         let account = tenant.office.account();
         let answers = Arc::<Answers>::default();
@@ -148,9 +148,9 @@ impl Webhook {
             .patch(&self.configuration, &params, &Patch::Apply(&value))
             .await
             .expect("configured");
-        // The API server takes it up in its own time, and so does the gate with what was admitted before.
+        // Both the registration and the leader takeover are asynchronous.
         self.lab
-            .until("the gate to be asked and to have taken over", async || {
+            .until("the webhook to be registered and ready", async || {
                 let answer = self.ask("probe", true).await;
                 let is_new = answer.is_err_and(|error| error.to_string().contains("just taken over"));
                 self.answers() > 0 && !is_new
@@ -162,17 +162,17 @@ impl Webhook {
         Api::all(self.lab.client.clone())
     }
 
-    /// How often the gate has answered.
+    /// The number of admission decisions so far.
     pub fn answers(&self) -> usize {
         self.answers.0.load(Ordering::SeqCst)
     }
 
-    /// Asks the API server, as an administrator, for a BackupJob in the tenant's namespace.
+    /// Creates a BackupJob in the tenant's namespace as cluster admin.
     pub async fn ask(&self, name: &str, dry_run: bool) -> kube::Result<DynamicObject> {
         self.ask_for(&self.lab.namespace, job(name), dry_run).await
     }
 
-    /// The same for this object in this namespace.
+    /// Creates the given BackupJob in `namespace`.
     pub async fn ask_for(&self, namespace: &str, job: Value, dry_run: bool) -> kube::Result<DynamicObject> {
         let resource = ApiResource::erase::<BackupJob>(&());
         let jobs: Api<DynamicObject> = Api::namespaced_with(self.lab.client.clone(), namespace, &resource);
@@ -184,28 +184,28 @@ impl Webhook {
         jobs.create(&params, &job).await
     }
 
-    /// Asks until the answer is as expected; a change of limits is seen a moment later.
+    /// Polls with dry runs until the decision matches.
     pub async fn until(&self, allowed: bool) {
         self.lab
-            .until(&format!("a question whose answer is {allowed}"), async || {
+            .until(&format!("a dry run with allowed={allowed}"), async || {
                 self.ask("probe", true).await.is_ok() == allowed
             })
             .await;
     }
 
-    /// Ends every connection: the next question has to shake hands anew.
+    /// Closes all connections, forcing a new TLS handshake.
     pub async fn cut(&self) {
         self.through.send_replace(true);
-        // Until the API server has noticed.
+        // Give the API server time to notice.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
-    /// Nobody answers, or somebody does again.
+    /// Starts or ends a simulated outage.
     pub fn let_through(&self, through: bool) {
         self.through.send_replace(through);
     }
 
-    /// Takes the webhook away.
+    /// Unregisters and stops the webhook.
     pub async fn close(self) {
         self.configurations()
             .delete(&self.configuration, &DeleteParams::default())
@@ -215,7 +215,7 @@ impl Webhook {
     }
 }
 
-/// A BackupJob that no controller takes up.
+/// A BackupJob that no controller runs.
 pub fn job(name: &str) -> Value {
     json!({
         "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "BackupJob", "metadata": { "name": name },
@@ -226,7 +226,7 @@ pub fn job(name: &str) -> Value {
     })
 }
 
-/// Stands between the API server and the gate. Answers its port.
+/// Starts a TCP proxy in front of the webhook and returns its port and switch.
 async fn front(gate: SocketAddr) -> (u16, Through) {
     let listener = TcpListener::bind((our_address(), 0)).await.expect("a port");
     let port = listener.local_addr().expect("an address").port();

@@ -1,4 +1,4 @@
-//! A figure of ours that lags or is missing blocks nobody (`docs/design.md` 8, promise 10).
+//! Tests that missing or exceeded backup usage in a ResourceQuota never blocks Pods or other objects.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::lab::{CONTROLLER_MANAGER, COUNT, Lab, SIZE, refusal};
 
 /// Case real 5.
 #[tokio::test]
-async fn a_figure_that_was_never_published_blocks_no_pod() {
+async fn unpublished_backup_usage_blocks_no_pod() {
     let Some(lab) = Lab::new("lags").await else { return };
     lab.quota("cap", json!({ "pods": "5", SIZE: "1Gi" })).await;
     lab.until_used("cap", &[("pods", "0")]).await;
@@ -14,9 +14,9 @@ async fn a_figure_that_was_never_published_blocks_no_pod() {
     lab.end().await;
 }
 
-/// A figure over its limit, too, is our gate's business alone.
+/// Only Holdfast's webhook enforces backup limits.
 #[tokio::test]
-async fn a_figure_over_its_limit_blocks_no_pod_and_no_other_object() {
+async fn exceeded_backup_limit_blocks_no_other_object() {
     let Some(lab) = Lab::new("over").await else { return };
     lab.quota(
         "cap",
@@ -32,10 +32,9 @@ async fn a_figure_over_its_limit_blocks_no_pod_and_no_other_object() {
     lab.end().await;
 }
 
-/// Case real 7, and why the spelling that a chart may flatten the keys to is unusable: the API server takes it for a
-/// resource that Pods request.
+/// Case real 7: Kubernetes treats a key with the `requests.` prefix as a Pod resource.
 #[tokio::test]
-async fn the_spelling_with_requests_blocks_pods_and_loses_its_figure() {
+async fn requests_prefix_blocks_pods_and_loses_usage() {
     let Some(lab) = Lab::new("requests").await else {
         return;
     };
@@ -50,16 +49,16 @@ async fn the_spelling_with_requests_blocks_pods_and_loses_its_figure() {
     assert_eq!(
         lab.used("cap").await[&wrong],
         "0",
-        "the controller manager counts it itself"
+        "the controller manager recomputes this key"
     );
 
-    // The moment before the first sync, held still.
+    // Recreate the state before the first sync.
     lab.program("pause", CONTROLLER_MANAGER).await;
     lab.merge_status("cap", json!({ "used": { wrong.as_str(): null } }))
         .await;
     let mut answer = lab.pod("one").await;
     for attempt in 0..50 {
-        // The admission looks into a cache: it may be some milliseconds behind.
+        // Quota admission reads a cache that may lag.
         if answer.is_err() {
             break;
         }
@@ -74,9 +73,9 @@ async fn the_spelling_with_requests_blocks_pods_and_loses_its_figure() {
     lab.end().await;
 }
 
-/// The same moment with the spelling that we use.
+/// The same scenario with the plain key.
 #[tokio::test]
-async fn the_spelling_without_it_blocks_nobody_in_the_same_moment() {
+async fn plain_key_blocks_no_pod_before_first_publish() {
     let Some(lab) = Lab::new("plain").await else {
         return;
     };

@@ -1,4 +1,4 @@
-//! A namespace of its own for each test, quotas in it, and a hand on the controller manager.
+//! A fixture with a namespace per test, ResourceQuota helpers, and control over kube-controller-manager.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,16 +10,16 @@ use kube::{Client, Config};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, MutexGuard};
 
-/// Bytes that backups occupy.
+/// The key that limits stored bytes.
 pub const SIZE: &str = "backups.cozystack.io/size";
-/// Artifacts that backups left.
+/// The key that limits the number of artifacts.
 pub const COUNT: &str = "backups.cozystack.io/count";
-/// Who publishes the figures.
+/// The field manager that publishes usage.
 pub const MANAGER: &str = "holdfast-quota";
-/// The program whose behaviour is tested.
+/// The component under test.
 pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 
-/// What is waited for takes a few seconds; a machine that does much else is given ten times that.
+/// Generous, because the machine may be heavily loaded.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
 /// One test at a time pauses or restarts the controller manager.
@@ -28,7 +28,7 @@ static CONTROLLER_MANAGER_IS_MINE: Mutex<()> = Mutex::const_new(());
 /// A test's namespace.
 #[derive(Clone)]
 pub struct Lab {
-    /// As an administrator.
+    /// A cluster-admin client.
     pub client: Client,
     /// The namespace.
     pub namespace: String,
@@ -36,7 +36,7 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// A fresh namespace, or nothing where no control plane is named.
+    /// Creates a namespace, or returns `None` if no control plane is configured.
     pub async fn new(test: &str) -> Option<Self> {
         let (Ok(path), Ok(program)) = (
             std::env::var("HOLDFAST_E2E_CONTROL_PLANE"),
@@ -60,7 +60,7 @@ impl Lab {
             namespace,
             program,
         };
-        // Pods are refused before the controller manager has made it.
+        // Pods are rejected until the default ServiceAccount exists.
         let accounts: Api<ServiceAccount> = lab.api();
         lab.until("the default ServiceAccount", async || {
             accounts.get_opt("default").await.expect("read").is_some()
@@ -69,7 +69,7 @@ impl Lab {
         Some(lab)
     }
 
-    /// A client that has only the rights of `user`.
+    /// A client that impersonates `user`.
     pub async fn as_user(&self, user: &str) -> Client {
         let path = std::env::var("HOLDFAST_E2E_CONTROL_PLANE").expect("checked");
         let mut config = config(&path).await;
@@ -90,14 +90,14 @@ impl Lab {
         self.api()
     }
 
-    /// Makes a quota; the answer is the API server's.
+    /// Creates a quota and returns the API server's response.
     pub async fn try_quota(&self, name: &str, spec: Value) -> kube::Result<ResourceQuota> {
         let quota = json!({ "metadata": { "name": name }, "spec": spec });
         let quota: ResourceQuota = serde_json::from_value(quota).expect("a ResourceQuota");
         self.quotas().create(&PostParams::default(), &quota).await
     }
 
-    /// Makes a quota with these hard limits and waits until the controller manager has taken it up.
+    /// Creates a quota and waits until the controller manager has synced it.
     pub async fn quota(&self, name: &str, hard: Value) {
         self.try_quota(name, json!({ "hard": hard }))
             .await
@@ -163,8 +163,8 @@ impl Lab {
             .await;
     }
 
-    /// Waits for one whole resync of the quota, whose hard limits name `configmaps`: a wrong count is written there,
-    /// and only a resync puts it right.
+    /// Waits for a full resync by writing a wrong `configmaps` count, which only a resync corrects. The quota
+    /// must limit `configmaps`.
     pub async fn resync(&self, name: &str) {
         self.merge_status(name, json!({ "used": { "configmaps": "77" } }))
             .await;
@@ -177,7 +177,7 @@ impl Lab {
         .await;
     }
 
-    /// Asks for a Pod; nothing will run it.
+    /// Creates a Pod, which is never scheduled.
     pub async fn pod(&self, name: &str) -> kube::Result<Pod> {
         let pod = json!({
             "metadata": { "name": name },
@@ -187,14 +187,14 @@ impl Lab {
         self.api().create(&PostParams::default(), &pod).await
     }
 
-    /// Makes a ConfigMap, which an admission counts.
+    /// Creates a ConfigMap, which quota admission counts.
     pub async fn config_map(&self, name: &str) -> kube::Result<ConfigMap> {
         let map: ConfigMap =
             serde_json::from_value(json!({ "metadata": { "name": name } })).expect("a ConfigMap");
         self.api().create(&PostParams::default(), &map).await
     }
 
-    /// Pauses, resumes or restarts a program of the control plane. The guard keeps other tests from doing so.
+    /// Pauses, resumes or restarts a control plane component. Hold [`Self::controller_manager`] first.
     pub async fn program(&self, what: &str, program: &str) {
         let command = format!("{} {program} {what}", self.program);
         let status = tokio::process::Command::new("sh")
@@ -205,12 +205,12 @@ impl Lab {
         assert!(status.success(), "{command} failed");
     }
 
-    /// The controller manager is this test's alone while the guard lives.
+    /// Takes exclusive control of the controller manager.
     pub async fn controller_manager(&self) -> MutexGuard<'static, ()> {
         CONTROLLER_MANAGER_IS_MINE.lock().await
     }
 
-    /// Waits until `is` says yes.
+    /// Polls until `condition` holds.
     pub async fn until(&self, what: &str, mut is: impl AsyncFnMut() -> bool) {
         let started = Instant::now();
         while !is().await {
@@ -219,7 +219,7 @@ impl Lab {
         }
     }
 
-    /// Removes the namespace; the controller manager does it in its own time.
+    /// Deletes the namespace without waiting.
     pub async fn end(self) {
         let namespaces: Api<Namespace> = Api::all(self.client);
         namespaces
@@ -236,11 +236,11 @@ async fn config(path: &str) -> Config {
         .expect("a config")
 }
 
-/// The code and message of a refusal.
+/// The status code and message of a rejected request.
 pub fn refusal<T: std::fmt::Debug>(answer: kube::Result<T>) -> (u16, String) {
     match answer {
         Err(kube::Error::Api(status)) => (status.code, status.message.clone()),
-        other => panic!("not refused: {other:?}"),
+        other => panic!("expected a rejection: {other:?}"),
     }
 }
 

@@ -1,11 +1,10 @@
-//! The ground that published figures stand on: what a real API server and a real controller manager do with quota
-//! keys that no evaluator of theirs knows (`docs/design.md` 4.3).
+//! Tests how a real API server and controller manager treat custom ResourceQuota keys (`docs/design.md` 4.3).
 //!
-//! Kubernetes promises none of this, so a release is gated on it: `cargo xtask test` runs it on the oldest and the
-//! newest supported control plane, `--kubernetes all` on every one. Each has a resync period of ten seconds. Each name says what is shown.
+//! Holdfast relies on this undocumented behaviour, so these tests must pass on every supported Kubernetes
+//! version. The controller manager needs a quota resync period of ten seconds.
 //!
-//! Runs where `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig and `HOLDFAST_E2E_PROGRAM` the command that pauses,
-//! resumes and restarts a program of that control plane; elsewhere each test says that it was skipped.
+//! Skipped unless `HOLDFAST_E2E_CONTROL_PLANE` names a kubeconfig and `HOLDFAST_E2E_PROGRAM` a command that
+//! pauses, resumes and restarts control plane components.
 
 mod admission;
 mod lab;

@@ -1,4 +1,5 @@
-//! The controller manager carries our figures through, whatever it does for itself.
+//! Tests that kube-controller-manager preserves the backup usage in ResourceQuota status across resyncs and
+//! restarts.
 
 use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::api::DeleteParams;
@@ -6,7 +7,7 @@ use serde_json::json;
 
 use super::lab::{CONTROLLER_MANAGER, COUNT, Lab, MANAGER, SIZE};
 
-/// The managers that own our key in `status.used`.
+/// The field managers that own the size key in `status.used`.
 fn owners(quota: &ResourceQuota) -> Vec<String> {
     let key = format!("f:{SIZE}");
     quota
@@ -26,7 +27,7 @@ fn owners(quota: &ResourceQuota) -> Vec<String> {
 
 /// Cases real 1 and 2.
 #[tokio::test]
-async fn a_fresh_quota_has_no_figure_and_a_published_one_survives_three_resyncs_and_stays_ours() {
+async fn published_usage_and_its_ownership_survive_resyncs() {
     let Some(lab) = Lab::new("resync").await else {
         return;
     };
@@ -34,7 +35,7 @@ async fn a_fresh_quota_has_no_figure_and_a_published_one_survives_three_resyncs_
         .await;
     assert!(
         !lab.used("cap").await.contains_key(SIZE),
-        "a figure out of nothing"
+        "a new quota has no backup usage"
     );
     lab.publish("cap", json!({ SIZE: "3Gi" }))
         .await
@@ -50,7 +51,7 @@ async fn a_fresh_quota_has_no_figure_and_a_published_one_survives_three_resyncs_
 
 /// Cases real 3 and 4.
 #[tokio::test]
-async fn it_stands_beside_counted_pods_through_a_sync_and_through_an_admission() {
+async fn usage_survives_pod_admission_and_resync() {
     let Some(lab) = Lab::new("pods").await else { return };
     lab.quota("cap", json!({ SIZE: "10Gi", "configmaps": "100", "pods": "10" }))
         .await;
@@ -70,7 +71,7 @@ async fn it_stands_beside_counted_pods_through_a_sync_and_through_an_admission()
 
 /// Cases real 8 and 9.
 #[tokio::test]
-async fn a_key_that_leaves_the_limits_leaves_the_figures_and_returns_only_when_published() {
+async fn removed_key_loses_usage_until_published_again() {
     let Some(lab) = Lab::new("key").await else { return };
     lab.quota("cap", json!({ SIZE: "10Gi", COUNT: "5", "configmaps": "100" }))
         .await;
@@ -78,12 +79,12 @@ async fn a_key_that_leaves_the_limits_leaves_the_figures_and_returns_only_when_p
         .await
         .expect("published");
     lab.merge_hard("cap", json!({ SIZE: null })).await;
-    lab.until("the key to be masked away", async || {
+    lab.until("the key to be removed from status.used", async || {
         !lab.used("cap").await.contains_key(SIZE)
     })
     .await;
     assert_eq!(lab.used("cap").await[COUNT], "2");
-    // A publisher that does not look at the limits puts it back, until the next sync: why ours looks.
+    // Each resync removes usage without a limit, so Holdfast publishes only the keys in `spec.hard`.
     lab.publish("cap", json!({ SIZE: "3Gi", COUNT: "2" }))
         .await
         .expect("published");
@@ -94,7 +95,7 @@ async fn a_key_that_leaves_the_limits_leaves_the_figures_and_returns_only_when_p
     lab.resync("cap").await;
     assert!(
         !lab.used("cap").await.contains_key(SIZE),
-        "nobody published it yet"
+        "usage has not been published again"
     );
     lab.publish("cap", json!({ SIZE: "4Gi", COUNT: "2" }))
         .await
@@ -104,9 +105,9 @@ async fn a_key_that_leaves_the_limits_leaves_the_figures_and_returns_only_when_p
     lab.end().await;
 }
 
-/// Case real 10: why no record may live in a quota.
+/// Case real 10: this is why the ledger cannot be stored in the quota.
 #[tokio::test]
-async fn a_quota_made_anew_under_its_name_has_lost_the_figures() {
+async fn recreated_quota_loses_usage() {
     let Some(lab) = Lab::new("anew").await else { return };
     let hard = json!({ SIZE: "10Gi" });
     lab.quota("cap", hard.clone()).await;
@@ -124,7 +125,7 @@ async fn a_quota_made_anew_under_its_name_has_lost_the_figures() {
 
 /// Case real 12.
 #[tokio::test]
-async fn a_scoped_quota_is_stored_and_never_gets_a_figure_by_itself() {
+async fn scoped_quota_accepts_key_and_has_no_usage() {
     let Some(lab) = Lab::new("scoped").await else {
         return;
     };
@@ -136,7 +137,7 @@ async fn a_scoped_quota_is_stored_and_never_gets_a_figure_by_itself() {
 
 /// Case real 23.
 #[tokio::test]
-async fn a_restart_of_the_controller_manager_between_two_publications_loses_nothing() {
+async fn usage_survives_controller_manager_restart() {
     let Some(lab) = Lab::new("restart").await else {
         return;
     };
@@ -147,7 +148,7 @@ async fn a_restart_of_the_controller_manager_between_two_publications_loses_noth
         .await
         .expect("published");
     lab.program("restart", CONTROLLER_MANAGER).await;
-    // The new process starts from what it lists: one that dropped foreign keys would do so now.
+    // The restarted process recomputes every quota from a fresh list.
     lab.resync("cap").await;
     lab.resync("cap").await;
     assert_eq!(lab.used("cap").await[SIZE], "3Gi");
@@ -156,12 +157,12 @@ async fn a_restart_of_the_controller_manager_between_two_publications_loses_noth
 
 /// Case real 25.
 #[tokio::test]
-async fn a_quota_with_our_keys_alone_is_not_written_again_and_again() {
+async fn quota_with_only_backup_keys_is_not_rewritten() {
     let Some(lab) = Lab::new("quiet").await else {
         return;
     };
     lab.quota("cap", json!({ SIZE: "10Gi", COUNT: "5" })).await;
-    // A neighbour tells when syncs have passed: all quotas are synced together.
+    // All quotas resync together, so a second quota shows when a resync has happened.
     lab.quota("clock", json!({ "configmaps": "100" })).await;
     lab.resync("clock").await;
     let before = lab
@@ -181,16 +182,13 @@ async fn a_quota_with_our_keys_alone_is_not_written_again_and_again() {
         .expect("read")
         .metadata
         .resource_version;
-    assert_eq!(
-        before, after,
-        "the controller manager wrote a quota that nothing changed"
-    );
+    assert_eq!(before, after, "the controller manager rewrote an unchanged quota");
     lab.end().await;
 }
 
-/// Case real 18, the part of Kubernetes: the limit that is in force at once stands in `spec.hard`.
+/// Case real 18, Kubernetes behaviour: only `spec.hard` changes immediately.
 #[tokio::test]
-async fn without_a_controller_manager_a_raised_limit_shows_in_the_spec_alone() {
+async fn status_hard_lags_while_controller_manager_is_paused() {
     let Some(lab) = Lab::new("raised").await else {
         return;
     };
@@ -203,7 +201,7 @@ async fn without_a_controller_manager_a_raised_limit_shows_in_the_spec_alone() {
     lab.merge_hard("cap", json!({ SIZE: "2Gi" })).await;
     lab.publish("cap", json!({ SIZE: "1536Mi" }))
         .await
-        .expect("a figure needs no controller manager");
+        .expect("publishing needs no controller manager");
     let quota = lab.quotas().get("cap").await.expect("read");
     let hard = |map: Option<std::collections::BTreeMap<String, _>>| {
         map.and_then(|map| map.get(SIZE).cloned())

@@ -1,12 +1,12 @@
-//! Which limits and which figures the API server stores.
+//! Tests which values the API server accepts for the backup keys of a ResourceQuota.
 
 use serde_json::json;
 
 use super::lab::{COUNT, Lab, SIZE, refusal};
 
-/// Cases real 14 and 15, and the largest figure there can be.
+/// Cases real 14 and 15, and the maximum value.
 #[tokio::test]
-async fn only_whole_bytes_that_are_not_negative_and_below_about_eight_pebibytes() {
+async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
     let Some(lab) = Lab::new("values").await else {
         return;
     };
@@ -23,7 +23,7 @@ async fn only_whole_bytes_that_are_not_negative_and_below_about_eight_pebibytes(
         ("g", COUNT, "2.0"),
     ] {
         if let Err(error) = quota(name, key, value).await {
-            panic!("{value} is refused: {error}");
+            panic!("{value} was rejected: {error}");
         }
     }
     for value in ["0.1Gi", "1500m", "-1Gi", "3.5", "9Pi", "1Ei"] {
@@ -42,9 +42,9 @@ async fn only_whole_bytes_that_are_not_negative_and_below_about_eight_pebibytes(
     lab.end().await;
 }
 
-/// A ledger above that would lose its whole publication, so ours clamps.
+/// This is why Holdfast clamps the published usage.
 #[tokio::test]
-async fn a_figure_above_the_largest_is_refused_whole_and_the_largest_is_stored() {
+async fn oversized_usage_rejects_whole_status_write() {
     let Some(lab) = Lab::new("clamp").await else {
         return;
     };
@@ -54,7 +54,7 @@ async fn a_figure_above_the_largest_is_refused_whole_and_the_largest_is_stored()
     assert_eq!(code, 422, "{message}");
     assert!(
         !lab.used("cap").await.contains_key(COUNT),
-        "the other key is refused with it"
+        "the other key is not written either"
     );
     lab.publish("cap", json!({ SIZE: "8Pi", COUNT: "1" }))
         .await

@@ -1,4 +1,5 @@
-//! Several writers of one status, and what a writer of ours costs the others.
+//! Tests concurrent writers of ResourceQuota status, and the conflicts that publishing usage causes for other
+//! clients.
 
 use std::time::{Duration, Instant};
 
@@ -13,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::lab::{COUNT, Lab, MANAGER, SIZE, refusal};
 
-/// Case real 16, and a second writer that survives.
+/// Case real 16.
 #[tokio::test]
-async fn a_stale_put_is_refused_and_an_apply_leaves_the_other_writers_keys() {
+async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
     let Some(lab) = Lab::new("writers").await else {
         return;
     };
@@ -47,9 +48,9 @@ async fn a_stale_put_is_refused_and_an_apply_leaves_the_other_writers_keys() {
     lab.end().await;
 }
 
-/// Case real 27, the part of Kubernetes: a hand in the status is a conflict, which force ends.
+/// Case real 27, Kubernetes behaviour.
 #[tokio::test]
-async fn an_edit_by_hand_is_a_conflict_and_force_wins() {
+async fn manual_edit_conflicts_unless_apply_is_forced() {
     let Some(lab) = Lab::new("edit").await else { return };
     lab.quota("cap", json!({ SIZE: "10Gi" })).await;
     lab.publish("cap", json!({ SIZE: "3Gi" }))
@@ -70,7 +71,7 @@ async fn an_edit_by_hand_is_a_conflict_and_force_wins() {
 
 /// Case real 19.
 #[tokio::test]
-async fn the_breakdown_annotation_needs_no_right_but_that_on_the_status() {
+async fn breakdown_annotation_needs_only_status_permission() {
     let Some(lab) = Lab::new("annotation").await else {
         return;
     };
@@ -99,7 +100,7 @@ async fn the_breakdown_annotation_needs_no_right_but_that_on_the_status() {
     let patch = Patch::Merge(json!({
         "metadata": { "annotations": { "ledger.backups.cozystack.io/breakdown": "{}" } },
     }));
-    lab.until("the role to be in force", async || {
+    lab.until("RBAC to propagate", async || {
         quotas
             .patch_status("cap", &PatchParams::default(), &patch)
             .await
@@ -112,7 +113,7 @@ async fn the_breakdown_annotation_needs_no_right_but_that_on_the_status() {
     let hard = Patch::Merge(json!({ "spec": { "hard": { SIZE: "99Gi" } } }));
     let answer = quotas.patch("cap", &PatchParams::default(), &hard).await;
     assert_eq!(refusal(answer).0, 403);
-    // Nor through the status: the spec of such a patch is dropped.
+    // The status subresource ignores spec changes.
     quotas
         .patch_status("cap", &PatchParams::default(), &hard)
         .await
@@ -122,7 +123,7 @@ async fn the_breakdown_annotation_needs_no_right_but_that_on_the_status() {
     lab.end().await;
 }
 
-/// Writes figures until told to end; says how many.
+/// Publishes usage until cancelled and returns the number of writes.
 async fn keep_writing(lab: &Lab, pause: Duration, end: &CancellationToken) -> u64 {
     let mut written = 0;
     while !end.is_cancelled() {
@@ -136,7 +137,7 @@ async fn keep_writing(lab: &Lab, pause: Duration, end: &CancellationToken) -> u6
     written
 }
 
-/// Fifty clients create 600 Secrets; how many of them were answered 409.
+/// Creates 600 Secrets from 50 clients and returns the number of 409 responses.
 async fn conflicts(lab: &Lab, prefix: &str) -> usize {
     let secrets: Api<Secret> = lab.api();
     let clients: FuturesUnordered<_> = (0..50)
@@ -161,10 +162,10 @@ async fn conflicts(lab: &Lab, prefix: &str) -> usize {
     clients.fold(0, async |sum, one| sum + one).await
 }
 
-/// Case real 17: a write a second, which is our pace at its fastest, costs ordinary creates nothing; a writer that does
-/// not hold back does, and its number is printed.
+/// Case real 17: Holdfast's maximum rate of one write per second causes no conflicts. The result for an
+/// unthrottled writer is printed for comparison.
 #[tokio::test]
-async fn fifty_clients_meet_no_conflict_while_a_figure_changes_every_second() {
+async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
     let Some(lab) = Lab::new("busy").await else { return };
     lab.quota("cap", json!({ SIZE: "10Gi", "secrets": "100000" }))
         .await;
@@ -173,8 +174,8 @@ async fn fifty_clients_meet_no_conflict_while_a_figure_changes_every_second() {
     })
     .await;
     for (pace, prefix, pause) in [
-        ("a write a second", "calm", Duration::from_secs(1)),
-        ("as fast as it can", "rash", Duration::ZERO),
+        ("one write per second", "calm", Duration::from_secs(1)),
+        ("unthrottled", "rash", Duration::ZERO),
     ] {
         let end = CancellationToken::new();
         let started = Instant::now();
@@ -185,19 +186,20 @@ async fn fifty_clients_meet_no_conflict_while_a_figure_changes_every_second() {
         };
         let (conflicts, written) = tokio::join!(work, keep_writing(&lab, pause, &end));
         println!(
-            "{pace}: {written} figures beside 600 creates of 50 clients in {:.1} s: {conflicts} answered 409",
+            "{pace}: {written} status writes during 600 creates by 50 clients in {:.1} s: {conflicts} \
+             conflicts",
             started.elapsed().as_secs_f64()
         );
         if prefix == "calm" {
-            assert_eq!(conflicts, 0, "ordinary creates were answered 409");
+            assert_eq!(conflicts, 0, "unrelated creates failed with 409");
         }
     }
     lab.end().await;
 }
 
-/// Case real 24, the part of Kubernetes: the answers are final ones.
+/// Case real 24, Kubernetes behaviour.
 #[tokio::test]
-async fn in_a_namespace_that_goes_a_publication_ends_with_not_found() {
+async fn publishing_in_deleted_namespace_fails_permanently() {
     let Some(lab) = Lab::new("goes").await else { return };
     lab.quota("cap", json!({ SIZE: "10Gi" })).await;
     let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(lab.client.clone());

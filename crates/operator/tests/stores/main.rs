@@ -1,6 +1,5 @@
-//! Listing a real S3 server, in this process, into a ledger: what `docs/design.md` 4.5 promises of it.
-//!
-//! The server is the stand-in of the demo, over a folder; archives are files in it.
+//! Tests bucket listing against an in-process S3 server, and its effect on quota usage (`docs/design.md`
+//! 4.5).
 
 mod scripted;
 
@@ -24,7 +23,7 @@ use tokio::net::TcpListener;
 const BUCKET: &str = "shared-archive";
 const TENANT: &str = "tenant-a";
 
-/// A server with one bucket, gone when this is dropped.
+/// An S3 server with one bucket in a temporary directory.
 struct Server {
     folder: PathBuf,
     endpoint: String,
@@ -43,7 +42,7 @@ impl Server {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let folder = std::env::temp_dir().join(format!("holdfast-stores-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(folder.join(BUCKET)).expect("a folder");
+        std::fs::create_dir_all(folder.join(BUCKET)).expect("a directory");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
         let served = folder.clone();
@@ -60,12 +59,12 @@ impl Server {
 
     fn put(&self, key: &str, bytes: usize) {
         let path = self.folder.join(BUCKET).join(key);
-        std::fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+        std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
         std::fs::write(path, vec![7_u8; bytes]).expect("written");
     }
 
     fn prune(&self, key: &str) {
-        std::fs::remove_file(self.folder.join(BUCKET).join(key)).expect("it was there");
+        std::fs::remove_file(self.folder.join(BUCKET).join(key)).expect("the object exists");
     }
 
     fn store(&self) -> BackupStore {
@@ -102,7 +101,7 @@ fn at(second: i64) -> Timestamp {
     Timestamp::from_second(second).expect("a time")
 }
 
-/// A record of something that has a Backup and whose size nobody knows.
+/// An attributed record of unknown size.
 fn record(name: &str, key: &str) -> Record {
     Record {
         name: name.to_owned(),
@@ -152,7 +151,7 @@ fn begin(server: &Server, ledger: &Ledger, second: i64) -> Walk {
     Walk::begin(ledger, scope, at(second))
 }
 
-/// One listing to its end, and what it leads to, applied.
+/// Runs a complete listing and applies its changes.
 async fn listing(server: &Server, ledger: &mut Ledger, second: i64) -> (Outcome, BTreeMap<String, i64>) {
     let bucket = server.bucket();
     let mut walk = begin(server, ledger, second);
@@ -174,10 +173,10 @@ fn ledger(records: impl IntoIterator<Item = Record>) -> Ledger {
 }
 
 #[tokio::test]
-async fn what_drivers_left_unsized_is_measured_and_the_rest_is_unaccounted() {
+async fn unsized_artifacts_are_measured_and_other_data_is_unaccounted() {
     let server = Server::start().await;
     server.put("tenant-a/one.db", 100);
-    // A folder is an artifact of several objects.
+    // An artifact may be a directory of objects.
     server.put("tenant-a/two/part-1", 30);
     server.put("tenant-a/two/part-2", 12);
     server.put("tenant-a/left-behind", 5);
@@ -192,11 +191,11 @@ async fn what_drivers_left_unsized_is_measured_and_the_rest_is_unaccounted() {
     let expected = [("", 1), (TENANT, 5), ("tenant-b", 6)].map(|(name, bytes)| (name.to_owned(), bytes));
     assert_eq!(unaccounted, BTreeMap::from(expected));
     let (again, _) = listing(&server, &mut ledger, 200).await;
-    assert_eq!(again.changes, [], "nothing is written about what is as it was");
+    assert_eq!(again.changes, [], "unchanged records are not written");
 }
 
 #[tokio::test]
-async fn what_was_pruned_is_released_after_two_complete_listings_and_not_after_one() {
+async fn pruned_artifact_is_released_after_two_listings() {
     let server = Server::start().await;
     server.put("tenant-a/one.db", 10);
     server.put("tenant-a/two.db", 100);
@@ -213,7 +212,7 @@ async fn what_was_pruned_is_released_after_two_complete_listings_and_not_after_o
 }
 
 #[tokio::test]
-async fn half_the_bytes_or_more_than_ten_records_wait_for_an_administrator() {
+async fn large_releases_require_approval() {
     let server = Server::start().await;
     server.put("tenant-a/large", 1000);
     server.put("tenant-a/small", 10);
@@ -244,12 +243,15 @@ async fn half_the_bytes_or_more_than_ten_records_wait_for_an_administrator() {
         assert_eq!(held, (second == 300).then_some(HeldReason::HalfTheBytes));
     }
     assert_eq!(half.figures(TENANT).used_size(), 1010);
-    // What waits is found again from the records alone, as the approval and the CLI do.
+    // Approval and the CLI derive the pending release from the records alone.
     let scope = scope(&server.store()).expect("a scope");
-    assert_eq!(waiting(&half, &scope).expect("it waits").names, ["large"]);
+    assert_eq!(
+        waiting(&half, &scope).expect("a pending release").names,
+        ["large"]
+    );
 }
 
-/// A server that breaks off after some pages.
+/// A bucket that fails after a number of pages.
 struct Breaking<'a> {
     bucket: &'a Bucket,
     good: AtomicUsize,
@@ -268,7 +270,7 @@ impl Pages for Breaking<'_> {
 }
 
 #[tokio::test]
-async fn a_listing_that_breaks_off_changes_nothing_and_goes_on_where_it_was() {
+async fn interrupted_listing_resumes_after_last_page() {
     let server = Server::start().await;
     // More than a page.
     for number in 0..1_500 {
@@ -285,12 +287,12 @@ async fn a_listing_that_breaks_off_changes_nothing_and_goes_on_where_it_was() {
     assert_eq!(walk.step(&breaking).await, Ok(Step::More));
     let halfway = walk.progress();
     assert_eq!(halfway.objects, 1_000);
-    let trouble = walk.step(&breaking).await.expect_err("it broke off");
+    let trouble = walk.step(&breaking).await.expect_err("the page fails");
     assert_eq!(trouble.reason, StoreReason::ListingFailed);
     assert!(trouble.message.contains("connection reset"), "{trouble}");
-    assert_eq!(walk.progress(), halfway, "what was not whole is not counted");
+    assert_eq!(walk.progress(), halfway, "a failed page is not counted");
     assert_eq!(walk.last_key.as_deref(), Some("tenant-a/00999"));
-    // The same walk goes on: nothing is counted twice.
+    // Resuming counts no object twice.
     assert_eq!(walk.step(&bucket).await, Ok(Step::End));
     let complete = walk.finish(at(101));
     assert_eq!((complete.all.objects, complete.all.bytes), (1_501, 1_509));
@@ -298,21 +300,21 @@ async fn a_listing_that_breaks_off_changes_nothing_and_goes_on_where_it_was() {
 }
 
 #[tokio::test]
-async fn wrong_keys_are_an_error_and_never_an_empty_bucket() {
+async fn wrong_credentials_are_an_error_not_an_empty_bucket() {
     let server = Server::start().await;
     server.put("tenant-a/one.db", 10);
     let mut walk = begin(&server, &Ledger::default(), 100);
     let trouble = walk
         .step(&server.signed_in_with("hunter2"))
         .await
-        .expect_err("they are wrong");
+        .expect_err("wrong credentials");
     assert_eq!(trouble.reason, StoreReason::ListingFailed);
     assert!(!trouble.message.contains("hunter2"), "{trouble}");
     assert_eq!(walk.progress().objects, 0);
 }
 
 #[tokio::test]
-async fn a_bucket_that_is_not_there_is_an_error() {
+async fn missing_bucket_is_an_error() {
     let server = Server::start().await;
     std::fs::remove_dir_all(server.folder.join(BUCKET)).expect("removed");
     let mut walk = begin(&server, &Ledger::default(), 100);
@@ -321,13 +323,13 @@ async fn a_bucket_that_is_not_there_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_tell_of_versions_is_not_taken_for_one_without() {
+async fn unsupported_versioning_request_is_unknown() {
     let server = Server::start().await;
     assert_eq!(server.bucket().is_versioned().await, None);
 }
 
 #[tokio::test]
-async fn a_bucket_that_keeps_or_has_kept_versions_is_noticed_and_a_refusal_is_no_answer() {
+async fn versioning_is_detected_and_denied_request_is_unknown() {
     let server = Scripted::start(0, |_| String::new()).await;
     let bucket = signed_in_with(&store_at(&server.endpoint), "secret");
     assert_eq!(bucket.is_versioned().await, Some(false));
@@ -345,7 +347,7 @@ async fn a_bucket_that_keeps_or_has_kept_versions_is_noticed_and_a_refusal_is_no
     assert_eq!(bucket.is_versioned().await, None);
 }
 
-/// Knows the largest page that was held.
+/// Records the largest page size.
 struct Counting<'a> {
     bucket: &'a Bucket,
     largest: AtomicUsize,
@@ -359,9 +361,9 @@ impl Pages for Counting<'_> {
     }
 }
 
-/// What a listing holds is one page and its sums: those grow with records and namespaces, not with objects.
+/// Memory grows with records and namespaces, not with objects.
 #[tokio::test]
-async fn two_hundred_thousand_keys_are_listed_page_by_page_and_what_is_held_does_not_grow() {
+async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     const KEYS: usize = 200_000;
     let key = |number: usize| format!("tenant-{}/control/nightly-{number:06}.db", number % 10);
     let server = Scripted::start(KEYS, key).await;
@@ -375,7 +377,7 @@ async fn two_hundred_thousand_keys_are_listed_page_by_page_and_what_is_held_does
     let records = (0..KEYS).step_by(10_000);
     let ledger = ledger(records.map(|number| record(&format!("r{number}"), &key(number))));
     let mut walk = Walk::begin(&ledger, scope(&store).expect("a scope"), at(100));
-    // Everything that a walk holds is in what it is printed as.
+    // The length of the `Debug` output approximates memory use.
     let held = |walk: &Walk| format!("{walk:?}").len();
     let (mut asked, mut first, mut peak) = (0, 0, 0);
     loop {
@@ -384,7 +386,7 @@ async fn two_hundred_thousand_keys_are_listed_page_by_page_and_what_is_held_does
         let asked_for = server.with(|script| script.pages);
         assert_eq!(
             asked_for, asked,
-            "a page was asked for before the last one was folded"
+            "a page was requested before the previous page was processed"
         );
         peak = peak.max(held(&walk));
         if asked == 1 {
@@ -399,7 +401,7 @@ async fn two_hundred_thousand_keys_are_listed_page_by_page_and_what_is_held_does
     let listed: usize = (0..KEYS).map(|number| key(number).len()).sum();
     assert!(
         peak < first + 4_096 && peak * 100 < listed,
-        "{first} characters after one page, {peak} at most, of {listed} of keys"
+        "state size {first} after one page and {peak} at peak, for {listed} bytes of keys"
     );
     let complete = walk.finish(at(101));
     assert_eq!((complete.all.objects, complete.all.bytes), (200_000, 600_000));
@@ -409,7 +411,7 @@ async fn two_hundred_thousand_keys_are_listed_page_by_page_and_what_is_held_does
     assert_eq!(unexplained, 200_000 - 20);
 }
 
-/// Answers made up for what no good server does.
+/// A misbehaving server that always returns the same page.
 struct Odd(Page);
 
 impl Pages for Odd {
@@ -419,7 +421,7 @@ impl Pages for Odd {
 }
 
 #[tokio::test]
-async fn answers_that_make_no_sense_are_no_listing() {
+async fn invalid_responses_fail_the_listing() {
     let server = Server::start().await;
     let mut store = server.store();
     store.spec.prefix = "tenant-a/".to_owned();
@@ -433,19 +435,22 @@ async fn answers_that_make_no_sense_are_no_listing() {
     let mut circle = walk();
     let same = page("tenant-a/x", Some("t"));
     assert_eq!(circle.step(&same).await, Ok(Step::More));
-    let trouble: Trouble = circle.step(&same).await.expect_err("a circle");
-    assert!(trouble.message.contains("again and again"), "{trouble}");
+    let trouble: Trouble = circle.step(&same).await.expect_err("a repeated token");
+    assert!(
+        trouble.message.contains("repeated a continuation token"),
+        "{trouble}"
+    );
     let trouble = walk()
         .step(&page("tenant-b/x", None))
         .await
         .expect_err("elsewhere");
     assert!(trouble.message.contains("spec.prefix"), "{trouble}");
-    // The object that stands for the folder is nothing strange.
+    // The prefix's own directory marker is valid.
     assert_eq!(walk().step(&page("tenant-a", None)).await, Ok(Step::End));
 }
 
 #[test]
-fn an_address_that_is_none_is_refused_by_name() {
+fn invalid_endpoint_error_names_field() {
     for endpoint in ["s3.example.org", "ftp://x", "https://"] {
         let spec: BackupStoreSpec = serde_json::from_value(json!({
             "bucket": BUCKET, "endpoint": endpoint, "credentials": { "name": "keys" },
@@ -462,9 +467,8 @@ fn an_address_that_is_none_is_refused_by_name() {
     }
 }
 
-/// The changes that a listing leads to are of the kinds that the ledger writes.
 #[tokio::test]
-async fn a_listing_removes_no_record() {
+async fn listing_never_deletes_records() {
     let server = Server::start().await;
     server.put("tenant-a/one.db", 10);
     let mut ledger = ledger([record("one", "tenant-a/one.db")]);

@@ -1,4 +1,4 @@
-//! An S3 server that says what a test tells it: how many keys there are, and whether the bucket keeps versions.
+//! A fake S3 server with a configurable number of keys and a configurable versioning response.
 
 use axum::Router;
 use axum::extract::State;
@@ -6,23 +6,23 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex};
 
-/// Keys in a page, as S3 has it.
+/// S3's page size.
 pub const PAGE: usize = 1_000;
 
-/// What it says, and what it was asked.
+/// The configured responses and the request count.
 pub struct Script {
     /// Number of keys.
     pub keys: usize,
-    /// The key of a number.
+    /// Generates the key for an index.
     pub key: fn(usize) -> String,
-    /// Answer to the question about versions: code and body.
+    /// Status code and body of the GetBucketVersioning response.
     pub versioning: (u16, String),
-    /// Pages that were asked for.
+    /// Number of pages requested.
     pub pages: usize,
 }
 
 impl Script {
-    /// What S3 says of a bucket's versions: `Enabled`, `Suspended`, or nothing at all.
+    /// Sets the versioning status: `Enabled`, `Suspended` or none.
     pub fn versions(&mut self, status: Option<&str>) {
         let status = status
             .map(|word| format!("<Status>{word}</Status>"))
@@ -33,7 +33,7 @@ impl Script {
         self.versioning = (200, body);
     }
 
-    /// Who may only list is not told.
+    /// Denies GetBucketVersioning, as for list-only credentials.
     pub fn forbid_versions(&mut self) {
         self.versioning = (403, "<Error><Code>AccessDenied</Code></Error>".to_owned());
     }
@@ -43,7 +43,7 @@ impl Script {
         let token = query
             .split('&')
             .find_map(|part| part.strip_prefix("continuation-token="));
-        let from: usize = token.map_or(0, |token| token.parse().expect("a token of ours"));
+        let from: usize = token.map_or(0, |token| token.parse().expect("a numeric token"));
         let to = (from + PAGE).min(self.keys);
         let mut text = String::from("<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">");
         if to < self.keys {
@@ -69,7 +69,7 @@ impl Script {
 
 /// A server with one script.
 pub struct Scripted {
-    /// Its address.
+    /// The server's URL.
     pub endpoint: String,
     /// May be changed at any time.
     pub script: Arc<Mutex<Script>>,
@@ -83,7 +83,7 @@ impl Drop for Scripted {
 }
 
 impl Scripted {
-    /// Serves so many keys of a bucket that never had versions.
+    /// Serves an unversioned bucket with `keys` objects.
     pub async fn start(keys: usize, key: fn(usize) -> String) -> Self {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let mut script = Script {
@@ -107,7 +107,7 @@ impl Scripted {
         }
     }
 
-    /// Looks at the script, or changes it.
+    /// Reads or modifies the script.
     pub fn with<T>(&self, look: impl FnOnce(&mut Script) -> T) -> T {
         look(&mut self.script.lock().expect("no panic"))
     }

@@ -1,10 +1,9 @@
-//! Account's picture of the cluster: projected objects and the indexes that decisions read.
+//! The watch cache of the quota controllers: compact copies of Backups, BackupJobs, ResourceQuotas and
+//! related objects.
 //!
-//! **Promises.** Each watch event is applied in time that does not grow with the number of objects, and names what
-//! has to be looked at again. A kind that is not installed is no error. [`Cache::is_complete`] says whether every list
-//! that a figure rests on has arrived; until then nothing is published and nothing is taken for deleted.
-//!
-//! **Assumes.** One watch per kind feeds it. Records are not here but in [`super::book`].
+//! Each watch event updates the indexes and returns the keys to reconcile. A missing CRD is not an error.
+//! Until [`Cache::is_complete`], no usage is published and no object is treated as deleted. Artifact objects
+//! are cached separately, in [`super::ledger::cache`].
 
 mod state;
 #[cfg(test)]
@@ -22,14 +21,14 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 use views::{BackupView, JobView, NamespaceView, QuotaView, StrategyRef, StrategyView};
 
-/// See the module.
+/// The shared cache, fed by one watch per kind.
 pub struct Cache {
     state: RwLock<State>,
     complete: watch::Sender<bool>,
 }
 
 impl Cache {
-    /// An empty, cold world.
+    /// An empty, unsynced cache.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
@@ -42,7 +41,7 @@ impl Cache {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Applies one observation and says what has to be looked at again.
+    /// Applies a watch event and returns the keys to reconcile.
     pub fn apply(&self, change: Change) -> BTreeSet<Dirty> {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let dirty = state.apply(change);
@@ -56,25 +55,25 @@ impl Cache {
         dirty
     }
 
-    /// Whether every list that a figure rests on has arrived.
+    /// Whether every kind that affects usage has synced.
     #[must_use]
     pub fn is_complete(&self) -> bool {
         *self.complete.borrow()
     }
 
-    /// Tells when [`Self::is_complete`] changes.
+    /// Subscribes to changes of [`Self::is_complete`].
     #[must_use]
     pub fn completeness(&self) -> watch::Receiver<bool> {
         self.complete.subscribe()
     }
 
-    /// What is still waited for, for the log and for people.
+    /// The kinds that have not synced yet, for logging.
     #[must_use]
     pub fn waits_for(&self) -> Vec<String> {
         self.read().waits_for()
     }
 
-    /// Whether the kind's list has arrived and its watch goes on.
+    /// Whether the kind's initial list has completed.
     #[must_use]
     pub fn is_synced(&self, kind: &Kind) -> bool {
         self.read().stand(kind) == Stand::Synced
@@ -112,19 +111,19 @@ impl Cache {
         state.jobs.contains_key(uid) || state.is_unreadable(uid)
     }
 
-    /// When the run of a BackupJob that is gone had begun, as its last state said.
+    /// The last observed `status.startedAt` of a deleted BackupJob.
     #[must_use]
     pub fn begun(&self, uid: &str) -> Option<jiff::Timestamp> {
         self.read().begun.get(uid).copied()
     }
 
-    /// That is in the ledger.
+    /// Drops a deleted job's start time once the ledger has it.
     pub fn forget_begun(&self, uid: &str) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         state.begun.remove(uid);
     }
 
-    /// Nobody here writes it down.
+    /// Drops all such start times, which a standby replica never persists.
     pub fn forget_all_begun(&self) {
         if !self.read().begun.is_empty() {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
@@ -132,7 +131,7 @@ impl Cache {
         }
     }
 
-    /// Whether a BackupJob of this name has been seen; a hint only.
+    /// Whether a BackupJob with this name is cached. May be stale.
     #[must_use]
     pub fn has_job_named(&self, namespace: &str, name: &str) -> bool {
         self.read().has_job_named(namespace, name)
@@ -151,7 +150,7 @@ impl Cache {
         self.read().strategy_of(job)
     }
 
-    /// What a strategy's driver does, and why its declaration was not believed.
+    /// A strategy's effective capabilities, and the error if its annotation is invalid.
     #[must_use]
     pub fn in_force(&self, strategy: &StrategyRef) -> (InForce, Option<capability::DeclarationError>) {
         let state = self.read();
@@ -165,7 +164,7 @@ impl Cache {
         )
     }
 
-    /// Strategies whose declaration cannot be read.
+    /// Strategies with an invalid capabilities annotation.
     #[must_use]
     pub fn bad_declarations(&self) -> BTreeSet<StrategyRef> {
         let declared: Vec<StrategyRef> = {
@@ -200,7 +199,7 @@ impl Cache {
         Arc::clone(&self.read().namespace_names)
     }
 
-    /// The quotas of a namespace that have to do with backups, in the order of names.
+    /// A namespace's ResourceQuotas with backup-related keys, sorted by name.
     #[must_use]
     pub fn quotas(&self, namespace: &str) -> Vec<Arc<QuotaView>> {
         let state = self.read();
@@ -211,19 +210,19 @@ impl Cache {
             .collect()
     }
 
-    /// Namespaces with a quota that has to do with backups.
+    /// Namespaces that have a ResourceQuota with backup-related keys.
     #[must_use]
     pub fn namespaces_with_quotas(&self) -> Vec<String> {
         self.read().quotas.keys().cloned().collect()
     }
 
-    /// What a driver's own objects say about the bytes at a location, for [`driver::evidence`].
+    /// Observations of the driver's objects for a location, for [`driver::evidence`].
     #[must_use]
     pub fn driver_facts(&self, location: &Location) -> Option<DriverFacts> {
         self.read().driver_facts(location)
     }
 
-    /// What was seen at a location that no record refers to is not remembered.
+    /// Drops the observations for a location that no record references.
     pub fn forget_location(&self, location: &Location) {
         self.state
             .write()
@@ -231,13 +230,13 @@ impl Cache {
             .forget_location(location);
     }
 
-    /// What a driver's own object says about the run of a BackupJob.
+    /// The state of a BackupJob's run according to the driver's objects.
     #[must_use]
     pub fn driver_run(&self, namespace: &str, job: &str) -> driver::RunState {
         self.read().driver_run(namespace, job)
     }
 
-    /// Kinds of strategies that are installed.
+    /// The installed strategy kinds.
     #[must_use]
     pub fn strategy_kinds(&self) -> Vec<StrategyKind> {
         self.read().strategy_kinds()

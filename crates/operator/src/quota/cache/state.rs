@@ -1,4 +1,4 @@
-//! The indexes behind [`super::Cache`].
+//! The maps and indexes inside the quota watch cache, and how each watch event updates them.
 
 use super::views::{
     BackupView, ClassView, DriverPhase, DriverView, JobView, NamespaceView, QuotaView, RequestView,
@@ -19,9 +19,9 @@ use std::sync::Arc;
 pub enum Kind {
     /// ResourceQuota.
     Quota,
-    /// Namespace.
+    /// `metadata.namespace`.
     Namespace,
-    /// Our own records; what they say is in [`crate::quota::book`].
+    /// Artifact. The objects are stored in [`crate::quota::ledger::cache`].
     Artifact,
     /// Backup.
     Backup,
@@ -40,8 +40,8 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Every kind that is always the same; kinds of strategies come and go.
-    pub(in crate::account) const FIXED: [Kind; 9] = [
+    /// All kinds except strategies, which are discovered at run time.
+    pub(in crate::quota) const FIXED: [Kind; 9] = [
         Kind::Quota,
         Kind::Namespace,
         Kind::Artifact,
@@ -53,7 +53,7 @@ impl Kind {
         Kind::CnpgBackup,
     ];
 
-    /// Whether nothing can be said while this kind is not installed.
+    /// Whether usage cannot be computed without this kind.
     fn is_needed(&self) -> bool {
         match self {
             Self::Quota | Self::Namespace | Self::Artifact => true,
@@ -68,17 +68,17 @@ impl Kind {
     }
 }
 
-/// How far the watch of a kind is.
+/// The sync state of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Stand {
-    /// Whether it is installed is not known.
+    /// CRD discovery has not finished.
     #[default]
     Unknown,
-    /// It is not installed.
+    /// The CRD is not installed.
     Absent,
-    /// Its list is on its way.
+    /// The initial list is in progress.
     Listing,
-    /// Its list has arrived.
+    /// The initial list has completed.
     Synced,
 }
 
@@ -103,33 +103,33 @@ pub enum Observed {
     VeleroRequest(Box<RequestView>),
     /// A CNPG Backup.
     CnpgBackup(Box<DriverView>),
-    /// An object of a kind that does not decode.
+    /// The kind and UID of an object that failed to deserialize.
     Unreadable(Kind, String),
 }
 
-/// One observation.
+/// A watch or discovery event.
 #[derive(Debug, Clone)]
 pub enum Change {
-    /// Added or changed; when it was seen.
+    /// An object was added or modified.
     Set(Observed),
-    /// Gone.
+    /// An object was deleted, observed at the given time.
     Gone(Observed, Timestamp),
-    /// A list of this kind begins: what it does not name is gone when it ends.
+    /// A relist started. Objects that it omits are treated as deleted when it ends.
     ListBegins(Kind),
     /// The list ended.
     ListEnds(Kind, Timestamp),
-    /// Which of the kinds that may be missing are installed; the others are not.
+    /// The set of installed CRDs changed.
     Installed(Installed),
 }
 
-/// Something that has to be looked at again.
+/// A key that needs reconciling.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Dirty {
     /// A Backup, by UID.
     Backup(Arc<str>),
     /// A BackupJob, by UID.
     Job(Arc<str>),
-    /// A namespace appeared, changed its UID, or went.
+    /// A namespace was created, recreated or deleted.
     Namespace(String),
     /// The quotas of a namespace.
     Quotas(String),
@@ -137,11 +137,11 @@ pub enum Dirty {
     Location(Location),
     /// The runs of this BackupJob, by namespace and name.
     Run(String, String),
-    /// A strategy's declaration.
+    /// A strategy's capabilities annotation.
     Strategy(StrategyRef),
 }
 
-/// Names one object, for lists.
+/// Identifies an object during a relist.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Key {
     Uid(Arc<str>),
@@ -149,44 +149,42 @@ enum Key {
     Strategy(StrategyRef),
 }
 
-/// See the module.
 #[derive(Default)]
 pub(super) struct State {
     stands: HashMap<Kind, Stand>,
-    /// The kinds of strategies that are installed.
     strategy_kinds: BTreeSet<StrategyKind>,
     installed_known: bool,
     listing: HashMap<Kind, HashSet<Key>>,
     pub(super) backups: HashMap<Arc<str>, Arc<BackupView>>,
     pub(super) jobs: HashMap<Arc<str>, Arc<JobView>>,
     job_names: HashSet<(Arc<str>, Box<str>)>,
-    /// When runs had begun whose BackupJobs are gone.
+    /// Start times of deleted BackupJobs, by UID.
     pub(super) begun: HashMap<Arc<str>, Timestamp>,
     unreadable: HashMap<Kind, HashSet<Arc<str>>>,
     classes: HashMap<String, ClassView>,
     pub(super) strategies: HashMap<StrategyRef, StrategyView>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
-    /// Their names, for readers that need all of them.
+    /// A cheaply cloned set of all namespace names.
     pub(super) namespace_names: Arc<BTreeSet<String>>,
     pub(super) quotas: HashMap<String, BTreeMap<String, Arc<QuotaView>>>,
     velero_backups: HashMap<Key, DriverView>,
     velero_requests: HashMap<Key, RequestView>,
     cnpg_backups: HashMap<Key, DriverView>,
-    /// What was seen of requests, by location, also after they were swept.
+    /// Outcomes of deletion requests, kept after Velero removes the requests.
     requests: HashMap<Location, Request>,
-    /// Driver records that were seen and are gone.
+    /// When each previously observed driver object was deleted.
     gone: HashMap<Location, Timestamp>,
     runs: HashMap<(String, String), BTreeMap<String, DriverPhase>>,
     common: Common,
 }
 
-/// What many objects have in common, kept once.
+/// Interns values that many objects share.
 #[derive(Default)]
 struct Common {
     texts: HashSet<Arc<str>>,
     applications: HashSet<Arc<Application>>,
     strategies: HashSet<Arc<StrategyRef>>,
-    /// Forget what nothing refers to any more when there are this many.
+    /// The entry count at which unreferenced values are dropped.
     sweep_at: usize,
 }
 
@@ -211,7 +209,7 @@ impl Common {
     }
 }
 
-/// The location that a driver's own object stands for, as identities of Backups have it.
+/// The location of a driver object, in the form that artifact identities use.
 fn location(scheme: &str, place: &str, key: &str) -> Location {
     Location {
         place: format!("{scheme}://{place}"),
@@ -276,14 +274,14 @@ impl State {
             Change::Gone(observed, now) => {
                 let (kind, key) = key_of(&observed);
                 if let Observed::Job(last) = &observed {
-                    // What the deletion shows may be the first that is seen of the run.
+                    // The delete event may be the first to carry the start time.
                     self.had_begun(last);
                 }
                 self.gone(&kind, &key, now, &mut dirty);
             }
             Change::ListBegins(kind) => {
                 let stand = self.stands.entry(kind.clone()).or_default();
-                // A kind that was listed before is known while it is listed again.
+                // A synced kind stays synced during a relist.
                 if *stand != Stand::Synced {
                     *stand = Stand::Listing;
                 }
@@ -303,7 +301,7 @@ impl State {
         dirty
     }
 
-    /// Kinds that are not installed are known to be empty; what was known of a kind that went proves nothing.
+    /// Updates sync states after CRD discovery. Removing a CRD is not evidence that data was deleted.
     fn installed(&mut self, installed: Installed, dirty: &mut BTreeSet<Dirty>) {
         self.installed_known = true;
         let gone: Vec<StrategyKind> = self
@@ -333,8 +331,8 @@ impl State {
         }
     }
 
-    /// Drops what was known of a kind whose definition went. Backups and BackupJobs stay known: without their
-    /// definition nobody can say that they were deleted one by one, and what they stand for is charged either way.
+    /// Drops the objects of an uninstalled kind. Backups and BackupJobs stay cached, because their individual
+    /// deletions were not observed and their data is charged either way.
     fn forget(&mut self, kind: &Kind, dirty: &mut BTreeSet<Dirty>) {
         match kind {
             Kind::Class => self.classes.clear(),
@@ -419,7 +417,7 @@ impl State {
                 let at = location(VELERO, &view.namespace, &view.name);
                 self.velero_backups.insert(key, *view.clone());
                 if self.gone.remove(&at).is_some() {
-                    // It is there again: what was done to an earlier one of this name says nothing about it.
+                    // The object was recreated, so earlier deletion requests do not apply.
                     self.requests.remove(&at);
                 }
                 self.run_changed(&view, Some(view.phase), dirty);
@@ -483,7 +481,7 @@ impl State {
 
     fn set_quota(&mut self, view: QuotaView, dirty: &mut BTreeSet<Dirty>) {
         let (namespace, name) = (view.namespace.clone(), view.quota.name.clone());
-        // An answer to our own write is newer than what the watch still brings.
+        // The response to a status write may be newer than pending watch events.
         let newer = |known: &QuotaView| {
             known.uid == view.uid && is_older(&view.resource_version, &known.resource_version)
         };
@@ -495,7 +493,7 @@ impl State {
         {
             return;
         }
-        // A quota that has nothing to do with backups is not kept, however often it changes.
+        // Do not cache quotas without backup-related keys.
         let quota = &view.quota;
         if quota.hard.is_empty() && quota.used.is_empty() && quota.breakdown.is_none() {
             self.drop_quota(&namespace, &name, dirty);
@@ -585,7 +583,7 @@ impl State {
                     self.run_changed(&view, None, dirty);
                 }
             }
-            // Keys of another kind's shape do not come up.
+            // `key_of` never produces these combinations.
             (
                 Kind::Backup
                 | Kind::Job
@@ -604,7 +602,6 @@ impl State {
         let known = self.runs.entry(job.clone()).or_default();
         let before = match phase {
             Some(phase) => known.insert(view.uid.clone(), phase),
-            // What it said of the run is not known any more.
             None => known.remove(&view.uid),
         };
         if known.is_empty() {
@@ -615,7 +612,7 @@ impl State {
         }
     }
 
-    /// A hint: a job that was deleted and made again in one moment may be missing.
+    /// May miss a job that was deleted and immediately recreated.
     pub(super) fn has_job_named(&self, namespace: &str, name: &str) -> bool {
         self.job_names.contains(&(namespace.into(), name.into()))
     }
@@ -652,7 +649,6 @@ impl State {
         })
     }
 
-    /// Nothing refers to the location any more.
     pub(super) fn forget_location(&mut self, at: &Location) {
         self.requests.remove(at);
         self.gone.remove(at);
@@ -673,11 +669,11 @@ impl State {
     }
 }
 
-/// Whether one version of an object is certainly older than another.
-pub(in crate::account) fn is_older(version: &str, than: &str) -> bool {
+/// Whether one resourceVersion is known to be older than another.
+pub(in crate::quota) fn is_older(version: &str, than: &str) -> bool {
     match (version.parse::<u64>(), than.parse::<u64>()) {
         (Ok(version), Ok(than)) => version < than,
-        // Not numbers: what a watch brings counts.
+        // Trust the watch if the versions are not numeric.
         (Err(_), _) | (_, Err(_)) => false,
     }
 }

@@ -1,4 +1,4 @@
-//! The indexes against objects fed by hand.
+//! Unit tests of the quota watch cache, using synthetic watch events.
 
 use super::state::{Change, Dirty, Kind, Observed};
 use super::views::*;
@@ -43,7 +43,7 @@ fn kinds(kinds: &[Kind]) -> Installed {
     }
 }
 
-/// A whole list of a kind.
+/// Simulates a complete list of a kind.
 fn list(cache: &Cache, kind: Kind, objects: Vec<Observed>) -> BTreeSet<Dirty> {
     let mut dirty = cache.apply(Change::ListBegins(kind.clone()));
     for object in objects {
@@ -66,7 +66,7 @@ fn complete() -> Arc<Cache> {
 }
 
 #[test]
-fn complete_is_when_every_list_of_an_installed_kind_has_arrived() {
+fn cache_is_complete_once_all_installed_kinds_sync() {
     let cache = complete();
     assert!(cache.is_complete(), "{:?}", cache.waits_for());
     // A kind that is installed later has to be listed first.
@@ -75,16 +75,16 @@ fn complete_is_when_every_list_of_an_installed_kind_has_arrived() {
     assert_eq!(cache.waits_for(), ["VeleroBackup"]);
     list(&cache, Kind::VeleroBackup, Vec::new());
     assert!(cache.is_complete());
-    // A list that is taken up again leaves what is known standing.
+    // A relist keeps the cache complete.
     cache.apply(Change::ListBegins(Kind::Backup));
     assert!(cache.is_complete());
-    // Without our own records nothing can be said.
+    // The Artifact CRD is required.
     cache.apply(Change::Installed(kinds(&[Kind::Backup])));
     assert_eq!(cache.waits_for(), ["Artifact"]);
 }
 
 #[test]
-fn a_backup_is_dirty_when_something_that_decides_has_changed_and_gone_when_a_list_misses_it() {
+fn backup_is_dirty_on_relevant_change_or_when_relist_omits_it() {
     let cache = complete();
     let uid: Arc<str> = "u".into();
     let own = BTreeSet::from([Dirty::Backup(Arc::clone(&uid))]);
@@ -95,7 +95,7 @@ fn a_backup_is_dirty_when_something_that_decides_has_changed_and_gone_when_a_lis
     assert_eq!(
         view.notes.len(),
         2,
-        "only what says where the bytes are: {:?}",
+        "only location metadata is cached: {:?}",
         view.notes
     );
     assert_eq!(
@@ -107,7 +107,7 @@ fn a_backup_is_dirty_when_something_that_decides_has_changed_and_gone_when_a_lis
 }
 
 #[test]
-fn an_object_that_does_not_decode_exists_all_the_same() {
+fn undecodable_object_is_not_treated_as_deleted() {
     let cache = complete();
     cache.apply(Change::Set(backup("u", json!(5))));
     let unreadable = || Observed::Unreadable(Kind::Backup, "u".to_owned());
@@ -119,7 +119,7 @@ fn an_object_that_does_not_decode_exists_all_the_same() {
 }
 
 #[test]
-fn backups_whose_definition_went_are_not_taken_for_deleted() {
+fn removing_backup_crd_does_not_delete_cached_backups() {
     let cache = complete();
     cache.apply(Change::Set(backup("u", json!(5))));
     assert_eq!(
@@ -131,12 +131,12 @@ fn backups_whose_definition_went_are_not_taken_for_deleted() {
     assert_eq!(
         list(&cache, Kind::Backup, Vec::new()).len(),
         1,
-        "now a list says so"
+        "the relist confirms the deletion"
     );
 }
 
 #[test]
-fn of_quotas_only_those_that_have_to_do_with_backups_are_kept_and_old_versions_are_not() {
+fn unrelated_quotas_and_stale_versions_are_ignored() {
     let cache = complete();
     let touched = BTreeSet::from([Dirty::Quotas("a".to_owned())]);
     assert!(
@@ -151,7 +151,7 @@ fn of_quotas_only_those_that_have_to_do_with_backups_are_kept_and_old_versions_a
     assert!(cache.quotas("a").is_empty());
     let hard = || json!({ "pods": "5", "backups.cozystack.io/size": "1Gi" });
     assert_eq!(cache.apply(Change::Set(quota("2", hard(), json!({})))), touched);
-    // An answer to our own write, then the watch's older event.
+    // The response to a status write, followed by an older watch event.
     let used = json!({ "backups.cozystack.io/size": "3Mi" });
     assert_eq!(
         cache.apply(Change::Set(quota("4", hard(), used.clone()))),
@@ -159,7 +159,7 @@ fn of_quotas_only_those_that_have_to_do_with_backups_are_kept_and_old_versions_a
     );
     assert!(cache.apply(Change::Set(quota("3", hard(), json!({})))).is_empty());
     assert_eq!(cache.quotas("a")[0].quota.used.len(), 1);
-    // Pods come and go: nothing of ours changed.
+    // Pod usage is irrelevant.
     let mut pods = used;
     pods["pods"] = json!("2");
     assert!(cache.apply(Change::Set(quota("5", hard(), pods))).is_empty());
@@ -190,7 +190,7 @@ fn request(backup: &str, processed: Option<usize>) -> Observed {
 }
 
 #[test]
-fn what_was_seen_of_a_request_outlives_the_request_but_not_another_backup_of_the_name() {
+fn request_outcome_is_kept_until_backup_is_recreated() {
     let cache = complete();
     let at = Location {
         place: "velero://velero".to_owned(),
@@ -225,7 +225,7 @@ fn what_was_seen_of_a_request_outlives_the_request_but_not_another_backup_of_the
 }
 
 #[test]
-fn a_kind_that_was_uninstalled_proves_nothing() {
+fn removing_driver_crd_is_not_deletion_evidence() {
     let cache = complete();
     cache.apply(Change::Installed(kinds(&[
         Kind::Artifact,
@@ -242,7 +242,7 @@ fn a_kind_that_was_uninstalled_proves_nothing() {
 }
 
 #[test]
-fn a_run_is_over_when_every_object_of_it_is() {
+fn run_finishes_when_all_driver_objects_finish() {
     let cache = complete();
     let of_run = |uid: &str, phase| {
         Observed::CnpgBackup(Box::new(DriverView {
@@ -263,22 +263,22 @@ fn a_run_is_over_when_every_object_of_it_is() {
     cache.apply(Change::Set(of_run("2", DriverPhase::Running)));
     assert_eq!(run(), driver::RunState::Running);
     cache.apply(Change::Set(of_run("2", DriverPhase::Completed)));
-    assert_eq!(run(), driver::RunState::Completed, "one of them wrote bytes");
+    assert_eq!(run(), driver::RunState::Completed, "one object completed");
     cache.apply(Change::Gone(of_run("2", DriverPhase::Completed), NOW));
     cache.apply(Change::Gone(of_run("1", DriverPhase::Failed), NOW));
     assert_eq!(run(), driver::RunState::NotKnown);
 }
 
-/// Bytes that a Backup's view keeps for itself.
+/// The unshared memory of a cached Backup, in bytes.
 fn kept(view: &BackupView) -> usize {
     let notes: usize = view.notes.iter().map(|(_, value)| value.len()).sum();
     let strings = view.uid.len() + view.name.len() + view.uri.as_ref().map_or(0, |uri| uri.len()) + notes;
     size_of::<BackupView>() + size_of_val(&*view.notes) + strings
 }
 
-/// Case ledger 16, memory: of each Backup a few hundred bytes stay, however large the object is.
+/// Case ledger 16, memory: a cached Backup takes a few hundred bytes regardless of the object's size.
 #[test]
-fn of_ten_thousand_large_backups_in_one_namespace_little_is_kept_and_what_they_share_once() {
+fn ten_thousand_large_backups_are_cached_compactly() {
     const COUNT: usize = 10_000;
     let filler = "x".repeat(8 << 10);
     let cache = Cache::new();

@@ -1,7 +1,7 @@
-//! Projections: what Account's decisions read of an object, in as little memory as that takes.
+//! Compact copies of Kubernetes objects, holding only the fields that quota decisions need.
 //!
-//! **Promises.** Of 100,000 Backups only these fields stay: no managed fields, no free-form parts, and what many
-//! objects have in common (namespaces, applications, strategies) is kept once.
+//! Namespaces, applications and strategies are shared between objects, so that 100,000 Backups fit in little
+//! memory.
 
 use holdfast_api::backups::{BackupClassSpec, JobPhase};
 use holdfast_core::quota::StrategyKind;
@@ -12,8 +12,7 @@ use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The driver's notes in `spec.driverMetadata` that say where the bytes are: those that
-/// [`holdfast_core::quota::identity::locate`] reads.
+/// The `spec.driverMetadata` keys that [`holdfast_core::quota::identity::locate`] reads.
 pub const NOTES: [&str; 7] = [
     "cnpg.io/server-name",
     "cnpg.io/backup-name",
@@ -24,40 +23,40 @@ pub const NOTES: [&str; 7] = [
     "apps.foundationdb.org/storage-uri",
 ];
 
-/// A strategy object, as Backups and BackupClasses name it.
+/// A reference to a strategy from a Backup or BackupClass.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StrategyRef {
     /// Group and kind.
     pub kind: StrategyKind,
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
 }
 
 /// A Backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupView {
-    /// UID.
+    /// `metadata.uid`.
     pub uid: Arc<str>,
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: Arc<str>,
-    /// Name.
+    /// `metadata.name`.
     pub name: Box<str>,
-    /// When the API server created it.
+    /// `metadata.creationTimestamp`.
     pub created_at: Timestamp,
-    /// What was backed up.
+    /// The application that was backed up.
     pub application: Arc<Application>,
-    /// What ran.
+    /// The strategy that produced the Backup.
     pub strategy: Arc<StrategyRef>,
     /// `status.artifact.uri`.
     pub uri: Option<Box<str>>,
-    /// The driver's notes that say where the bytes are ([`NOTES`]).
+    /// The `spec.driverMetadata` entries listed in [`NOTES`].
     pub notes: Box<[(&'static str, Box<str>)]>,
-    /// `status.artifact.sizeBytes`, as it is.
+    /// `status.artifact.sizeBytes`, unvalidated.
     pub size_bytes: Option<i64>,
 }
 
 impl BackupView {
-    /// Of a driver's notes, those that say where the bytes are.
+    /// Selects the driver metadata that identifies the storage location.
     #[must_use]
     pub fn notes(all: &BTreeMap<String, String>) -> Box<[(&'static str, Box<str>)]> {
         NOTES
@@ -66,7 +65,7 @@ impl BackupView {
             .collect()
     }
 
-    /// The notes, as decisions want them.
+    /// The cached driver metadata as a map.
     #[must_use]
     pub fn driver_metadata(&self) -> BTreeMap<String, String> {
         let owned = |(key, value): &(&'static str, Box<str>)| ((*key).to_owned(), value.to_string());
@@ -77,19 +76,19 @@ impl BackupView {
 /// A BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobView {
-    /// UID.
+    /// `metadata.uid`.
     pub uid: Arc<str>,
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: Arc<str>,
-    /// Name.
+    /// `metadata.name`.
     pub name: Box<str>,
-    /// When the API server created it.
+    /// `metadata.creationTimestamp`.
     pub created_at: Option<Timestamp>,
-    /// What is backed up.
+    /// The application being backed up.
     pub application: Arc<Application>,
     /// The BackupClass.
     pub class: Arc<str>,
-    /// The Plan that made it.
+    /// The Plan that created the job.
     pub plan: Option<Box<str>>,
     /// `status.phase`.
     pub phase: Phase,
@@ -99,7 +98,7 @@ pub struct JobView {
     pub backup: Option<Box<str>>,
 }
 
-/// A phase as decisions read it.
+/// Converts the API's job phase to the core type.
 #[must_use]
 pub fn phase(phase: Option<JobPhase>) -> Phase {
     match phase {
@@ -115,86 +114,86 @@ pub fn phase(phase: Option<JobPhase>) -> Phase {
 /// A BackupClass, parameters left out.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ClassView {
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
-    /// What is backed up by what.
+    /// The mapping from applications to strategies.
     pub spec: BackupClassSpec,
 }
 
 /// A strategy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StrategyView {
-    /// Which.
+    /// Group, kind and name.
     pub strategy: StrategyRef,
     /// UID, for events.
     pub uid: String,
     /// `group/version` under which it was read, for events.
     pub api_version: String,
-    /// What it declares about its driver, as written.
+    /// The raw capabilities annotation.
     pub capabilities: Option<String>,
 }
 
 /// A Namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NamespaceView {
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
-    /// UID.
+    /// `metadata.uid`.
     pub uid: String,
-    /// It is being deleted.
+    /// Whether the namespace is being deleted.
     pub terminating: bool,
 }
 
-/// A ResourceQuota that has to do with backups.
+/// A ResourceQuota with backup-related keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaView {
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: String,
-    /// UID.
+    /// `metadata.uid`.
     pub uid: String,
-    /// Version that was seen.
+    /// `metadata.resourceVersion`.
     pub resource_version: String,
-    /// What decisions read of it: of its limits and figures those that have to do with backups.
+    /// The backup-related limits and usage.
     pub quota: Quota,
 }
 
-/// How far a driver's own backup object is.
+/// The phase of a driver's backup object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DriverPhase {
-    /// Under way, or a word we do not know.
+    /// In progress, or an unrecognized phase.
     Running,
-    /// It is over, and wrote what it was to write or a part of it.
+    /// Succeeded fully or partially.
     Completed,
-    /// It is over, and came to nothing.
+    /// The driver failed.
     Failed,
 }
 
 /// A driver's own backup object: a Velero Backup or a CNPG Backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DriverView {
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: String,
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
-    /// UID.
+    /// `metadata.uid`.
     pub uid: String,
-    /// How far it is.
+    /// The normalized `status.phase`.
     pub phase: DriverPhase,
-    /// The BackupJob it was made for, by namespace and name.
+    /// Namespace and name of the owning BackupJob.
     pub job: Option<(String, String)>,
 }
 
 /// Velero's DeleteBackupRequest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestView {
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: String,
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
-    /// UID.
+    /// `metadata.uid`.
     pub uid: String,
-    /// The Velero Backup that it asks to delete.
+    /// Name of the Velero Backup to delete.
     pub backup: String,
-    /// It was processed; the number of errors.
+    /// The error count, or `None` until the request is processed.
     pub processed: Option<usize>,
 }

@@ -1,7 +1,7 @@
-//! How objects are decoded from a watch: the fields that decisions read and no others.
+//! Deserializes watched objects for the quota cache, reading only the fields that quota decisions need.
 //!
-//! **Promises.** What the API server stores of these kinds decodes, whatever else it carries. An object that does not
-//! decode is still known to exist ([`super::Observed::Unreadable`]): it is never taken for a deleted one.
+//! Unknown fields are ignored. An object that fails to deserialize becomes [`super::Observed::Unreadable`]
+//! and is never mistaken for a deleted object.
 
 use super::Observed;
 use super::views::{
@@ -67,7 +67,7 @@ fn application(reference: TypedRef) -> Arc<Application> {
     Arc::new(Application::from(&reference))
 }
 
-/// A strategy as an object names it.
+/// Converts a `strategyRef`.
 #[must_use]
 pub fn strategy(reference: &TypedRef) -> StrategyRef {
     StrategyRef {
@@ -79,7 +79,7 @@ pub fn strategy(reference: &TypedRef) -> StrategyRef {
     }
 }
 
-/// What is kept of a Backup.
+/// Converts a Backup to its cached form.
 #[must_use]
 pub fn backup(wire: WireBackup) -> Observed {
     let artifact = wire.status.and_then(|status| status.artifact).unwrap_or_default();
@@ -116,7 +116,7 @@ struct WireJobSpec {
     backup_class_name: String,
 }
 
-/// What is kept of a BackupJob.
+/// Converts a BackupJob to its cached form.
 #[must_use]
 pub fn job(wire: WireJob) -> Observed {
     let status = wire.status.unwrap_or_default();
@@ -135,7 +135,7 @@ pub fn job(wire: WireJob) -> Observed {
     }))
 }
 
-/// What is kept of a BackupClass.
+/// Converts a BackupClass to its cached form.
 #[must_use]
 pub fn class(mut class: BackupClass) -> Observed {
     for entry in &mut class.spec.strategies {
@@ -172,7 +172,7 @@ struct WireQuotaStatus {
     used: BTreeMap<String, Quantity>,
 }
 
-/// What is kept of a ResourceQuota: whatever names backups, and that there is one.
+/// Converts a ResourceQuota to its cached form, keeping only backup-related keys.
 #[must_use]
 pub fn quota(wire: WireQuota) -> Observed {
     let ours = |amounts: BTreeMap<String, Quantity>| -> BTreeMap<String, String> {
@@ -197,7 +197,7 @@ pub fn quota(wire: WireQuota) -> Observed {
     }))
 }
 
-/// What is kept of a Namespace.
+/// Converts a Namespace to its cached form.
 #[must_use]
 pub fn namespace(wire: PartialObjectMeta<Namespace>) -> Observed {
     Observed::Namespace(Box::new(NamespaceView {
@@ -207,7 +207,7 @@ pub fn namespace(wire: PartialObjectMeta<Namespace>) -> Observed {
     }))
 }
 
-/// What is kept of a strategy of this group, version and kind.
+/// Converts a strategy of the given group, version and kind to its cached form.
 #[must_use]
 pub fn strategy_object<K: Resource>(
     group: &str,
@@ -233,22 +233,21 @@ pub fn strategy_object<K: Resource>(
     }))
 }
 
-/// Status of a driver's own backup object: both drivers call it `phase`.
+/// The status of a Velero or CNPG Backup.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WirePhase {
     phase: String,
 }
 
-/// Nothing of a spec.
+/// A spec whose fields are all ignored.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct WireNothing {}
 
 /// A driver's own backup object on the wire.
 pub type WireDriver = Object<WireNothing, WirePhase>;
 
-/// Velero's words for a run that is over; those for one that is not (`New`, `InProgress`, `Finalizing`, …) go on. A
-/// backup that failed in part is in the bucket.
+/// Maps Velero's phases. A partially failed backup has data in the bucket.
 fn velero_phase(word: &str) -> DriverPhase {
     match word {
         "Completed" | "PartiallyFailed" => DriverPhase::Completed,
@@ -257,7 +256,6 @@ fn velero_phase(word: &str) -> DriverPhase {
     }
 }
 
-/// CNPG's.
 fn cnpg_phase(word: &str) -> DriverPhase {
     match word {
         "completed" => DriverPhase::Completed,
@@ -286,13 +284,13 @@ fn driver(wire: WireDriver, of_word: fn(&str) -> DriverPhase) -> DriverView {
     }
 }
 
-/// What is kept of a Velero Backup.
+/// Converts a Velero Backup to its cached form.
 #[must_use]
 pub fn velero_backup(wire: WireDriver) -> Observed {
     Observed::VeleroBackup(Box::new(driver(wire, velero_phase)))
 }
 
-/// What is kept of a CNPG Backup.
+/// Converts a CNPG Backup to its cached form.
 #[must_use]
 pub fn cnpg_backup(wire: WireDriver) -> Observed {
     Observed::CnpgBackup(Box::new(driver(wire, cnpg_phase)))
@@ -301,14 +299,14 @@ pub fn cnpg_backup(wire: WireDriver) -> Observed {
 /// A DeleteBackupRequest on the wire.
 pub type WireRequest = Object<WireRequestSpec, WireRequestStatus>;
 
-/// Its spec.
+/// The spec of a DeleteBackupRequest.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct WireRequestSpec {
     backup_name: String,
 }
 
-/// Its status.
+/// The status of a DeleteBackupRequest.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct WireRequestStatus {
@@ -316,7 +314,7 @@ pub struct WireRequestStatus {
     errors: Vec<String>,
 }
 
-/// What is kept of a DeleteBackupRequest.
+/// Converts a DeleteBackupRequest to its cached form.
 #[must_use]
 pub fn velero_request(wire: WireRequest) -> Observed {
     let status = wire.status.unwrap_or_default();
@@ -343,7 +341,7 @@ mod tests {
             "spec": { "anything": ["that", { "is": "not read" }] },
             "status": status,
         });
-        let seen = observe(serde_json::from_value(object).expect("it decodes"));
+        let seen = observe(serde_json::from_value(object).expect("a valid object"));
         let (Observed::CnpgBackup(view) | Observed::VeleroBackup(view)) = seen else {
             panic!("{seen:?}");
         };
@@ -351,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn each_word_of_cnpg_says_whether_a_run_goes_on_and_whether_it_wrote_bytes() {
+    fn cnpg_phases_map_to_driver_phases() {
         let cnpg = |status| seen(cnpg_backup, "postgresql.cnpg.io/v1", status);
         for (word, phase) in [
             ("completed", DriverPhase::Completed),
@@ -361,7 +359,7 @@ mod tests {
             ("running", DriverPhase::Running),
             ("finalizing", DriverPhase::Running),
             ("walArchivingFailing", DriverPhase::Running),
-            ("a word of a later version", DriverPhase::Running),
+            ("futurePhase", DriverPhase::Running),
         ] {
             let status =
                 json!({ "phase": word, "backupName": "b", "destinationPath": "s3://b", "stoppedAt": null });
@@ -374,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn each_word_of_velero_says_whether_a_run_goes_on_and_whether_it_wrote_bytes() {
+    fn velero_phases_map_to_driver_phases() {
         for (word, phase) in [
             ("Completed", DriverPhase::Completed),
             ("PartiallyFailed", DriverPhase::Completed),

@@ -1,8 +1,7 @@
-//! One bucket: how it is reached, listed page by page, and asked whether it keeps old versions.
+//! An S3 client that lists a bucket page by page and checks whether versioning is enabled.
 //!
-//! **Promises.** Credentials are in no message, no log and no `Debug`. A page is whole or an error.
-//!
-//! **Assumes.** S3 servers of one's own: the bucket stands in the path unless told otherwise.
+//! Credentials never appear in errors, logs or `Debug` output. Path-style addressing is the default, as
+//! self-hosted S3 servers expect.
 
 use super::reason::{StoreReason, Trouble};
 use holdfast_api::ledger::BackupStoreSpec;
@@ -12,11 +11,11 @@ use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::{Certificate, ClientOptions, RetryConfig};
 use std::time::Duration;
 
-/// One request, its body included.
+/// Timeout of one request, including its body.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REGION: &str = "us-east-1";
 
-/// What to sign in with.
+/// S3 credentials.
 pub struct Keys {
     /// Access key id.
     pub id: String,
@@ -24,21 +23,18 @@ pub struct Keys {
     pub secret: String,
 }
 
-/// Some objects of a listing.
+/// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// Whole keys and sizes in bytes.
+    /// Full object keys with sizes in bytes.
     pub objects: Vec<(String, i64)>,
-    /// What the next page is asked for with; `None`: this was the last.
+    /// The continuation token; `None` on the last page.
     pub next: Option<String>,
 }
 
 /// A bucket that can be listed.
 pub trait Pages: Send + Sync {
-    /// One page of the keys that begin with `prefix`.
-    ///
-    /// # Errors
-    /// A sentence: what the server said.
+    /// Lists one page of the keys under `prefix`. The error is the server's or transport's message.
     fn page(&self, prefix: &str, token: Option<String>) -> impl Future<Output = Result<Page, String>> + Send;
 }
 
@@ -53,10 +49,8 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// A client for it. Nothing is sent yet.
-    ///
-    /// # Errors
-    /// [`Trouble`] with [`StoreReason::BadSpec`]: the address or the certificates cannot be used.
+    /// Builds a client without sending a request. Fails with [`StoreReason::BadSpec`] if the endpoint or CA
+    /// bundle is invalid.
     pub fn open(spec: &BackupStoreSpec, keys: Keys, certificates: Option<&[u8]>) -> Result<Self, Trouble> {
         let bad = |what: String| Trouble::new(StoreReason::BadSpec, what);
         let endpoint = spec.endpoint.trim_end_matches('/');
@@ -64,7 +58,7 @@ impl Bucket {
             .split_once("://")
             .filter(|(scheme, host)| ["http", "https"].contains(scheme) && !host.is_empty())
             .ok_or_else(|| {
-                bad("spec.endpoint is no address: write for example https://s3.example.org".to_owned())
+                bad("spec.endpoint must be an HTTP or HTTPS URL, such as https://s3.example.org".to_owned())
             })?;
         let bucket = &spec.bucket;
         let url = if spec.force_path_style {
@@ -77,13 +71,10 @@ impl Bucket {
             .with_timeout(TIMEOUT)
             .with_connect_timeout(Duration::from_secs(10));
         if let Some(pem) = certificates {
-            let all = Certificate::from_pem_bundle(pem).map_err(|error| {
-                bad(format!(
-                    "the certificates of spec.caBundle cannot be read: {error}"
-                ))
-            })?;
+            let all = Certificate::from_pem_bundle(pem)
+                .map_err(|error| bad(format!("cannot parse the certificates in spec.caBundle: {error}")))?;
             if all.is_empty() {
-                return Err(bad("spec.caBundle holds no certificate".to_owned()));
+                return Err(bad("spec.caBundle contains no PEM certificate".to_owned()));
             }
             for certificate in all {
                 options = options.with_root_certificate(certificate);
@@ -104,7 +95,11 @@ impl Bucket {
                 ..RetryConfig::default()
             })
             .build()
-            .map_err(|error| bad(format!("the store cannot be used as it is described: {error}")))?;
+            .map_err(|error| {
+                bad(format!(
+                    "cannot create an S3 client from the BackupStore spec: {error}"
+                ))
+            })?;
         Ok(Self {
             store,
             options,
@@ -118,8 +113,7 @@ impl Bucket {
         })
     }
 
-    /// Whether the bucket keeps old versions, or has kept some (`Suspended`). `None`: the server does not say, or
-    /// credentials that may only list are not told.
+    /// Whether versioning is enabled or suspended; `None` if the request is unsupported, forbidden or fails.
     pub async fn is_versioned(&self) -> Option<bool> {
         let client = ReqwestConnector::default().connect(&self.options).ok()?;
         let mut request: HttpRequest = object_store_request(&format!("{}?versioning=", self.url))?;
@@ -141,7 +135,7 @@ fn object_store_request(url: &str) -> Option<HttpRequest> {
     Some(request)
 }
 
-/// What a `VersioningConfiguration` says; one without a status is of a bucket that never had versions.
+/// Parses a `VersioningConfiguration`. A missing status means that versioning was never enabled.
 fn versioning(text: &str) -> Option<bool> {
     if !text.contains("VersioningConfiguration") {
         return None;
@@ -185,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_told_apart_from_not_knowing() {
+    fn versioning_response_distinguishes_disabled_from_unknown() {
         let answer = |status: &str| {
             format!(
                 "<VersioningConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{status}</VersioningConfiguration>"

@@ -1,4 +1,4 @@
-//! What is counted of stores.
+//! Prometheus metrics for BackupStore bucket listings.
 
 use super::reason::StoreReason;
 use holdfast_api::ledger::BackupStoreStatus;
@@ -19,7 +19,7 @@ struct ByOutcome {
     reason: &'static str,
 }
 
-/// Every figure of stores.
+/// The `cozystack_backup_store_*` metrics.
 #[derive(Debug, Default)]
 pub struct StoreMetrics {
     listings: Family<ByOutcome, Counter>,
@@ -31,33 +31,38 @@ pub struct StoreMetrics {
 }
 
 impl StoreMetrics {
-    /// Registers every figure.
+    /// Registers all metrics.
     pub fn register(&self, r: &mut Registry) {
         r.register(
             "cozystack_backup_store_listings",
-            "Attempts to list the store, by how they ended",
+            "Bucket listing attempts, by outcome",
             self.listings.clone(),
         );
         for (name, help, family) in [
             (
                 "listed_timestamp_seconds",
-                "When the last complete listing ended",
+                "Unix time at which the last complete bucket listing finished",
                 &self.listed_at,
             ),
             (
                 "objects",
-                "Objects that the last complete listing saw",
+                "Number of objects in the last complete bucket listing",
                 &self.objects,
             ),
-            ("bytes", "Bytes that the last complete listing saw", &self.bytes),
+            (
+                "bytes",
+                "Total bytes in the last complete bucket listing",
+                &self.bytes,
+            ),
             (
                 "unaccounted_bytes",
-                "Bytes in the store that no record explains",
+                "Bytes in the bucket that belong to no known backup",
                 &self.unaccounted,
             ),
             (
                 "waiting_records",
-                "Records whose release waits for an administrator",
+                "Artifacts missing from the bucket that count against quota until an administrator \
+                 approves freeing it",
                 &self.waiting,
             ),
         ] {
@@ -65,7 +70,7 @@ impl StoreMetrics {
         }
     }
 
-    /// An attempt ended.
+    /// Counts a listing attempt.
     pub fn attempted(&self, store: &str, reason: StoreReason) {
         self.listings
             .get_or_create(&ByOutcome {
@@ -75,7 +80,7 @@ impl StoreMetrics {
             .inc();
     }
 
-    /// What the store's status says.
+    /// Sets the gauges from a BackupStore's status.
     pub fn stands(&self, store: &str, status: &BackupStoreStatus) {
         let at = ByStore {
             store: store.to_owned(),
@@ -98,7 +103,7 @@ impl StoreMetrics {
             .set(waiting.map_or(0, |waiting| i64::from(waiting.records)));
     }
 
-    /// The store is gone, or another replica tells of it.
+    /// Removes a store's gauges after its deletion or the loss of leadership.
     pub fn forget(&self, store: &str) {
         let at = ByStore {
             store: store.to_owned(),

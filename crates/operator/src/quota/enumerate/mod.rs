@@ -1,10 +1,7 @@
-//! Listing the stores that BackupStores describe, to measure what drivers do not report (`docs/design.md` 4.5).
+//! The BackupStore controller: periodically lists S3 buckets to measure backups and detect deleted data.
 //!
-//! **Promises.** Never on an admission path, only by the leader, each store at its own pace. What a listing leads to
-//! is decided in `holdfast_core::quota::enumerate` and written by the ledger's own writes. A listing that failed or
-//! did not reach the end changes no record.
-//!
-//! **Assumes.** A cluster without the definition of BackupStores has none; it is asked for with backoff.
+//! Only the leader lists, with one task per store, and never during admission. A failed or partial listing
+//! does not change usage. Decisions are made in [`holdfast_core::quota::enumerate`] (`docs/design.md` 4.5).
 
 pub mod bucket;
 pub mod metrics;
@@ -27,14 +24,14 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Bytes that no record explains, by store and namespace.
+/// Stored bytes that match no ledger record, by store and namespace.
 #[derive(Debug, Default)]
 pub struct Stores {
     unaccounted: Mutex<BTreeMap<String, Told>>,
 }
 
 impl Stores {
-    /// What the status of a store says, as long as this process has not listed it.
+    /// Initializes a store's totals from its status until this process has listed it.
     fn learn(&self, account: &Account, store: &str, status: &BackupStoreStatus) {
         account.metrics.stores.stands(store, status);
         let mut all = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
@@ -45,7 +42,7 @@ impl Stores {
         publish(account, &all);
     }
 
-    /// What a complete listing found.
+    /// Replaces a store's totals after a complete listing.
     fn found(&self, account: &Account, store: &str, told: Told) {
         let mut all = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
         all.insert(store.to_owned(), told);
@@ -61,7 +58,7 @@ impl Stores {
     }
 }
 
-/// What the status of a store tells, which names the largest only.
+/// The unaccounted bytes in a store's status, which lists only the largest namespaces.
 fn told(status: &BackupStoreStatus) -> Told {
     let parts = status.unaccounted.iter();
     Told {
@@ -79,7 +76,7 @@ struct Task {
     end: CancellationToken,
 }
 
-/// Follows every BackupStore until told to end.
+/// Runs one task per BackupStore until cancelled.
 pub async fn run(account: Arc<Account>, end: CancellationToken) {
     let stores = Arc::new(Stores::default());
     let api: Api<DeserializeGuard<BackupStore>> = Api::all(account.client.clone());
@@ -98,9 +95,9 @@ pub async fn run(account: Arc<Account>, end: CancellationToken) {
         let object = match event {
             None => break,
             Some(Err(error)) => {
-                // Said once: a cluster without the definition answers the same for ever.
+                // Log once, because the error repeats for as long as the CRD is missing.
                 if !is_broken {
-                    tracing::info!(%error, "BackupStores cannot be watched; it is tried again");
+                    tracing::info!(%error, "cannot watch BackupStores; retrying");
                 }
                 is_broken = true;
                 continue;
@@ -136,7 +133,7 @@ pub async fn run(account: Arc<Account>, end: CancellationToken) {
         let object = match object.0 {
             Ok(object) => object,
             Err(error) => {
-                tracing::warn!(store = name, %error, "a BackupStore cannot be read; correct it or update Holdfast");
+                tracing::warn!(store = name, %error, "cannot parse BackupStore; fix the object or upgrade Holdfast");
                 continue;
             }
         };
@@ -163,7 +160,7 @@ pub async fn run(account: Arc<Account>, end: CancellationToken) {
     for task in tasks.values() {
         task.end.cancel();
     }
-    // Each finishes the write it is in.
+    // Let in-progress writes finish.
     while set.join_next().await.is_some() {}
 }
 

@@ -1,19 +1,19 @@
-//! How a store stands, in its condition `Ready`, in metrics and in the docs.
+//! The error type for bucket listings, reported in a BackupStore's `Ready` condition.
 
 pub use holdfast_core::reasons::StoreReason;
 
-/// Why a listing did not come about, or did not reach the end.
+/// Why a listing could not start or complete.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Trouble {
-    /// The word.
+    /// The condition reason.
     pub reason: StoreReason,
-    /// The sentence.
+    /// The message shown to the user.
     pub message: String,
 }
 
 impl Trouble {
-    /// Both.
+    /// Creates an error from a condition reason and message.
     #[must_use]
     pub fn new(reason: StoreReason, message: String) -> Self {
         Self { reason, message }

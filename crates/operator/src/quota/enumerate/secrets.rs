@@ -1,6 +1,4 @@
-//! Reading what a store is signed in with.
-//!
-//! **Promises.** No message holds a value, only the names of what is missing.
+//! Reads a BackupStore's S3 credentials and CA bundle from Secrets. Errors never include Secret values.
 
 use super::bucket::Keys;
 use super::reason::{StoreReason, Trouble};
@@ -9,10 +7,8 @@ use holdfast_api::ledger::BackupStoreSpec;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 
-/// The keys, and the certificates if the spec names any.
-///
-/// # Errors
-/// [`Trouble`] with [`StoreReason::SecretUnusable`].
+/// Returns the credentials and the optional PEM CA bundle. Fails with [`StoreReason::SecretUnusable`] if a
+/// Secret or key is missing or unreadable.
 pub async fn read(account: &Account, spec: &BackupStoreSpec) -> Result<(Keys, Option<Vec<u8>>), Trouble> {
     let named = &spec.credentials;
     let secret = Named {
@@ -53,7 +49,7 @@ impl Named<'_> {
         let api: Api<Secret> = Api::namespaced(account.client.clone(), self.namespace);
         match api.get_opt(self.name).await {
             Ok(Some(secret)) => Ok(secret),
-            Ok(None) => Err(self.trouble("is not there: make it, or correct its name in the spec")),
+            Ok(None) => Err(self.trouble("not found: create it or fix its name in the BackupStore spec")),
             Err(error) => Err(self.trouble(&format!("cannot be read: {error}"))),
         }
     }
@@ -67,7 +63,7 @@ impl Named<'_> {
             .filter(|value| !value.is_empty())
             .ok_or_else(|| {
                 self.trouble(&format!(
-                    "has no value under {key}: write it, or name another key in the spec"
+                    "has no value for key {key}: add it or set another key in the BackupStore spec"
                 ))
             })
     }
@@ -76,6 +72,6 @@ impl Named<'_> {
         let bytes = self.bytes(secret, key)?;
         String::from_utf8(bytes)
             .map(|text| text.trim().to_owned())
-            .map_err(|_| self.trouble(&format!("has something under {key} that is no text")))
+            .map_err(|_| self.trouble(&format!("has a value for key {key} that is not valid UTF-8")))
     }
 }

@@ -1,7 +1,7 @@
-//! What a BackupStore says of its listings.
+//! Writes the progress and results of bucket listings to a BackupStore's status.
 //!
-//! **Promises.** Each write rests on the object as it was just read; what a newer version wrote stays. A listing that
-//! failed changes nothing of what the last complete one found.
+//! Patches are conditional on a freshly read resourceVersion and preserve unknown fields. A failed listing
+//! keeps the results of the last complete listing.
 
 use super::reason::{StoreReason, Trouble};
 use crate::context::Error;
@@ -20,15 +20,13 @@ use std::collections::BTreeMap;
 
 /// Condition: the bucket keeps old versions, which listings do not see.
 pub const VERSIONED: &str = "Versioned";
-/// Namespaces whose unexplained bytes are told.
+/// Maximum number of namespaces in `status.unaccounted`.
 const TOLD: usize = 100;
-/// Longest error that is told, in characters.
+/// Maximum length of `status.lastError`, in characters.
 const LONGEST: usize = 1024;
 
-/// Changes the status of a store, against the version that is read now. Answers the object as it is then.
-///
-/// # Errors
-/// [`Error`]; [`Error::Conflict`] when it is gone or changes all the time.
+/// Applies `change` to a store's current status and returns the updated object. Fails with
+/// [`Error::Conflict`] if the store is deleted meanwhile or conflicts persist.
 pub async fn tell(
     account: &Account,
     name: &str,
@@ -71,15 +69,15 @@ fn ready(
     status.observed_generation = generation;
 }
 
-/// No listings, because the spec says so.
+/// Marks the store as suspended.
 pub fn suspended(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestamp) {
     status.next_listing_at = None;
     status.progress = None;
-    let message = "spec.suspend is true: the store is not listed, and what listings found before stands";
+    let message = "bucket listing is paused because spec.suspend is true; earlier measurements still apply";
     ready(status, false, StoreReason::Suspended, message, generation, now);
 }
 
-/// How far a listing is.
+/// Records the progress of a running listing.
 pub fn under_way(status: &mut BackupStoreStatus, started_at: Timestamp, last_key: Option<&str>, sum: Sum) {
     status.progress = Some(ListingProgress {
         started_at,
@@ -89,17 +87,17 @@ pub fn under_way(status: &mut BackupStoreStatus, started_at: Timestamp, last_key
     });
 }
 
-/// An attempt did not reach the end.
+/// Records a failed attempt.
 pub fn failed(status: &mut BackupStoreStatus, trouble: &Trouble, generation: Option<i64>, now: Timestamp) {
     let message: String = trouble.message.chars().take(LONGEST).collect();
     status.failures = status.failures.saturating_add(1);
     status.last_attempt_at = Some(now);
-    let sentence = format!("{message}. Nothing was concluded from it; it is tried again");
+    let sentence = format!("{message}. Quota usage is unchanged and the listing will be retried");
     ready(status, false, trouble.reason, &sentence, generation, now);
     status.last_error = Some(message);
 }
 
-/// A listing reached the end and what it led to is written.
+/// Records a complete listing whose ledger changes have been persisted.
 pub fn complete(
     status: &mut BackupStoreStatus,
     listing: &Complete,
@@ -120,7 +118,7 @@ pub fn complete(
     });
     (status.unaccounted, status.unaccounted_elsewhere) =
         largest(&listing.unaccounted, listing.unaccounted_elsewhere);
-    // Not knowing is not knowing it any more.
+    // An unknown result clears the previous value, which may be stale.
     status.versioned = versioned;
     match versioned {
         None => _ = conditions::clear(&mut status.conditions, VERSIONED),
@@ -128,7 +126,8 @@ pub fn complete(
             let (reason, message) = if yes {
                 (
                     "VersionsKept",
-                    "the bucket keeps, or has kept, old versions: they occupy space that listings do not see and nobody is charged for",
+                    "bucket versioning is or was enabled: listings do not see old object versions, so \
+                     their storage is not counted against any quota",
                 )
             } else {
                 ("NoVersions", "the bucket keeps no old versions")
@@ -148,7 +147,7 @@ pub fn complete(
     stands(status, generation, now);
 }
 
-/// What waits for an administrator.
+/// Sets or clears `status.pendingRelease`.
 pub fn waiting(status: &mut BackupStoreStatus, held: Option<&Held>, now: Timestamp) {
     let before = status.pending_release.take();
     status.pending_release = held.map(|held| PendingRelease {
@@ -162,7 +161,7 @@ pub fn waiting(status: &mut BackupStoreStatus, held: Option<&Held>, now: Timesta
     });
 }
 
-/// A release was approved and carried out.
+/// Records that an approved release was applied.
 pub fn approved(
     status: &mut BackupStoreStatus,
     token: &str,
@@ -185,19 +184,21 @@ fn stands(status: &mut BackupStoreStatus, generation: Option<i64>, now: Timestam
         Some(pending) => (
             StoreReason::ReleaseWaits,
             format!(
-                "two complete listings did not have {} records with {} bytes ({}): they stay charged until an administrator approves with `kubectl holdfast quota approve`, or the store's description is corrected",
+                "{} artifacts ({} bytes) were missing from two consecutive bucket listings ({}) but \
+                 still count against quota. If the data was deleted on purpose, run `kubectl holdfast \
+                 quota approve`; otherwise check the BackupStore spec",
                 pending.records, pending.bytes, pending.reason
             ),
         ),
         None => (
             StoreReason::Listed,
-            "the last listing reached the end, and what it led to is recorded".to_owned(),
+            "the bucket was listed completely and quota usage was updated".to_owned(),
         ),
     };
     ready(status, true, reason, &message, generation, now);
 }
 
-/// The largest first, of equal ones by name, and the sum of those that are not named.
+/// The largest namespaces in descending order, and the total of the rest.
 fn largest(
     all: &BTreeMap<String, Sum>,
     elsewhere: Sum,
@@ -233,9 +234,9 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_hundred_are_named_and_the_others_are_a_sum_and_not_nothing() {
+    fn status_lists_largest_hundred_namespaces_and_sums_the_rest() {
         let (told, rest) = largest(&parts(100), Sum::default());
-        assert_eq!((told.len(), rest), (100, None), "every one is named");
+        assert_eq!((told.len(), rest), (100, None), "all namespaces are listed");
         let (told, rest) = largest(
             &parts(103),
             Sum {

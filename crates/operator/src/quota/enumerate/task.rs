@@ -1,8 +1,7 @@
-//! The task of one store: when it is due, list it, judge, write, tell.
+//! Reconciles one BackupStore: lists its bucket when due, updates the Artifact objects and writes its status.
 //!
-//! **Promises.** Nothing is listed or written unless this process leads and its ledger is complete. Only a listing
-//! that reached the end changes records, through the same writes as everything else the ledger decides. One that
-//! broke off goes on after the last whole page, unless the store is described otherwise by then.
+//! The task works only while this replica is the leader and its caches are synced. Only a complete listing
+//! changes usage. An interrupted listing resumes after the last full page, unless the spec has changed.
 
 use super::bucket::Bucket;
 use super::reason::{StoreReason, Trouble};
@@ -26,26 +25,26 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// How often it is looked whether this process leads.
+/// The polling interval for leadership.
 const IDLE: Duration = Duration::from_secs(2);
-/// Longest sleep: the clock may be set.
+/// Bounds each sleep, because the wall clock may jump.
 const LONGEST: Duration = Duration::from_secs(600);
-/// How often progress is told.
+/// The interval between progress updates.
 const TOLD: Duration = Duration::from_secs(15);
-/// A listing that is older than this is begun anew: its continuation may mean nothing to the server any more.
+/// An older listing restarts, because its continuation token may have expired.
 const STALE: SignedDuration = SignedDuration::from_hours(6);
-/// Records written at once.
+/// Maximum concurrent Artifact writes.
 const AT_ONCE: usize = 8;
-/// Times that one listing is judged when records change meanwhile.
+/// Maximum attempts when Artifact writes conflict.
 const ROUNDS: u32 = 20;
 
-/// A listing that broke off.
+/// An interrupted listing that can be resumed.
 struct Broken {
     generation: Option<i64>,
     walk: Walk,
 }
 
-/// Follows one store until it is gone.
+/// Reconciles one store until it is deleted or the task is cancelled.
 pub async fn follow(
     account: Arc<Account>,
     stores: Arc<Stores>,
@@ -53,7 +52,7 @@ pub async fn follow(
     end: CancellationToken,
 ) {
     let mut broken = None;
-    // What we wrote ourselves, until the watch shows it too.
+    // The result of the last status write, used until the watch catches up.
     let mut written: Option<BackupStore> = None;
     loop {
         let wait = if is_ready(&account) {
@@ -66,7 +65,7 @@ pub async fn follow(
                 }
                 Err(error) => {
                     let store = now.metadata.name.as_deref().unwrap_or_default();
-                    tracing::warn!(store, %error, "what was found of a store cannot be written; it is tried again");
+                    tracing::warn!(store, %error, "cannot save the results of the bucket listing; retrying");
                     Duration::from_secs(15)
                 }
             }
@@ -137,7 +136,7 @@ async fn reconcile(
     let scope = match scope(store) {
         Ok(scope) => scope,
         Err(error) if told.observed_generation == store.metadata.generation && told.failures > 0 => {
-            tracing::debug!(store = name, %error, "the layout is still unreadable");
+            tracing::debug!(store = name, %error, "spec.layout of the BackupStore is still invalid");
             return Ok((None, LONGEST));
         }
         Err(error) => {
@@ -162,7 +161,7 @@ async fn reconcile(
         failures: told.failures,
         requested: annotation(names::LIST_REQUESTED_AT).and_then(|text| text.parse().ok()),
     };
-    // What was described otherwise is looked at at once, also after failures.
+    // A spec change bypasses the interval and the backoff.
     let is_new = told.observed_generation != store.metadata.generation;
     let due = if is_new {
         now
@@ -186,7 +185,7 @@ async fn reconcile(
             };
             stores.found(account, name, told);
             let now = account.clock.now();
-            // Of the description that was listed, not of one that came meanwhile.
+            // Report the generation that was listed, even if the spec has changed since.
             let generation = store.metadata.generation;
             let written = status::tell(account, name, |status, _| {
                 status::complete(status, &complete, held.as_ref(), versioned, generation, now);
@@ -203,11 +202,11 @@ async fn reconcile(
                 objects = complete.all.objects,
                 bytes = complete.all.bytes,
                 waits = held.is_some(),
-                "a store was listed"
+                "bucket listing completed"
             );
             Ok((Some(written), IDLE))
         }
-        // Told to stop, or another process leads now.
+        // Cancelled, or leadership was lost.
         Ok(None) => Ok((None, IDLE)),
         Err(trouble) => give_up(account, store, &trouble)
             .await
@@ -218,7 +217,7 @@ async fn reconcile(
 async fn give_up(account: &Account, store: &BackupStore, trouble: &Trouble) -> Result<BackupStore, Error> {
     let name = store.metadata.name.as_deref().unwrap_or_default();
     let generation = store.metadata.generation;
-    tracing::warn!(store = name, reason = trouble.reason.as_str(), error = %trouble, "a store was not listed");
+    tracing::warn!(store = name, reason = trouble.reason.as_str(), error = %trouble, "bucket listing failed");
     account.metrics.stores.attempted(name, trouble.reason);
     let now = account.clock.now();
     let written = status::tell(account, name, |status, _| {
@@ -244,7 +243,7 @@ async fn versioned(account: &Account, store: &BackupStore) -> Option<bool> {
     open(account, store).await.ok()?.is_versioned().await
 }
 
-/// Lists to the end. `None`: this process is to stop.
+/// Lists all remaining pages. Returns `None` on cancellation or loss of leadership.
 async fn list(
     account: &Account,
     name: &str,
@@ -259,7 +258,7 @@ async fn list(
     let resumed = broken.take().filter(|broken| {
         broken.generation == generation && now.duration_since(broken.walk.started_at) < STALE
     });
-    // Begun anew after it broke off again and again at the same place: the fault may be in the continuation.
+    // Restart after every third failure, in case the continuation token is the cause.
     let failures = store.status.as_ref().map_or(0, |status| status.failures);
     let mut walk = match resumed.filter(|_| !failures.is_multiple_of(3)) {
         Some(broken) => broken.walk,
@@ -283,15 +282,15 @@ async fn list(
             let told = status::tell(account, name, |status, _| {
                 status::under_way(status, walk.started_at, walk.last_key.as_deref(), walk.progress());
             });
-            // Progress is for people; the listing goes on without.
+            // Progress is informational, so a failed update does not stop the listing.
             if let Err(error) = told.await {
-                tracing::debug!(store = name, %error, "progress cannot be told");
+                tracing::debug!(store = name, %error, "cannot update the listing progress in the BackupStore status");
             }
         }
     }
 }
 
-/// Judges a complete listing and writes what it leads to.
+/// Evaluates a complete listing and persists the ledger changes.
 async fn conclude(account: &Account, complete: &Complete) -> Result<Option<Held>, Error> {
     let mut held = None;
     until_written(account, |ledger, now| {
@@ -303,7 +302,7 @@ async fn conclude(account: &Account, complete: &Complete) -> Result<Option<Held>
     Ok(held)
 }
 
-/// Carries out an approved release. `None`: the token is not what waits.
+/// Applies an approved release. Returns `None` if the token does not match the pending release.
 async fn release(
     account: &Account,
     name: &str,
@@ -319,9 +318,10 @@ async fn release(
         store = name,
         records = waits.names.len(),
         bytes = waits.bytes,
-        "an approved release is carried out"
+        "freeing the quota of missing artifacts after approval"
     );
-    // After a conflict, what is left has a token of its own: it goes on as long as all of it was approved.
+    // After a partial write the remainder has a new token. Continue if it is a subset of the approved
+    // records.
     let approved: BTreeSet<&String> = waits.names.iter().collect();
     until_written(account, |ledger, now| {
         enumerate::waiting(ledger, scope)
@@ -338,7 +338,7 @@ async fn release(
     Ok(Some(written))
 }
 
-/// Decides and writes until nothing overtakes it.
+/// Computes and persists changes, retrying on conflicts.
 async fn until_written(
     account: &Account,
     mut decide: impl FnMut(&Ledger, Timestamp) -> Vec<Change>,
@@ -354,7 +354,7 @@ async fn until_written(
     Err(Error::Conflict)
 }
 
-/// Writes changes of different records, some at once. A conflict is answered only after all were tried.
+/// Persists independent changes concurrently. A conflict is returned only after all were attempted.
 async fn write_all(account: &Account, steps: Vec<crate::quota::book::Step>) -> Result<(), Error> {
     let mut done = futures::stream::iter(steps)
         .map(|step| carry_out(account, vec![step]))

@@ -1,7 +1,7 @@
-//! One listing: page after page into a [`Fold`].
+//! A resumable, paginated listing of one S3 bucket.
 //!
-//! **Promises.** Memory does not grow with the number of objects: a page is folded before the next one is asked for.
-//! What fails leaves the walk as it was after the last whole page, and the same walk can go on from there.
+//! Each page is summed before the next is requested, so memory use does not grow with the number of objects.
+//! After an error, the listing can resume from the last full page.
 
 use super::bucket::Pages;
 use super::reason::{StoreReason, Trouble};
@@ -9,29 +9,29 @@ use holdfast_core::quota::Ledger;
 use holdfast_core::quota::enumerate::{Complete, Fold, Scope, Sum};
 use jiff::Timestamp;
 
-/// A listing under way.
+/// A listing in progress.
 #[derive(Debug, Clone)]
 pub struct Walk {
     fold: Fold,
     prefix: String,
-    /// When it began.
+    /// When the listing started.
     pub started_at: Timestamp,
     /// The last key that was seen.
     pub last_key: Option<String>,
     token: Option<String>,
 }
 
-/// How a step ended.
+/// Whether more pages remain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// There is more.
+    /// Another page follows.
     More,
-    /// That was the last page.
+    /// The last page was read.
     End,
 }
 
 impl Walk {
-    /// A listing begins.
+    /// Starts a listing.
     #[must_use]
     pub fn begin(ledger: &Ledger, scope: Scope, started_at: Timestamp) -> Self {
         Self {
@@ -43,27 +43,26 @@ impl Walk {
         }
     }
 
-    /// Folds one page.
-    ///
-    /// # Errors
-    /// [`StoreReason::ListingFailed`]; the walk is as it was before.
+    /// Reads one page. A failed request or invalid response returns [`StoreReason::ListingFailed`] and leaves
+    /// the listing unchanged.
     pub async fn step(&mut self, pages: &impl Pages) -> Result<Step, Trouble> {
         let failed = |what: String| Trouble::new(StoreReason::ListingFailed, what);
         let page = pages
             .page(&self.prefix, self.token.clone())
             .await
-            .map_err(|error| failed(format!("the store could not be listed: {error}")))?;
+            .map_err(|error| failed(format!("cannot list the bucket: {error}")))?;
         if page.next.is_some() && page.next == self.token {
             return Err(failed(
-                "the server answers the same page again and again; nothing is concluded from that".to_owned(),
+                "cannot list the bucket: the S3 server repeated a continuation token".to_owned(),
             ));
         }
-        // The object that stands for the folder itself comes without its slash.
+        // The directory marker of the prefix is returned without its trailing slash.
         let folder = self.prefix.trim_end_matches('/');
         let strange = |key: &str| !key.starts_with(&self.prefix) && key != folder;
         if let Some((key, _)) = page.objects.iter().find(|(key, _)| strange(key)) {
             return Err(failed(format!(
-                "the server answered the key {key:?}, which does not begin with spec.prefix; nothing is concluded from that"
+                "cannot list the bucket: the S3 server returned the key {key:?}, which is outside \
+                 spec.prefix"
             )));
         }
         for (key, bytes) in &page.objects {
@@ -86,7 +85,7 @@ impl Walk {
         self.fold.progress()
     }
 
-    /// The listing has reached its end, after [`Step::End`].
+    /// Completes the listing. Call only after [`Step::End`].
     #[must_use]
     pub fn finish(self, completed_at: Timestamp) -> Complete {
         self.fold.finish(completed_at)

@@ -1,8 +1,7 @@
-//! The webhook: a review comes in, an answer goes out.
+//! The HTTP handler of the quota admission webhook for BackupJobs.
 //!
-//! **Promises.** A refusal carries the code, the reason and the sentence that reach the person. A request that is none
-//! of the gate's business is let through; one that cannot be read is an error, which the API server treats by its
-//! failure policy. Nothing is answered by a replica that does not lead.
+//! Requests that do not start a backup are allowed. A malformed request, or any request to a replica that is
+//! not the leader, gets an HTTP error, so the API server applies the webhook's `failurePolicy`.
 
 use super::{Gate, Refused};
 use axum::extract::{DefaultBodyLimit, State};
@@ -19,13 +18,13 @@ use kube::core::admission::{self, AdmissionRequest, AdmissionResponse, Admission
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Where the webhook listens.
+/// The URL path of the webhook.
 pub const PATH: &str = "/v1/admission/backupjobs";
-/// Largest review that is read: an object of the API server's own limit, twice over, is larger than any BackupJob.
+/// Maximum body size; fits the old and new object at the API server's size limit.
 const BODY_LIMIT: usize = 4 * 1024 * 1024;
 
 impl Gate {
-    /// The routes of this part of the HTTPS server.
+    /// The webhook's routes for the HTTPS server.
     pub fn router(self: &Arc<Self>) -> Router {
         Router::new()
             .route(PATH, post(answer))
@@ -51,7 +50,8 @@ pub(super) async fn answer(
     if !gate.is_open() {
         return refuse(
             StatusCode::SERVICE_UNAVAILABLE,
-            "this replica of Holdfast does not lead, and only the leader counts; try again in a few seconds",
+            "cannot check the backup quota: this Holdfast replica is not the leader; try again in a \
+             few seconds",
         );
     }
     let Some((job, question)) = question(&request) else {
@@ -65,11 +65,12 @@ pub(super) async fn answer(
             return refuse(StatusCode::SERVICE_UNAVAILABLE, &error.to_string());
         }
     };
-    // What was decided while the lease ran out is nobody's word: another leader may have said otherwise.
+    // Discard the decision if the Lease expired meanwhile: a new leader may have granted the same quota.
     if !gate.is_open() {
         return refuse(
             StatusCode::SERVICE_UNAVAILABLE,
-            "this replica of Holdfast lost its lease while it answered; try again in a few seconds",
+            "cannot check the backup quota: this Holdfast replica lost leadership during the request; \
+             try again in a few seconds",
         );
     }
     gate.count.answered(decision.reason(), began.elapsed());
@@ -79,7 +80,7 @@ pub(super) async fn answer(
             job = request.name,
             reason = reason.as_str(),
             message,
-            "a BackupJob was refused"
+            "quota webhook rejected a BackupJob"
         );
         if let Some(plan) = &job.spec.plan_ref {
             gate.plans.tell(Refused {
@@ -94,7 +95,7 @@ pub(super) async fn answer(
     Json(response(&request, &decision).into_review()).into_response()
 }
 
-/// What is asked, or nothing if the request does not begin a backup.
+/// Extracts the quota request; `None` if the operation does not start a backup.
 fn question(review: &AdmissionRequest<BackupJob>) -> Option<(&BackupJob, Request)> {
     let job = review.object.as_ref()?;
     let operation = match review.operation {

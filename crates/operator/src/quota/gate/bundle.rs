@@ -1,7 +1,7 @@
-//! What the API server trusts: our authorities, written into the webhook's configuration.
+//! Keeps the `caBundle` of the quota webhook's ValidatingWebhookConfiguration current.
 //!
-//! **Promises.** Only the bundle of the one configuration is written, only by the leader, and only when it differs. A
-//! new authority is published long before it signs (`runtime::tls`), so a rotation refuses nobody.
+//! Only the leader writes, and only when the bundle differs. A new CA is published well before it signs the
+//! serving certificate (`runtime::tls`), so rotation causes no failed requests.
 
 use crate::runtime::certs::Certs;
 use crate::runtime::leader::Leadership;
@@ -13,7 +13,7 @@ use serde_json::json;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How often the configuration is looked at; a Helm upgrade may have emptied it.
+/// The polling interval. A Helm upgrade may clear the bundle at any time.
 const PAUSE: Duration = Duration::from_secs(5);
 
 /// Keeps the bundle published until `end`.
@@ -25,10 +25,7 @@ pub async fn publish(client: Client, certs: Certs, leadership: Leadership, end: 
             let outcome = once(&configurations, bundle.as_bytes(), &leadership).await;
             let now = outcome.err().unwrap_or_default();
             if !now.is_empty() && now != said {
-                tracing::warn!(
-                    error = now,
-                    "the gate's certificate authority cannot be published"
-                );
+                tracing::warn!(error = now, "cannot update the caBundle of the quota webhook");
             }
             said = now;
         }
@@ -45,13 +42,13 @@ async fn once(
     leadership: &Leadership,
 ) -> Result<(), String> {
     let Some(configuration) = configurations
-        .get_opt(names::GATE_CONFIGURATION)
+        .get_opt(names::QUOTA_WEBHOOK_CONFIGURATION)
         .await
         .map_err(|error| error.to_string())?
     else {
         return Err(format!(
-            "there is no ValidatingWebhookConfiguration {}: install the chart with quota.enforcement=true",
-            names::GATE_CONFIGURATION
+            "ValidatingWebhookConfiguration {} not found: install the chart with quota.enforcement=true",
+            names::QUOTA_WEBHOOK_CONFIGURATION
         ));
     };
     let mut patch = Vec::new();
@@ -74,12 +71,12 @@ async fn once(
     let patch: json_patch::Patch = serde_json::from_value(patch.into()).map_err(|error| error.to_string())?;
     configurations
         .patch(
-            names::GATE_CONFIGURATION,
+            names::QUOTA_WEBHOOK_CONFIGURATION,
             &PatchParams::default(),
             &Patch::<()>::Json(patch),
         )
         .await
         .map_err(|error| error.to_string())?;
-    tracing::info!("the gate's certificate authority is published");
+    tracing::info!("updated the caBundle of the quota webhook");
     Ok(())
 }

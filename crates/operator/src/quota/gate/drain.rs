@@ -1,15 +1,14 @@
-//! The end of a leader: what it admitted is handed over.
+//! Drains the quota webhook on shutdown, so that the next leader knows about every admitted BackupJob.
 //!
-//! **Promises.** A leader that ends in good order answers nothing more and waits until everything it admitted is in the
-//! ledger. Only then may it release its Lease, and the next leader need not wait. One that cannot leaves its Lease to
-//! grow old, which tells the next leader to be careful.
+//! The leader stops admitting and waits until each admitted job has an Artifact object before it releases its
+//! Lease. If draining times out, the Lease is left to expire, which makes the next leader delay admissions.
 
 use super::Gate;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 impl Gate {
-    /// Stops answering and waits at most `patience`; answers whether nothing is left to hand over.
+    /// Stops admitting and waits up to `timeout`. Returns whether all admitted jobs were recorded.
     pub async fn close(&self, patience: Duration) -> bool {
         self.closed.store(true, Ordering::Release);
         let began = Instant::now();
@@ -21,7 +20,8 @@ impl Gate {
             if began.elapsed() >= patience {
                 tracing::warn!(
                     left,
-                    "BackupJobs were admitted that are not in the ledger yet; the next leader waits before it admits"
+                    "shutting down before all admitted BackupJobs were recorded; the next leader will \
+                     delay admissions"
                 );
                 return false;
             }
@@ -29,7 +29,7 @@ impl Gate {
         }
     }
 
-    /// Settles what is in the ledger; answers how many reservations are left.
+    /// Drops the reservations of recorded jobs and returns the number remaining.
     pub fn settle_recorded(&self) -> usize {
         let mut desk = self.desk();
         let all = desk.all().map(|one| one.uid.clone()).collect();

@@ -1,4 +1,4 @@
-//! Whether a BackupJob of a name exists, asked live.
+//! Checks with an uncached API request whether a BackupJob name already exists.
 
 use holdfast_api::backups::BackupJob;
 use kube::{Api, Client};
@@ -6,31 +6,31 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-/// Well within the time that the API server gives a webhook.
+/// Well below the webhook timeout.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// The name could not be looked up.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("whether a BackupJob {namespace}/{name} exists could not be read: {why}; try again")]
+#[error("cannot check whether BackupJob {namespace}/{name} already exists: {why}; try again")]
 pub struct NameError {
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: String,
-    /// Name.
+    /// `metadata.name`.
     pub name: String,
-    /// What the API server said.
+    /// The API error or timeout.
     pub why: String,
 }
 
-/// An answer that takes a moment.
+/// The future returned by a name lookup.
 pub type Looked<'a> = Pin<Box<dyn Future<Output = Result<bool, NameError>> + Send + 'a>>;
 
-/// Looks names up.
+/// Looks up BackupJobs by name.
 pub trait Names: Send + Sync + 'static {
     /// Whether a BackupJob of this name exists now.
     fn exists<'a>(&'a self, namespace: &'a str, name: &'a str) -> Looked<'a>;
 }
 
-/// On the API server.
+/// Looks up BackupJobs on the API server.
 pub struct KubeNames(pub Client);
 
 impl Names for KubeNames {
@@ -45,7 +45,7 @@ impl Names for KubeNames {
             match tokio::time::timeout(PATIENCE, jobs.get_metadata_opt(name)).await {
                 Ok(Ok(job)) => Ok(job.is_some()),
                 Ok(Err(refused)) => Err(error(refused.to_string())),
-                Err(_) => Err(error(format!("no answer within {} s", PATIENCE.as_secs()))),
+                Err(_) => Err(error(format!("timed out after {} s", PATIENCE.as_secs()))),
             }
         })
     }

@@ -1,11 +1,11 @@
-//! The gate: who may begin a backup (`docs/design.md` 4.4).
+//! The validating admission webhook that rejects BackupJobs when a namespace's backup quota is exhausted.
 //!
-//! **Promises.** One question at a time is decided and reserved, under one lock, by the one replica that leads; a
-//! replica whose lease is not certainly valid answers nothing. A dry run leaves no trace. Only BackupJobs are asked
-//! about: no restore, no Backup and no delete ever comes here. The decision itself is [`decide`]'s, in `core`.
+//! Only the leader answers. Each request is decided by [`decide`] and its quota reserved under one lock, so
+//! concurrent requests cannot exceed a limit. The reservation lasts until the job is recorded as an Artifact.
+//! Dry runs reserve nothing. Restores, Backups and deletions are never checked (`docs/design.md` 4.4).
 //!
-//! **Assumes.** [`Books`] tell of one moment. What was admitted is settled only after the ledger holds its record. The
-//! server closes every connection when the leadership is lost, and hangs up after each answer given without it.
+//! The HTTPS server must close its connections when leadership is lost, so that requests reach the new
+//! leader.
 
 mod answer;
 mod bundle;
@@ -32,49 +32,49 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What is known of a namespace at one moment.
+/// A consistent view of a namespace's limits and usage.
 #[derive(Debug, Clone)]
 pub struct Moment {
-    /// Its quotas.
+    /// The namespace's ResourceQuotas.
     pub quotas: Vec<Quota>,
-    /// What is stored, and how far that can be trusted.
+    /// The usage, if it is current.
     pub knowledge: Knowledge,
-    /// Runs under way, recorded or reserved.
+    /// Recorded and reserved runs in progress.
     pub in_flight: Vec<InFlight>,
 }
 
-/// The ledger and the quotas, as the gate asks them.
+/// The webhook's access to the ledger and the cache.
 pub trait Books: Send + Sync + 'static {
-    /// Everything that a decision reads, all of it of the same moment: a run that ends between two looks would be
-    /// counted neither as a run nor as a result.
+    /// Reads usage and running backups atomically. With separate reads, a run that finishes in between would
+    /// be counted in neither.
     fn moment(&self, namespace: &str, reservations: &Reservations) -> Moment;
 
-    /// Whether a BackupJob of this name has been seen; a hint only, asked live before it counts.
+    /// Whether a BackupJob with this name is cached. Confirm with an uncached read.
     fn has_job_named(&self, namespace: &str, name: &str) -> bool;
 
-    /// What is known of a BackupJob.
+    /// How far a BackupJob has been processed.
     fn job(&self, uid: &str) -> JobSeen;
 
-    /// How long ago the watch of BackupJobs last told something; `None`: never.
+    /// Time since the BackupJob watch last received data; `None` if it never has.
     fn jobs_silent_for(&self) -> Option<Duration>;
 }
 
-/// What is known of a BackupJob.
+/// How far a BackupJob has been processed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobSeen {
-    /// The ledger has its record, or had it: its reservation has done its work.
+    /// The ledger accounts for the job, so its reservation can be dropped.
     Recorded,
-    /// It was seen, and no record was written yet.
+    /// The job is cached but not recorded yet.
     Seen,
-    /// It was not seen.
+    /// The job has not been observed.
     Not,
 }
 
-/// What decisions are counted by.
+/// The webhook's metrics.
 pub trait Count: Send + Sync + 'static {
-    /// One answer: its word, and how long it took inside the operator.
+    /// Records a decision's reason and latency.
     fn answered(&self, reason: &'static str, took: Duration);
-    /// How many reservations there are now.
+    /// Sets the current number of reservations.
     fn reserved(&self, reservations: usize);
 }
 
@@ -88,23 +88,23 @@ impl Count for Metrics {
     }
 }
 
-/// See the module.
+/// The state of the admission webhook.
 pub struct Gate {
     books: Arc<dyn Books>,
     names: Arc<dyn Names>,
     leadership: Leadership,
     count: Arc<dyn Count>,
     plans: Plans,
-    /// Reservations, by the clock that never goes back since the process began.
+    /// Reservation times are measured from `started`.
     desk: Mutex<Reservations>,
     began: Instant,
     closed: AtomicBool,
-    /// The term of leadership for which it was read live what the last leader admitted.
+    /// The last leadership term in which existing BackupJobs were listed and counted.
     taken_over: AtomicU64,
 }
 
 impl Gate {
-    /// A gate with nothing reserved.
+    /// Creates a webhook with no reservations.
     #[must_use]
     pub fn new(
         books: Arc<dyn Books>,
@@ -126,16 +126,14 @@ impl Gate {
         })
     }
 
-    /// Whether questions are answered: we lead, and are not about to end.
+    /// Whether this replica is the leader and is not shutting down.
     #[must_use]
     pub fn is_open(&self) -> bool {
         !self.closed.load(Ordering::Acquire) && self.leadership.is_leader()
     }
 
-    /// Decides about one request and reserves what is admitted.
-    ///
-    /// # Errors
-    /// [`NameError`] when a name that may exist cannot be looked up: then nothing is decided.
+    /// Decides a request and reserves quota if it is admitted. Fails without deciding if a required name
+    /// lookup fails.
     pub async fn ask(&self, mut request: Request, name: &str) -> Result<Decision, NameError> {
         if let Some(decision) = self.at_once(&request, name) {
             return Ok(decision);
@@ -143,11 +141,11 @@ impl Gate {
         if request.operation == Operation::Create && self.names.exists(&request.namespace, name).await? {
             request.name_exists = NameExists::Yes;
         }
-        // Decided anew: it took a moment to look.
+        // Decide again, because usage may have changed during the lookup.
         Ok(self.decide_and_reserve(&request))
     }
 
-    /// The answer if it does not depend on whether the name exists: that is asked live, which takes a moment.
+    /// Admits from the cache alone. Returns `None` if the decision requires a name lookup.
     fn at_once(&self, request: &Request, name: &str) -> Option<Decision> {
         let mut desk = self.desk();
         self.settle_of_namespace(&mut desk, &request.namespace);
@@ -169,8 +167,7 @@ impl Gate {
         decision
     }
 
-    /// Settles those of these reservations that the ledger has: they are its own to count, or a run that has just ended
-    /// would count twice.
+    /// Drops the given reservations if the ledger accounts for their jobs, so that no run counts twice.
     fn settle(&self, desk: &mut Reservations, these: Vec<String>) {
         for uid in these {
             if self.books.job(&uid) == JobSeen::Recorded {
@@ -202,7 +199,7 @@ impl Gate {
         }
     }
 
-    /// Whether a request like this one would be admitted now; reserves nothing.
+    /// Whether the request would be admitted now. Reserves nothing.
     #[must_use]
     pub fn has_room(&self, request: &Request) -> bool {
         let desk = self.desk();
@@ -212,8 +209,8 @@ impl Gate {
         }
     }
 
-    /// Ends reservations whose job nobody has seen for too long, although the watch would have shown it. One that was
-    /// seen and has no record yet goes on: its record could not be written, and it must be counted all the same.
+    /// Expires the reservations of jobs that were never created. A job that exists but is not recorded yet
+    /// keeps its reservation.
     pub fn expire(&self) {
         let now = self.now();
         let silent_for = self.books.jobs_silent_for();
@@ -226,7 +223,8 @@ impl Gate {
                 JobSeen::Not => tracing::info!(
                     namespace = old.namespace,
                     job = old.uid,
-                    "an admitted BackupJob was never seen: something after the gate refused it; its reservation ends"
+                    "releasing the quota reserved for a BackupJob that was never created; a later \
+                     admission check probably rejected it"
                 ),
             }
         }

@@ -1,12 +1,12 @@
-//! What a Plan is told of a run that was refused.
+//! Emits an event on a Cozystack Plan when the quota rejects its scheduled BackupJob, and triggers a retry
+//! once quota is available.
 //!
-//! **Promises.** One event per tick, however often the Plan's controller tries and whoever leads: its name is made from
-//! the tick. When room appears while the tick is still due, the Plan is touched once, so that its controller tries at
-//! once: left alone, its backoff was measured to delay the run by ten minutes or to drop it. A dry run tells nobody. A
-//! job that is not named for a tick of about now is no scheduled run, whatever Plan it names: nobody is told but who
-//! made it, so a tenant fills neither a Plan's events nor our memory.
+//! The Plan controller names jobs `<plan>-<scheduled time in Unix minutes>` and retries each scheduled time
+//! (a tick) for 300 seconds. Its backoff can delay or drop the run, so Holdfast annotates the Plan to trigger
+//! a reconcile.
 //!
-//! **Assumes.** A scheduled BackupJob is named `<plan>-<unix minutes of its tick>`, and its controller tries for 300 s.
+//! Event names are deterministic, which gives one event per tick across retries and leaders. Dry runs and
+//! jobs not named after a recent tick are ignored, so tenants cannot flood events or memory.
 
 use super::Gate;
 use crate::runtime::events::{Events, Published};
@@ -25,62 +25,62 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-/// How long a Plan's controller goes on trying a tick.
+/// How long the Plan controller retries a tick.
 const DUE: SignedDuration = SignedDuration::from_secs(300);
-/// How long a tick is remembered, so that its event is not told again.
+/// How long a tick is tracked to suppress duplicate events.
 const REMEMBERED: SignedDuration = SignedDuration::from_mins(20);
-/// How far its controller's clock may be ahead of ours.
+/// The tolerated clock skew of the Plan controller.
 const AHEAD: SignedDuration = SignedDuration::from_mins(2);
-/// Ticks of one namespace that are remembered at once; Plans are created by tenants.
+/// Bounds the ticks tracked per namespace, because tenants create Plans.
 const OF_NAMESPACE: usize = 100;
-/// How often it is looked whether room has appeared.
+/// The polling interval for available quota.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Refusals that wait to be told; more are dropped, the log has them all.
+/// Channel capacity. Excess rejections are only logged.
 const WAITING: usize = 1_024;
 
-/// A scheduled run that was refused.
+/// A rejected scheduled BackupJob.
 #[derive(Debug, Clone)]
 pub struct Refused {
     /// Name of its Plan.
     pub plan: String,
     /// Name of the BackupJob.
     pub job: String,
-    /// The decision's one word.
+    /// The reason string for metrics and events.
     pub reason: &'static str,
-    /// The sentence.
+    /// The message shown to the user.
     pub message: String,
-    /// What was asked.
+    /// The rejected request.
     pub request: Request,
 }
 
-/// Where refusals are told; cheap to clone.
+/// A cheaply cloned handle for reporting rejections.
 #[derive(Clone)]
 pub struct Plans(mpsc::Sender<Refused>);
 
 impl Plans {
-    /// A sender, and what it fills.
+    /// Creates the handle and its receiver.
     #[must_use]
     pub fn new() -> (Self, mpsc::Receiver<Refused>) {
         let (sender, receiver) = mpsc::channel(WAITING);
         (Self(sender), receiver)
     }
 
-    /// Tells of a refusal; never waits.
+    /// Queues a rejection without blocking.
     pub fn tell(&self, refused: Refused) {
         let _ = self.0.try_send(refused);
     }
 }
 
-/// A tick that was refused.
+/// A scheduled run that was rejected.
 struct Tick {
     refused: Refused,
-    /// Until when its controller tries.
+    /// When the Plan controller stops retrying.
     until: Timestamp,
     told_at: Timestamp,
     touched: bool,
 }
 
-/// Tells Plans of refusals and of room, until `end`. `touch` off: they are never written.
+/// Processes rejections until cancelled. Plans are annotated only if `touch` is set.
 pub async fn run(
     gate: Arc<Gate>,
     mut refusals: mpsc::Receiver<Refused>,
@@ -123,7 +123,7 @@ fn wants_touch(tick: &Tick, now: Timestamp) -> bool {
     !tick.touched && now < tick.until
 }
 
-/// The ticks that were refused, by namespace and job, and what it takes to tell of them.
+/// Tracks rejected ticks by namespace and job name.
 struct Desk {
     ticks: BTreeMap<(String, String), Tick>,
     client: Client,
@@ -135,7 +135,7 @@ impl Desk {
     async fn hear(&mut self, refused: Refused, now: Timestamp) {
         let key = (refused.request.namespace.clone(), refused.job.clone());
         if let Some(tick) = self.ticks.get_mut(&key) {
-            // Refused again after it was touched: somebody else took the room. It may be touched again.
+            // Another job may have used the freed quota, so allow another retry.
             tick.touched = false;
             tick.refused = refused;
             return;
@@ -149,7 +149,7 @@ impl Desk {
             tracing::debug!(
                 namespace = key.0,
                 job = key.1,
-                "too many refused runs to tell them all"
+                "skipping the Plan event: too many rejected BackupJobs in this namespace"
             );
             return;
         }
@@ -166,13 +166,13 @@ impl Desk {
     }
 }
 
-/// Whether a run of this tick can be refused now: its controller does not try for longer, and not before.
+/// Whether the Plan controller could plausibly be submitting this tick now.
 fn is_of_now(tick: Timestamp, now: Timestamp) -> bool {
     let age = now.duration_since(tick);
     age < REMEMBERED && -age <= AHEAD
 }
 
-/// The tick that a scheduled job's name stands for.
+/// Parses the scheduled time from a job name.
 fn tick_of(plan: &str, job: &str) -> Option<Timestamp> {
     let minutes = job.strip_prefix(plan)?.strip_prefix('-')?;
     if !minutes.bytes().all(|digit| digit.is_ascii_digit()) {
@@ -182,7 +182,7 @@ fn tick_of(plan: &str, job: &str) -> Option<Timestamp> {
     Timestamp::from_second(minutes.checked_mul(60)?).ok()
 }
 
-/// The name of the one event about this run of this Plan.
+/// The deterministic event name for one run of a Plan.
 fn event_name(plan: &str, uid: &str, job: &str) -> String {
     let mut digest = Sha256::new();
     for part in [uid, "/", job] {
@@ -198,7 +198,7 @@ fn event_name(plan: &str, uid: &str, job: &str) -> String {
     format!("{}.{tag}", plan.trim_end_matches(['-', '.']))
 }
 
-/// Tells a Plan, if it exists; whether it does. `touched`: it is touched when room appears.
+/// Emits the event and returns whether the Plan was found. `touched` selects the retry hint.
 async fn tell(client: &Client, events: &Events, refused: &Refused, touched: bool) -> bool {
     let namespace = &refused.request.namespace;
     let plans: Api<Plan> = Api::namespaced(client.clone(), namespace);
@@ -206,7 +206,7 @@ async fn tell(client: &Client, events: &Events, refused: &Refused, touched: bool
         Ok(Some(plan)) => plan,
         Ok(None) => return false,
         Err(error) => {
-            tracing::warn!(%error, namespace, plan = refused.plan, "a refused run could not be told to its Plan");
+            tracing::warn!(%error, namespace, plan = refused.plan, "cannot read the Plan to report its rejected BackupJob");
             return false;
         }
     };
@@ -230,17 +230,18 @@ async fn tell(client: &Client, events: &Events, refused: &Refused, touched: bool
     true
 }
 
-/// What the Plan is told: no more than what is done.
+/// The event message. Mentions an early retry only if one will be triggered.
 fn note(job: &str, message: &str, touched: bool) -> String {
     let again = if touched {
-        "It is tried again at the next tick, and before if room appears in the next minutes"
+        "The backup is retried at the next scheduled time, or sooner if quota is freed within a few \
+         minutes"
     } else {
-        "It is tried again at the next tick"
+        "The backup is retried at the next scheduled time"
     };
-    format!("the scheduled backup {job} was refused: {message}. {again}")
+    format!("the scheduled backup {job} was rejected: {message}. {again}")
 }
 
-/// Writes one annotation of ours, so that the Plan's controller looks again.
+/// Annotates the Plan to trigger a reconcile. Returns `false` if the patch should be retried.
 async fn touch_plan(client: &Client, refused: &Refused, now: Timestamp) -> bool {
     let plans: Api<Plan> = Api::namespaced(client.clone(), &refused.request.namespace);
     let patch = json!({ "metadata": { "annotations": { names::ROOM_APPEARED_AT: now.to_string() } } });
@@ -253,14 +254,14 @@ async fn touch_plan(client: &Client, refused: &Refused, now: Timestamp) -> bool 
                 namespace = refused.request.namespace,
                 plan = refused.plan,
                 job = refused.job,
-                "room has appeared: the Plan was touched"
+                "quota is available again; annotated the Plan to retry its backup"
             );
             true
         }
-        // Gone, or not ours to write: nothing to try again.
+        // Not found or forbidden: retrying will not help.
         Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 429 => true,
         Err(error) => {
-            tracing::warn!(%error, plan = refused.plan, "a Plan could not be touched; trying again");
+            tracing::warn!(%error, plan = refused.plan, "cannot annotate the Plan; retrying");
             false
         }
     }

@@ -1,9 +1,8 @@
-//! The beginning of a leader: what the last one admitted is looked for.
+//! Prevents a new leader from granting quota that the previous leader already gave to other BackupJobs.
 //!
-//! **Promises.** Under a limit nothing is admitted before every BackupJob there is was read live and counted; and, if
-//! the last leader did not hand over, not before a minute has passed, in which what it admitted can arrive.
-//!
-//! **Assumes.** The API server creates what was admitted within that minute, or not at all.
+//! Namespaces with a backup limit admit nothing until the new leader has listed and counted all BackupJobs.
+//! If the previous leader did not shut down cleanly, they also wait one minute, the API server's request
+//! timeout.
 
 use super::{Gate, JobSeen};
 use crate::runtime::leader::{Standing, Takeover, Term};
@@ -18,39 +17,38 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// How long after a takeover without handover nothing is admitted under a limit.
+/// How long limited namespaces wait after an unclean leader change.
 pub const CAREFUL: Duration = Duration::from_secs(60);
-/// Jobs read at once.
 const PAGE: u32 = 500;
-/// Pause after a list that failed.
+/// Delay after a failed list.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// A BackupJob as read live.
+/// A BackupJob from an uncached list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// UID.
+    /// `metadata.uid`.
     pub uid: String,
-    /// Namespace.
+    /// `metadata.namespace`.
     pub namespace: String,
-    /// What it backs up.
+    /// The application being backed up.
     pub application: Application,
 }
 
 impl Gate {
-    /// What may be believed of the figures, given how the leadership came to us.
+    /// Overrides the ledger state while a leader change is in progress.
     pub(super) fn trusted(&self, knowledge: Knowledge) -> Knowledge {
         let listed = self.taken_over.load(Ordering::Acquire);
         believed(self.leadership.term(), listed, Instant::now(), knowledge)
     }
 
-    /// Takes over in `term`: every job that was read live and that nothing stands for yet is counted.
+    /// Completes the takeover for `term` by reserving quota for every listed job that is not recorded.
     pub fn taken_over(&self, term: u64, listed: impl IntoIterator<Item = Listed>) {
         let now = self.now();
         let mut desk = self.desk();
         for job in listed {
             let count = match self.books.job(&job.uid) {
                 JobSeen::Recorded => false,
-                // Over or not: its result may not have been recorded, or not even seen.
+                // Include finished jobs: their Backup may not be recorded yet.
                 JobSeen::Seen | JobSeen::Not => true,
             };
             if count {
@@ -68,7 +66,7 @@ impl Gate {
     }
 }
 
-/// What may be believed in `term`, when the jobs were read live in the term `listed`.
+/// The ledger state to use in `term`, given that jobs were last listed in term `listed`.
 fn believed(term: Option<Term>, listed: u64, now: Instant, knowledge: Knowledge) -> Knowledge {
     let careful = match term {
         None => true,
@@ -86,7 +84,7 @@ fn believed(term: Option<Term>, listed: u64, now: Instant, knowledge: Knowledge)
     }
 }
 
-/// Takes over at the beginning of each term, and keeps reservations tidy, until `end`.
+/// Runs the takeover at the start of each term and expires reservations, until cancelled.
 pub async fn run(gate: Arc<Gate>, client: Client, end: CancellationToken) {
     let mut standing = gate.leadership.changed();
     let mut tidy = tokio::time::interval(Duration::from_secs(1));
@@ -107,13 +105,18 @@ pub async fn run(gate: Arc<Gate>, client: Client, end: CancellationToken) {
         }
         match list(&client).await {
             Ok(listed) => {
-                tracing::info!(term, jobs = listed.len(), "the gate has taken over");
+                tracing::info!(
+                    term,
+                    jobs = listed.len(),
+                    "quota webhook listed the existing BackupJobs after becoming leader"
+                );
                 gate.taken_over(term, listed);
             }
-            // Not installed: there is nothing to gate, and nobody will ask.
+            // The BackupJob CRD is not installed.
             Err(kube::Error::Api(status)) if status.code == 404 => gate.taken_over(term, []),
             Err(error) => {
-                tracing::warn!(%error, "BackupJobs cannot be listed; under a limit none is admitted before they are");
+                tracing::warn!(%error, "cannot list BackupJobs; namespaces with a backup limit reject new BackupJobs until a \
+                 retry succeeds");
                 tokio::select! {
                     () = end.cancelled() => return,
                     () = tokio::time::sleep(AGAIN) => {}
@@ -151,7 +154,7 @@ mod tests {
     use holdfast_core::quota::Figures;
 
     #[test]
-    fn after_a_silent_leader_nothing_is_believed_for_a_minute_and_after_a_handover_at_once() {
+    fn admission_waits_one_minute_only_after_unclean_takeover() {
         let since = Instant::now();
         let term = |takeover| Term {
             number: 3,
@@ -167,14 +170,14 @@ mod tests {
         assert_eq!(
             at(Takeover::Quiet, 2, 500),
             Knowledge::TakingOver,
-            "the jobs were not read in this term"
+            "jobs were not listed in this term"
         );
         assert_eq!(at(Takeover::Unannounced, 3, 59), Knowledge::TakingOver);
         assert_eq!(at(Takeover::Unannounced, 3, 60), current);
         assert_eq!(
             believed(None, 3, since, current),
             Knowledge::TakingOver,
-            "we do not lead"
+            "not the leader"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The gate over books of its own: what is asked at once, what is reserved, what is answered.
+//! Unit tests of the quota admission webhook: concurrency, reservations and HTTP responses.
 
 use super::answer::answer;
 use super::*;
@@ -13,13 +13,13 @@ use holdfast_core::quota::{Application, Figures, Ledger};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Books with a ledger that is always empty of records and figures that a test sets.
+/// A fake quota source with zero usage and configurable limits.
 #[derive(Default)]
 struct Fake {
     hard: Mutex<BTreeMap<String, String>>,
     jobs: Mutex<BTreeMap<String, JobSeen>>,
     seen_names: Mutex<BTreeSet<String>>,
-    /// When the watch of jobs fell silent.
+    /// When the BackupJob watch stalled.
     silent_since: Mutex<Option<Instant>>,
 }
 
@@ -55,7 +55,7 @@ impl Books for Fake {
     }
 }
 
-/// The API server: which names exist, and how often it was asked.
+/// A fake name lookup that counts its calls.
 #[derive(Default)]
 struct Server {
     exist: BTreeSet<String>,
@@ -150,9 +150,9 @@ fn admitted(decision: &Decision) -> bool {
     }
 }
 
-/// Case webhook 2: exactly one, whatever comes at once.
+/// Case webhook 2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn of_fifty_at_once_with_room_for_one_exactly_one_is_admitted() {
+async fn fifty_concurrent_requests_for_one_slot_admit_exactly_one() {
     for _ in 0..20 {
         let scene = scene("1", Server::default());
         let asked = (0..50).map(|n| {
@@ -173,7 +173,7 @@ async fn of_fifty_at_once_with_room_for_one_exactly_one_is_admitted() {
 
 /// Case webhook 1.
 #[tokio::test]
-async fn a_dry_run_is_decided_and_leaves_no_trace() {
+async fn dry_run_is_decided_without_reserving() {
     let scene = scene("1", Server::default());
     let dry = Request {
         dry_run: true,
@@ -190,7 +190,7 @@ async fn a_dry_run_is_decided_and_leaves_no_trace() {
 }
 
 #[tokio::test]
-async fn a_name_that_exists_is_answered_409_at_the_limit_and_below_it() {
+async fn existing_name_returns_409_regardless_of_limit() {
     let server = Server {
         exist: ["there".to_owned()].into(),
         ..Server::default()
@@ -205,19 +205,19 @@ async fn a_name_that_exists_is_answered_409_at_the_limit_and_below_it() {
     assert_eq!(
         scene.gate.settle_recorded(),
         0,
-        "an object that is not made was reserved"
+        "quota was reserved for a duplicate name"
     );
 }
 
-/// What the cache has not seen is not asked about: an admission costs no request.
+/// The common case costs no API request.
 #[tokio::test]
-async fn an_admission_asks_the_api_server_nothing_and_a_stale_name_is_looked_up() {
+async fn admission_looks_up_only_cached_names() {
     let scene = scene("5", Server::default());
     assert!(admitted(
         &scene.gate.ask(request("a"), "fresh").await.expect("an answer")
     ));
     assert_eq!(*scene.server.asked.lock().unwrap(), 0);
-    // The cache still shows one that is gone: it may be made again.
+    // A deleted job that is still cached can be recreated.
     scene.books.seen_names.lock().unwrap().insert("gone".into());
     assert!(admitted(
         &scene.gate.ask(request("b"), "gone").await.expect("an answer")
@@ -226,7 +226,7 @@ async fn an_admission_asks_the_api_server_nothing_and_a_stale_name_is_looked_up(
 }
 
 #[tokio::test]
-async fn a_name_that_cannot_be_looked_up_decides_nothing() {
+async fn failed_name_lookup_returns_error() {
     let scene = scene(
         "0",
         Server {
@@ -238,9 +238,9 @@ async fn a_name_that_cannot_be_looked_up_decides_nothing() {
     assert!(error.to_string().contains("try again"), "{error}");
 }
 
-/// Promise 8.9: absence from a watch that may be dead proves nothing.
+/// Invariant 9 (`docs/design.md` section 8): a stalled watch does not prove that a job is absent.
 #[tokio::test(start_paused = true)]
-async fn a_reservation_outlives_a_watch_that_is_silent_and_ends_when_it_speaks_again() {
+async fn reservation_expires_only_after_stalled_watch_recovers() {
     let scene = scene("1", Server::default());
     assert!(admitted(
         &scene.gate.ask(request("one"), "one").await.expect("an answer")
@@ -258,9 +258,9 @@ async fn a_reservation_outlives_a_watch_that_is_silent_and_ends_when_it_speaks_a
     ));
 }
 
-/// Case webhook 15: what something after the gate refused ends by itself.
+/// Case webhook 15: a job rejected by a later admission plugin does not leak its reservation.
 #[tokio::test(start_paused = true)]
-async fn a_reservation_whose_job_never_comes_ends_after_ninety_seconds_and_one_that_was_seen_goes_on() {
+async fn reservation_expires_after_ninety_seconds_unless_job_exists() {
     let scene = scene("2", Server::default());
     assert!(admitted(
         &scene.gate.ask(request("lost"), "lost").await.expect("an answer")
@@ -309,7 +309,7 @@ async fn a_reservation_whose_job_never_comes_ends_after_ninety_seconds_and_one_t
 }
 
 #[tokio::test]
-async fn at_a_takeover_what_was_read_live_counts_unless_the_ledger_has_it() {
+async fn takeover_reserves_listed_jobs_that_are_not_recorded() {
     let scene = scene("3", Server::default());
     scene.books.jobs.lock().unwrap().extend([
         ("recorded".to_owned(), JobSeen::Recorded),
@@ -345,7 +345,7 @@ async fn at_a_takeover_what_was_read_live_counts_unless_the_ledger_has_it() {
 }
 
 #[tokio::test]
-async fn before_the_jobs_were_read_in_this_term_a_limited_namespace_is_refused_and_another_is_not() {
+async fn only_limited_namespaces_are_rejected_during_takeover() {
     let scene = scene("3", Server::default());
     scene.gate.taken_over(0, []);
     let answer = scene.gate.ask(request("a"), "a").await.expect("an answer");
@@ -360,14 +360,14 @@ async fn before_the_jobs_were_read_in_this_term_a_limited_namespace_is_refused_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_ends_answers_nothing_and_waits_for_what_it_admitted() {
+async fn shutdown_stops_admission_and_waits_for_reservations() {
     let scene = scene("3", Server::default());
     assert!(admitted(
         &scene.gate.ask(request("a"), "a").await.expect("an answer")
     ));
     assert!(
         !scene.gate.close(Duration::from_secs(3)).await,
-        "it was not recorded"
+        "the job is not recorded yet"
     );
     assert!(!scene.gate.is_open());
     scene
@@ -419,9 +419,9 @@ async fn post(gate: &Arc<Gate>, review: Value) -> (StatusCode, Value) {
     (status, value)
 }
 
-/// Cases webhook 11 and 13: the sentence of the API server's own quota, for administrators too.
+/// Cases webhook 11 and 13: the message matches native quota errors, and administrators are not exempt.
 #[tokio::test]
-async fn a_refusal_reads_like_the_api_servers_own_and_is_told_to_the_plan_once_asked_for_real() {
+async fn rejection_matches_native_format_and_notifies_plan_unless_dry_run() {
     let mut scene = scene("0", Server::default());
     let (_, dry) = post(&scene.gate, review("CREATE", job("db"), Value::Null, true)).await;
     assert_eq!(dry["response"]["allowed"], false);
@@ -439,11 +439,14 @@ async fn a_refusal_reads_like_the_api_servers_own_and_is_told_to_the_plan_once_a
     );
     let told = scene.refusals.try_recv().expect("told");
     assert_eq!((told.plan.as_str(), told.reason), ("db", "ExceededQuota"));
-    assert!(scene.refusals.try_recv().is_err(), "the dry run was told too");
+    assert!(
+        scene.refusals.try_recv().is_err(),
+        "the dry run was reported to the Plan"
+    );
 }
 
 #[tokio::test]
-async fn an_existing_name_is_told_with_the_code_that_clients_treat_as_done() {
+async fn existing_name_response_is_already_exists() {
     let server = Server {
         exist: ["db-29790000".to_owned()].into(),
         ..Server::default()
@@ -456,7 +459,7 @@ async fn an_existing_name_is_told_with_the_code_that_clients_treat_as_done() {
 
 /// Case webhook 7.
 #[tokio::test]
-async fn a_change_of_the_application_is_decided_as_if_it_were_new_and_any_other_update_passes() {
+async fn only_updates_that_change_application_are_checked() {
     let scene = scene("0", Server::default());
     let labelled = {
         let mut job = job("db");
@@ -472,19 +475,19 @@ async fn a_change_of_the_application_is_decided_as_if_it_were_new_and_any_other_
     let (_, over) = post(&scene.gate, review("UPDATE", job("larger"), ended, false)).await;
     assert_eq!(
         over["response"]["allowed"], true,
-        "its run is over: nothing begins"
+        "a finished job starts no backup"
     );
     let (_, deleted) = post(&scene.gate, review("DELETE", Value::Null, job("db"), false)).await;
     assert_eq!(deleted["response"]["allowed"], true);
 }
 
 #[tokio::test]
-async fn a_replica_that_does_not_lead_answers_nothing() {
+async fn standby_replica_returns_503() {
     let scene = scene_with("", Server::default(), Leadership::standby());
     let (status, why) = post(&scene.gate, review("CREATE", job("db"), Value::Null, false)).await;
     assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE);
     assert!(
-        why.as_str().is_some_and(|why| why.contains("does not lead")),
+        why.as_str().is_some_and(|why| why.contains("is not the leader")),
         "{why}"
     );
 }

@@ -1,7 +1,8 @@
-//! What was seen and is not in the ledger yet.
+//! Tracks observed changes that are not yet written to the quota ledger (the Artifact objects), per
+//! namespace.
 //!
-//! **Promises.** A namespace counts as added up when the first look after taking over is done and everything it found
-//! in the namespace is written. What is owed for longer than [`PATIENCE`] makes the namespace's figures stale.
+//! A namespace's usage is usable once the new leader's initial resync has finished and everything it found
+//! there is written. An item pending for longer than [`PATIENCE`] makes the namespace's usage stale.
 
 use super::Item;
 use jiff::Timestamp;
@@ -9,7 +10,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// A write that takes longer than this is not merely on its way.
+/// How long an item may be pending before usage counts as stale.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Clone)]
@@ -22,15 +23,15 @@ struct Debt {
 #[derive(Default)]
 struct Inner {
     looked: bool,
-    /// When the first look began, by the clock of objects.
+    /// Wall-clock time at which the initial resync started.
     since: Option<Timestamp>,
     debts: HashMap<Item, Debt>,
     oldest: HashMap<String, BTreeSet<(Instant, Item)>>,
-    /// What the first look found, by namespace.
+    /// Pending items from the initial resync, by namespace.
     first: HashMap<String, HashSet<Item>>,
 }
 
-/// See the module.
+/// The items that await a ledger write.
 #[derive(Default)]
 pub struct Arrears {
     inner: Mutex<Inner>,
@@ -41,12 +42,12 @@ impl Arrears {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new term, or a list that has to be added up anew; nobody looks yet.
+    /// Clears all state; a new resync is required afterwards.
     pub fn begin(&self) {
         *self.lock() = Inner::default();
     }
 
-    /// The first look begins.
+    /// Marks the start of the initial resync.
     pub fn looks(&self, now: Timestamp) {
         *self.lock() = Inner {
             since: Some(now),
@@ -54,30 +55,30 @@ impl Arrears {
         };
     }
 
-    /// Whether an object of this age was made while somebody looked.
+    /// Whether an object was created after the initial resync started.
     #[must_use]
     pub fn is_new(&self, created_at: Option<Timestamp>) -> bool {
         let since = self.lock().since;
         matches!((since, created_at), (Some(since), Some(created)) if created >= since)
     }
 
-    /// The first look is done.
+    /// Marks the initial resync as finished.
     pub fn looked(&self) {
         self.lock().looked = true;
     }
 
-    /// Whether the first look is done.
+    /// Whether the initial resync has finished.
     #[must_use]
     pub fn has_looked(&self) -> bool {
         self.lock().looked
     }
 
-    /// Something was seen. Of no known namespace, it concerns every one.
+    /// Adds a pending item. An item without a namespace affects all namespaces.
     pub fn owe(&self, item: &Item, namespace: Option<String>) {
         self.lock().owe(item, namespace.unwrap_or_default());
     }
 
-    /// The first look found something.
+    /// Adds a pending item found by the initial resync.
     pub fn owe_first(&self, item: &Item, namespace: Option<String>) {
         let namespace = namespace.unwrap_or_default();
         let mut inner = self.lock();
@@ -85,8 +86,8 @@ impl Arrears {
         inner.first.entry(namespace).or_default().insert(item.clone());
     }
 
-    /// It is in the ledger, as far as it had been seen when the work on it began. Returns the namespace if it is
-    /// added up from now on.
+    /// Completes an item unless it changed after its reconcile `started`. Returns the namespace if this was
+    /// its last item from the initial resync.
     pub fn settle(&self, item: &Item, began: Instant) -> Option<String> {
         let mut inner = self.lock();
         let debt = inner.debts.get(item)?.clone();
@@ -111,14 +112,14 @@ impl Arrears {
         Some(debt.namespace)
     }
 
-    /// Whether the figures of a namespace rest on everything there was at the first look.
+    /// Whether all of the namespace's items from the initial resync are written.
     #[must_use]
     pub fn is_added_up(&self, namespace: &str) -> bool {
         let inner = self.lock();
         inner.looked && !inner.first.contains_key(namespace) && !inner.first.contains_key("")
     }
 
-    /// Whether something of the namespace has been owed for too long.
+    /// Whether an item of the namespace has been pending for too long.
     #[must_use]
     pub fn is_stale(&self, namespace: &str) -> bool {
         let inner = self.lock();
@@ -129,19 +130,19 @@ impl Arrears {
         old(namespace) || old("")
     }
 
-    /// Whether this is owed.
+    /// Whether the item is pending.
     #[must_use]
     pub fn owes(&self, item: &Item) -> bool {
         self.lock().debts.contains_key(item)
     }
 
-    /// How much is owed.
+    /// Number of pending items.
     #[must_use]
     pub fn len(&self) -> usize {
         self.lock().debts.len()
     }
 
-    /// Whether nothing is owed.
+    /// Whether no item is pending.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -179,9 +180,9 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_is_added_up_when_all_that_the_first_look_found_in_it_is_written() {
+    fn namespace_is_synced_once_initial_items_are_written() {
         let arrears = Arrears::default();
-        assert!(!arrears.is_added_up("a"), "nobody has looked");
+        assert!(!arrears.is_added_up("a"), "no resync has run");
         arrears.owe_first(&item("1"), Some("a".to_owned()));
         arrears.owe_first(&item("2"), Some("a".to_owned()));
         arrears.looked();
@@ -191,23 +192,23 @@ mod tests {
         let now = Instant::now();
         assert_eq!(arrears.settle(&item("1"), now), None);
         assert_eq!(arrears.settle(&item("2"), now), Some("a".to_owned()));
-        assert!(arrears.is_added_up("a"), "what came later is merely on its way");
+        assert!(arrears.is_added_up("a"), "later items do not block the sync");
         assert_eq!(arrears.len(), 1);
     }
 
     #[test]
-    fn only_what_was_made_after_the_look_began_is_new() {
+    fn only_objects_created_after_resync_start_are_new() {
         let arrears = Arrears::default();
         let at = |second| Some(Timestamp::from_second(second).unwrap());
-        assert!(!arrears.is_new(at(5)), "nobody has looked");
+        assert!(!arrears.is_new(at(5)), "no resync has run");
         arrears.looks(Timestamp::from_second(5).unwrap());
         assert!(arrears.is_new(at(5)) && !arrears.is_new(at(4)) && !arrears.is_new(None));
         arrears.begin();
-        assert!(!arrears.is_new(at(5)), "nobody looks any more");
+        assert!(!arrears.is_new(at(5)), "the backlog was reset");
     }
 
     #[test]
-    fn what_was_seen_again_during_the_work_is_still_owed() {
+    fn item_changed_during_reconcile_stays_pending() {
         let arrears = Arrears::default();
         arrears.owe(&item("1"), None);
         let began = Instant::now();

@@ -1,7 +1,7 @@
-//! The first look after taking over, and whenever the lists have become complete: what happened while nobody looked.
+//! Compares all cached Backups and BackupJobs with their Artifact objects to catch up on missed events.
 //!
-//! **Promises.** Every Backup and BackupJob is compared with the records, and every record with them. What is in order
-//! costs no request. Objects that exist are shown before any is taken for gone.
+//! Runs when a replica becomes leader and whenever the cache finishes syncing. Objects that are up to date
+//! cause no API request. Existing objects are queued before deletions.
 
 use super::jobs::{is_unexplained, run_fact};
 use super::{Item, PLATFORM, backup_fact, due};
@@ -14,7 +14,7 @@ use holdfast_core::quota::transitions;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// UIDs of Backups that records refer to and that do not exist; none while their list is not whole.
+/// UIDs of recorded Backups that no longer exist. Empty until Backups have synced.
 pub fn gone_backups(account: &Account) -> BTreeSet<Arc<str>> {
     if !account.cache.is_synced(&Kind::Backup) {
         return BTreeSet::new();
@@ -26,7 +26,7 @@ pub fn gone_backups(account: &Account) -> BTreeSet<Arc<str>> {
     gone.into_iter().map(Arc::from).collect()
 }
 
-/// Looks, and queues what is not in order. Returns how much that is.
+/// Queues every item whose record is out of date and returns their number.
 pub fn first_look(account: &Account) -> usize {
     let now = account.clock.now();
     account.arrears.looks(now);

@@ -1,7 +1,7 @@
-//! What BackupJobs do to the ledger: facts about a run and how it ended.
+//! Reconciles a BackupJob with the Artifact object that counts its run against the quota.
 //!
-//! **Promises.** A run that says it succeeded is not settled before its Backup is recorded or a live read found none:
-//! until then its reservation is all that may count it.
+//! A succeeded job stays pending until its Backup is recorded or an uncached read finds none. Until then, its
+//! admission reservation may be the only thing that counts it.
 
 use super::{LISTS_AGAIN, PLATFORM, write};
 use crate::context::Error;
@@ -18,12 +18,12 @@ use kube::api::Api;
 use kube::core::PartialObjectMeta;
 use std::time::Duration;
 
-/// How soon it is looked again whether the watch has brought a Backup that exists.
+/// The requeue delay while an existing Backup has not reached the cache.
 const RESULT_AGAIN: Duration = Duration::from_secs(2);
-/// A run that was never recorded ended within this time of its job's creation; older ones were before the ledger.
+/// Older unrecorded jobs are assumed to predate the ledger.
 const YOUNG: SignedDuration = SignedDuration::from_mins(10);
 
-/// What is read of a BackupJob and its run.
+/// The observed state of a BackupJob and its run.
 pub(super) fn run_fact(account: &Account, view: &JobView, result: ResultLookup) -> RunFact {
     let strategy = account.cache.strategy_of(view);
     let nobody = StrategyRef {
@@ -38,7 +38,7 @@ pub(super) fn run_fact(account: &Account, view: &JobView, result: ResultLookup) 
         (RunState::NotKnown, _) => DriverRun::NotKnown,
         (RunState::Completed, Phase::Failed) => DriverRun::Completed,
         (RunState::Failed, Phase::Failed) => DriverRun::Failed,
-        // The driver is done, the platform is not: its Backup may be on its way, and counts until then.
+        // Keep counting after the driver finishes, because Cozystack may still create the Backup.
         (
             RunState::Completed | RunState::Failed,
             Phase::None | Phase::Pending | Phase::Running | Phase::Succeeded | Phase::Unknown,
@@ -66,7 +66,7 @@ pub(super) fn run_fact(account: &Account, view: &JobView, result: ResultLookup) 
     }
 }
 
-/// One pass over one BackupJob.
+/// Reconciles one BackupJob by UID.
 pub(super) async fn job(account: &Account, uid: &str) -> Result<Next, Error> {
     let now = account.clock.now();
     let Some(view) = account.cache.job(uid) else {
@@ -87,7 +87,7 @@ pub(super) async fn job(account: &Account, uid: &str) -> Result<Next, Error> {
         write::carry_out(account, steps).await?;
         return Ok(Next::Settled);
     }
-    // It says that it succeeded, and no record has its Backup: the watch may still bring it.
+    // The job succeeded but its Backup is not recorded; the watch may be lagging.
     let name = view.backup.as_deref().unwrap_or(&view.name);
     if result_exists(account, &view.namespace, name, view.created_at).await? {
         return Ok(Next::After(RESULT_AGAIN));
@@ -105,7 +105,7 @@ pub(super) async fn job(account: &Account, uid: &str) -> Result<Next, Error> {
     Ok(Next::Settled)
 }
 
-/// A BackupJob is gone: its run goes on, until its driver says how it ended.
+/// Handles a deleted BackupJob, whose run counts until the driver reports an outcome.
 async fn job_gone(account: &Account, uid: &str, now: Timestamp) -> Result<Next, Error> {
     let run = account.book.read(|ledger| {
         let run = ledger.get(uid)?;
@@ -146,8 +146,8 @@ fn is_unrecorded(account: &Account, namespace: &str, job: &JobEntry) -> bool {
         .read(|ledger| !ledger.has_result_of(namespace, &job.name, job.created_at))
 }
 
-/// Whether a job that succeeded has neither a record nor a result, although it is so young that it was not before the
-/// ledger began: its reservation is all that counts it.
+/// Whether a recent job has neither a run record nor a recorded Backup, so that only its reservation counts
+/// it.
 pub(super) fn is_unexplained(account: &Account, view: &JobView, now: Timestamp) -> bool {
     let is_young = view
         .created_at
@@ -165,7 +165,7 @@ fn is_in_flight(account: &Account, uid: &str) -> bool {
         .read(|ledger| ledger.get(uid).is_some_and(|run| run.state == State::InFlight))
 }
 
-/// Whether a Backup exists, live, that a run of a job of this age can have made.
+/// Checks with an uncached read for a Backup of this name that is not older than the job.
 async fn result_exists(
     account: &Account,
     namespace: &str,
@@ -175,7 +175,7 @@ async fn result_exists(
     let api: Api<PartialObjectMeta<Backup>> = Api::namespaced(account.client.clone(), namespace);
     let found = match api.get_opt(name).await {
         Ok(found) => found,
-        // Without the kind there is no Backup.
+        // The Backup CRD is not installed.
         Err(kube::Error::Api(status)) if status.code == 404 => None,
         Err(error) => return Err(error.into()),
     };

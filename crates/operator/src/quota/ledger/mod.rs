@@ -1,10 +1,8 @@
-//! The ledger: what objects and time do to records.
+//! The controller that maintains the quota ledger: one Artifact object per stored or running backup.
 //!
-//! **Promises.** One pass over one item: facts, decision ([`holdfast_core::quota::transitions`], `runs`, `driver`),
-//! writes in the order they were decided. A write that something overtook is decided again. What happened while
-//! nobody looked is found by comparing records with objects ([`first_look`]).
-//!
-//! **Assumes.** The world is complete: before that nothing is decided.
+//! Each reconcile reads the cache, decides with [`holdfast_core::quota`] and writes the changes in order. A
+//! write conflict causes a new decision. Nothing is reconciled until the cache has synced and
+//! [`first_look()`] has caught up on missed events.
 
 pub mod arrears;
 mod first_look;
@@ -29,24 +27,24 @@ use std::sync::Arc;
 use std::time::Duration;
 pub(super) use write::carry_out;
 
-/// The platform's group, by which built-in rows are chosen.
+/// The API group to which the built-in driver table applies.
 const PLATFORM: Platform<'static> = Platform(names::STRATEGY_GROUP);
 
-/// How soon it is looked again whether a list has ended.
+/// The requeue delay while the cache is syncing.
 const LISTS_AGAIN: Duration = Duration::from_secs(1);
 
-/// Something to look at.
+/// A work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Item {
     /// A Backup, by UID.
     Backup(Arc<str>),
     /// A BackupJob, by UID.
     Job(Arc<str>),
-    /// A record, by name: time, a driver's objects, or a hand that deleted it.
+    /// A record by name, queued for a timeout, a driver event or an external deletion.
     Record(Arc<str>),
     /// A namespace.
     Namespace(String),
-    /// What a strategy declares.
+    /// A strategy's capabilities annotation.
     Strategy(StrategyRef),
 }
 
@@ -55,20 +53,16 @@ impl fmt::Display for Item {
         match self {
             Self::Backup(uid) => write!(f, "Backup {uid}"),
             Self::Job(uid) => write!(f, "BackupJob {uid}"),
-            Self::Record(name) => write!(f, "record {name}"),
+            Self::Record(name) => write!(f, "Artifact {name}"),
             Self::Namespace(name) => write!(f, "namespace {name}"),
             Self::Strategy(strategy) => write!(f, "{} {}", strategy.kind.kind, strategy.name),
         }
     }
 }
 
-/// One pass over one item.
-///
-/// # Errors
-/// [`Error`].
+/// Reconciles one work item.
 pub async fn reconcile(account: &Account, item: &Item) -> Result<Next, Error> {
     if !account.cache.is_complete() || !account.arrears.has_looked() {
-        // The first look comes to everything.
         return Ok(Next::After(LISTS_AGAIN));
     }
     let began = std::time::Instant::now();
@@ -90,7 +84,7 @@ pub async fn reconcile(account: &Account, item: &Item) -> Result<Next, Error> {
     Ok(next)
 }
 
-/// What is read of a Backup.
+/// Builds the decision input for a cached Backup.
 fn backup_fact(account: &Account, view: &BackupView) -> BackupFact {
     BackupFact {
         uid: view.uid.to_string(),
@@ -116,7 +110,8 @@ async fn backup(account: &Account, uid: &str) -> Result<Next, Error> {
         Some(view) => {
             let fact = backup_fact(account, &view);
             if fact.size_is_nonsense() {
-                let note = "status.artifact.sizeBytes is negative and counts as unknown; correct it";
+                let note = "status.artifact.sizeBytes is negative, so the backup quota treats the size as \
+                 unknown; check the backup driver";
                 warn_backup(account, &view, "SizeIsNonsense", note).await;
             }
             account
@@ -124,7 +119,7 @@ async fn backup(account: &Account, uid: &str) -> Result<Next, Error> {
                 .decide(|ledger| transitions::backup_seen(ledger, &fact, now))
         }
         None if account.cache.has_backup(uid) => return Ok(Next::Settled),
-        // The list began anew this moment: whether it is gone is asked again when it has ended.
+        // Absence from an unsynced cache does not prove deletion.
         None if !account.cache.is_synced(&Kind::Backup) => return Ok(Next::After(LISTS_AGAIN)),
         None => account
             .book
@@ -132,7 +127,7 @@ async fn backup(account: &Account, uid: &str) -> Result<Next, Error> {
     };
     let moved: Vec<String> = steps.iter().map(|step| step.change.name().to_owned()).collect();
     write::carry_out(account, steps).await?;
-    // What its driver did before the Backup was seen to go counts too.
+    // The driver may have reported a deletion result before the Backup's delete event arrived.
     moved
         .into_iter()
         .for_each(|name| account.items.add(Item::Record(name.into())));
@@ -161,7 +156,7 @@ async fn record(account: &Account, name: &str) -> Result<Next, Error> {
     Ok(Next::Settled)
 }
 
-/// Records that time has ended, or that their driver's objects prove something about.
+/// Names of records that have timed out or have deletion evidence.
 #[must_use]
 pub fn due(account: &Account) -> Vec<Arc<str>> {
     let now = account.clock.now();
@@ -174,14 +169,14 @@ pub fn due(account: &Account) -> Vec<Arc<str>> {
     })
 }
 
-/// What the driver's objects prove about a record.
+/// The deletion evidence for a record from the driver's objects.
 fn proof(account: &Account, record: &Record) -> Option<transitions::Evidence> {
     let location = record.subject.identity()?.location()?;
     let facts = account.cache.driver_facts(location)?;
     driver::evidence(record, facts, account.clock.now())
 }
 
-/// Names of the records at a location that a driver's objects speak of.
+/// Names of the Velero records at a location.
 #[must_use]
 pub fn at_location(ledger: &Ledger, at: &Location) -> Vec<Arc<str>> {
     let velero = holdfast_core::quota::StrategyKind {
@@ -205,7 +200,7 @@ async fn namespace(account: &Account, name: &str) -> Result<Next, Error> {
     Ok(Next::Settled)
 }
 
-/// A declaration that cannot be read is not in force, and its author is told.
+/// Emits a Warning event if a strategy's capabilities annotation is invalid.
 async fn declaration(account: &Account, strategy: &StrategyRef) {
     let (_, error) = account.cache.in_force(strategy);
     let (Some(view), Some(error)) = (account.cache.strategy(strategy), error) else {
@@ -218,7 +213,10 @@ async fn declaration(account: &Account, strategy: &StrategyRef) {
         uid: Some(view.uid),
         ..ObjectReference::default()
     };
-    let note = format!("{}: {error}. What is built in is in force.", names::CAPABILITIES);
+    let note = format!(
+        "Ignoring invalid annotation {}: {error}. The driver's default capabilities apply.",
+        names::CAPABILITIES
+    );
     let _ = account
         .events
         .publish(
@@ -246,7 +244,7 @@ async fn warn_backup(account: &Account, view: &BackupView, reason: &str, note: &
         .await;
 }
 
-/// Whether a change moves a record into a state that it was not in.
+/// Whether a change alters a record's state or reason.
 fn is_transition(before: Option<&Record>, change: &Change) -> bool {
     match change {
         Change::Write(record) => {

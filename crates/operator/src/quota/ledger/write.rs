@@ -1,8 +1,8 @@
-//! Writing records.
+//! Persists quota ledger changes by creating, patching and deleting Artifact objects.
 //!
-//! **Promises.** A record is created first and says what it is for; what changes is written by a second request.
-//! Every write carries the version that was judged; one that was overtaken is [`Error::Conflict`], which means: decide
-//! again. What is written counts at once.
+//! Creation takes two requests: the spec, then the status. Each write is conditional on the resourceVersion
+//! that the decision used; on [`Error::Conflict`] the caller must decide again. Successful writes update the
+//! cache immediately.
 
 use super::is_transition;
 use crate::context::Error;
@@ -16,10 +16,7 @@ use holdfast_core::quota::{Change, Record, RemoveReason};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, PostParams, PropagationPolicy};
 
-/// Carries out what was decided, in this order.
-///
-/// # Errors
-/// [`Error`]; what was written before it stays written.
+/// Persists changes in order, stopping at the first error without rolling back.
 pub async fn carry_out(account: &Account, steps: Vec<Step>) -> Result<(), Error> {
     for step in steps {
         let version = match &step.change {
@@ -42,7 +39,8 @@ pub async fn carry_out(account: &Account, steps: Vec<Step>) -> Result<(), Error>
     Ok(())
 }
 
-/// What nobody took up is for a person to look at: its controller is not there, or does not know the strategy.
+/// Reports a removed record. A job that never started gets a Warning event, because its controller may be
+/// missing.
 async fn went(account: &Account, step: &Step, reason: RemoveReason) {
     account.metrics.quota.removed(reason);
     let before = step.before.as_ref();
@@ -50,14 +48,19 @@ async fn went(account: &Account, step: &Step, reason: RemoveReason) {
     let job = before.and_then(|run| run.job.as_ref());
     let name = job.map(|job| job.name.as_str());
     if reason != RemoveReason::NeverTakenUp {
-        tracing::debug!(namespace, job = name, reason = reason.as_str(), "a record went");
+        tracing::debug!(
+            namespace,
+            job = name,
+            reason = reason.as_str(),
+            "deleted Artifact"
+        );
         return;
     }
     tracing::warn!(
         namespace,
         job = name,
         reason = reason.as_str(),
-        "no controller took the BackupJob up within a day"
+        "no controller started the BackupJob within a day; it no longer counts against the quota"
     );
     let Some(job) = job else { return };
     let about = ObjectReference {
@@ -68,9 +71,9 @@ async fn went(account: &Account, step: &Step, reason: RemoveReason) {
         uid: Some(job.uid.clone()),
         ..ObjectReference::default()
     };
-    let note = "no controller took this BackupJob up within a day: it is not counted as a run under way any more, \
-                and is again if one takes it up. Look whether the controller of its strategy runs, or delete it";
-    // The job and its record are looked at side by side, and both may find the run too old: told once.
+    let note = "No controller started this BackupJob within a day, so it does not count against the backup quota \
+     until it starts. Check that the controller for its strategy is running, or delete the BackupJob";
+    // The job and its record are reconciled concurrently; a fixed name deduplicates the event.
     let event = format!("{}.never-taken-up", job.uid);
     let _ = account
         .events
@@ -82,12 +85,13 @@ fn api(account: &Account) -> Api<Artifact> {
     Api::all(account.client.clone())
 }
 
-/// Writes a record; answers the version it has then, or nothing if the object says the same already.
+/// Writes a record and returns its new version, or `None` if nothing changed.
 async fn write(account: &Account, record: &Record, step: &Step) -> Result<Option<Version>, Error> {
     match &step.version {
         None => create(account, record).await.map(Some),
         Some(version) => {
-            // What an object without a status reads as is not what it says.
+            // The cached record of an object without a status holds defaults, so diff against an empty
+            // status.
             let before = step.before.as_ref().filter(|_| version.is_told);
             let before = before.map(convert::status).unwrap_or_default();
             change(account, &record.name, version, &before, &convert::status(record)).await
@@ -105,7 +109,7 @@ async fn create(account: &Account, record: &Record) -> Result<Version, Error> {
         ..PostParams::default()
     };
     account.leadership.guard()?;
-    // One that exists already is a conflict: its event is on its way, and what it says counts.
+    // AlreadyExists is a conflict: the watch will deliver the existing object.
     let created = api(account)
         .create(&params, &object)
         .await
@@ -142,7 +146,7 @@ async fn remove(account: &Account, name: &str, version: Option<&Version>) -> Res
         return Ok(());
     };
     account.leadership.guard()?;
-    // Before the request: the event may come before the answer.
+    // Mark first, because the watch event may arrive before the response.
     account.book.removing(&version.uid);
     let removed = write::delete(
         &api(account),
@@ -159,14 +163,11 @@ async fn remove(account: &Account, name: &str, version: Option<&Version>) -> Res
     Ok(())
 }
 
-/// Writes a record again that somebody else deleted, as it was.
-///
-/// # Errors
-/// [`Error`].
+/// Recreates an Artifact that another client deleted.
 pub async fn restore(account: &Account, record: Record) -> Result<(), Error> {
     let existing = api(account).get_opt(&record.name).await?;
     if let Some(existing) = existing {
-        // It is there: the list that did not have it was older.
+        // The list that omitted the Artifact was stale.
         account.record_seen(&existing);
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! One event per tick, and none for what is no tick.
+//! Tests that a Plan gets exactly one event per rejected scheduled backup.
 
 use super::*;
 use axum::body::Body;
@@ -10,7 +10,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[test]
-fn the_name_of_a_scheduled_job_tells_its_tick() {
+fn scheduled_time_is_parsed_from_job_name() {
     let tick = tick_of("shop-daily", "shop-daily-29790000").expect("a tick");
     assert_eq!(tick.as_second(), 29_790_000 * 60);
     for other in [
@@ -26,15 +26,18 @@ fn the_name_of_a_scheduled_job_tells_its_tick() {
 }
 
 #[test]
-fn a_note_promises_what_is_done() {
+fn event_mentions_early_retry_only_if_enabled() {
     let now = note("shop-1", "exceeded quota: cap", true);
-    assert!(now.contains("before if room appears"), "{now}");
+    assert!(now.contains("sooner if quota is freed"), "{now}");
     let never = note("shop-1", "exceeded quota: cap", false);
-    assert!(never.contains("next tick") && !never.contains("room"), "{never}");
+    assert!(
+        never.contains("next scheduled time") && !never.contains("room"),
+        "{never}"
+    );
 }
 
 #[test]
-fn a_tick_is_of_now_for_twenty_minutes_and_two_ahead() {
+fn tick_is_recent_from_two_minutes_ahead_to_twenty_behind() {
     let now = Timestamp::from_second(29_790_000 * 60).expect("a time");
     for (minutes, of_now) in [
         (-21, false),
@@ -49,7 +52,7 @@ fn a_tick_is_of_now_for_twenty_minutes_and_two_ahead() {
     }
 }
 
-/// An API server with one Plan, `shop`, and the events that were created.
+/// A fake API server that has the Plan `shop` and records created events.
 #[derive(Default)]
 struct Server {
     events: Mutex<Vec<Value>>,
@@ -105,7 +108,7 @@ impl Server {
     }
 }
 
-/// What a leader has that has just begun.
+/// The empty tracker of a new leader.
 fn desk(server: &Arc<Server>) -> Desk {
     let serving = Arc::clone(server);
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
@@ -147,7 +150,7 @@ fn refused(plan: &str, job: &str) -> Refused {
 }
 
 #[tokio::test]
-async fn one_tick_is_one_event_whoever_leads_and_the_next_tick_another() {
+async fn one_event_per_tick_across_retries_and_leaders() {
     let server = Arc::new(Server::default());
     let now = Timestamp::now();
     let minutes = now.as_second() / 60;
@@ -174,7 +177,7 @@ async fn one_tick_is_one_event_whoever_leads_and_the_next_tick_another() {
 }
 
 #[tokio::test]
-async fn names_that_a_tenant_makes_up_fill_neither_a_plans_events_nor_memory() {
+async fn invented_job_names_cannot_flood_events_or_memory() {
     let server = Arc::new(Server::default());
     let mut desk = desk(&server);
     let now = Timestamp::now();
@@ -191,7 +194,7 @@ async fn names_that_a_tenant_makes_up_fill_neither_a_plans_events_nor_memory() {
     assert_eq!(
         server.asked_for_plans.load(Ordering::SeqCst),
         0,
-        "they are no ticks of now"
+        "no name matches a recent tick"
     );
     for n in 0..500 {
         let plan = format!("none-{n}");
@@ -209,6 +212,6 @@ async fn names_that_a_tenant_makes_up_fill_neither_a_plans_events_nor_memory() {
     assert_eq!(
         (server.told(), desk.ticks.len()),
         (20, 20),
-        "those of twenty minutes"
+        "only the ticks of the last twenty minutes"
     );
 }

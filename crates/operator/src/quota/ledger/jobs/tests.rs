@@ -1,4 +1,4 @@
-//! A job whose first state that anybody sees is its last.
+//! Tests quota accounting for BackupJobs that have already succeeded when first observed.
 
 use super::*;
 use crate::quota::cache::views::BackupView;
@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex};
 const NAMESPACE: &str = "tenant-acme";
 const UID: &str = "job-uid";
 
-/// An API server that has one Backup or none, and takes every record.
+/// A fake API server that has at most one Backup and accepts all Artifact writes.
 #[derive(Default)]
 struct Server {
     has_backup: AtomicBool,
@@ -66,7 +66,7 @@ impl Server {
     }
 }
 
-/// An account that has looked at an empty cluster.
+/// A context that has synced with an empty cluster.
 fn scene(server: &Arc<Server>) -> Arc<Account> {
     let serving = Arc::clone(server);
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
@@ -129,7 +129,7 @@ fn etcd() -> StrategyRef {
     }
 }
 
-/// A BackupJob that says it succeeded, created as long ago.
+/// A succeeded BackupJob of the given age.
 fn succeeded(ago: SignedDuration) -> Change {
     Change::Set(Observed::Job(Box::new(JobView {
         uid: UID.into(),
@@ -158,15 +158,15 @@ fn class() -> Change {
 }
 
 #[tokio::test]
-async fn a_job_first_seen_as_succeeded_is_settled_only_when_its_backup_is_recorded() {
+async fn succeeded_job_stays_pending_until_its_backup_is_recorded() {
     let server = Arc::new(Server::default());
     server.has_backup.store(true, Ordering::SeqCst);
     let account = scene(&server);
     account.observe(succeeded(SignedDuration::ZERO));
-    assert_eq!(account.job(UID), JobSeen::Seen, "nobody has looked at it");
+    assert_eq!(account.job(UID), JobSeen::Seen, "not reconciled yet");
     let item = Item::Job(UID.into());
     assert_eq!(
-        reconcile(&account, &item).await.expect("a pass"),
+        reconcile(&account, &item).await.expect("reconciled"),
         Next::After(RESULT_AGAIN)
     );
     assert_eq!(
@@ -195,12 +195,15 @@ async fn a_job_first_seen_as_succeeded_is_settled_only_when_its_backup_is_record
         is_told: true,
     };
     account.book.wrote(&recorded[0], Some(version));
-    assert_eq!(reconcile(&account, &item).await.expect("a pass"), Next::Settled);
+    assert_eq!(
+        reconcile(&account, &item).await.expect("reconciled"),
+        Next::Settled
+    );
     assert_eq!(account.job(UID), JobSeen::Recorded);
 }
 
 #[tokio::test]
-async fn one_whose_backup_is_gone_already_is_charged_and_one_that_is_older_than_the_ledger_is_not() {
+async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
     for (ago, written) in [
         (SignedDuration::ZERO, true),
         (SignedDuration::from_mins(5), false),
@@ -208,10 +211,12 @@ async fn one_whose_backup_is_gone_already_is_charged_and_one_that_is_older_than_
         let server = Arc::new(Server::default());
         let account = scene(&server);
         account.observe(class());
-        // Made after the look began, by the clock of the API server.
+        // Ensure that a new job is created after the resync started.
         tokio::time::sleep(Duration::from_millis(5)).await;
         account.observe(succeeded(ago));
-        let next = reconcile(&account, &Item::Job(UID.into())).await.expect("a pass");
+        let next = reconcile(&account, &Item::Job(UID.into()))
+            .await
+            .expect("reconciled");
         assert_eq!(next, Next::Settled);
         let left: Vec<Reason> = account
             .book
