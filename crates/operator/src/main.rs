@@ -5,9 +5,9 @@ use clap::Parser;
 use holdfast_operator::cache::Cache;
 use holdfast_operator::context::{Context, Endpoint, Gates, Queues};
 use holdfast_operator::controllers;
-use holdfast_operator::quota::gate::{self, Gate};
-use holdfast_operator::quota::settings::AccountSettings;
-use holdfast_operator::quota::{self, Account};
+use holdfast_operator::quota::admission::{self, AdmissionWebhook};
+use holdfast_operator::quota::settings::QuotaSettings;
+use holdfast_operator::quota::{self, QuotaContext};
 use holdfast_operator::runtime::certs::{self, Certs, KubeCerts};
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::endpoints::{self, Here};
@@ -87,20 +87,20 @@ async fn main() -> anyhow::Result<()> {
         abdicate.clone(),
     ));
     let account = ctx.settings.quota.is_on().then(|| {
-        Account::new(
+        QuotaContext::new(
             client.clone(),
-            AccountSettings::of(&ctx.settings),
+            QuotaSettings::of(&ctx.settings),
             ctx.clock.clone(),
             ctx.leadership.clone(),
             ctx.events.clone(),
             Arc::clone(&ctx.metrics),
         )
     });
-    let gate = account
+    let admission = account
         .as_ref()
         .filter(|_| ctx.settings.quota.enforcement)
         .map(|account| open_gate(&ctx, account, &end));
-    serve(&ctx, gate.as_ref(), &end)?;
+    serve(&ctx, admission.as_ref(), &end)?;
     tokio::spawn(foreign::run(
         client.clone(),
         ctx.foreign.clone(),
@@ -133,8 +133,8 @@ async fn main() -> anyhow::Result<()> {
         // Without one of them the world would grow old and nobody would notice: begin anew.
         ended = watches.join_next() => Some(ended),
     };
-    if let Some(gate) = &gate
-        && !gate.close(HAND_OVER).await
+    if let Some(admission) = &admission
+        && !admission.close(HAND_OVER).await
     {
         ctx.leadership.keep_lease();
     }
@@ -222,33 +222,41 @@ async fn cluster_uid(client: &Client) -> anyhow::Result<String> {
 }
 
 /// The gate, and what goes on beside its answers.
-fn open_gate(ctx: &Arc<Context>, account: &Arc<Account>, end: &CancellationToken) -> Arc<Gate> {
-    let (plans, refusals) = gate::Plans::new();
-    let gate = Gate::new(
-        Arc::<Account>::clone(account),
-        Arc::new(gate::KubeNames(ctx.client.clone())),
+fn open_gate(
+    ctx: &Arc<Context>,
+    account: &Arc<QuotaContext>,
+    end: &CancellationToken,
+) -> Arc<AdmissionWebhook> {
+    let (plans, refusals) = admission::PlanNotifier::new();
+    let admission = AdmissionWebhook::new(
+        Arc::<QuotaContext>::clone(account),
+        Arc::new(admission::KubeJobLookup(ctx.client.clone())),
         ctx.leadership.clone(),
         Arc::<Metrics>::clone(&ctx.metrics),
         plans,
     );
-    tokio::spawn(gate::take_over(
-        Arc::clone(&gate),
+    tokio::spawn(admission::take_over(
+        Arc::clone(&admission),
         ctx.client.clone(),
         end.clone(),
     ));
-    tokio::spawn(gate::tell_plans(
-        Arc::clone(&gate),
+    tokio::spawn(admission::notify_plans(
+        Arc::clone(&admission),
         refusals,
         ctx.client.clone(),
         ctx.events.clone(),
         ctx.settings.quota.touch_plans,
         end.clone(),
     ));
-    gate
+    admission
 }
 
 /// Starts the HTTPS server, the plain one, the certificates and the EndpointSlice.
-fn serve(ctx: &Arc<Context>, gate: Option<&Arc<Gate>>, end: &CancellationToken) -> anyhow::Result<()> {
+fn serve(
+    ctx: &Arc<Context>,
+    admission: Option<&Arc<AdmissionWebhook>>,
+    end: &CancellationToken,
+) -> anyhow::Result<()> {
     let namespace = ctx.settings.namespace.clone();
     let certs = Certs::default();
     tokio::spawn(certs::run(
@@ -282,9 +290,9 @@ fn serve(ctx: &Arc<Context>, gate: Option<&Arc<Gate>>, end: &CancellationToken) 
     tokio::spawn(server::serve_plain(plain, router, end.clone()));
     let https = server::bind(addresses.https_addr).context("the HTTPS port cannot be opened")?;
     let mut router = ctx.results.router();
-    if let Some(gate) = gate {
-        router = router.merge(gate.router());
-        tokio::spawn(gate::publish_bundle(
+    if let Some(admission) = admission {
+        router = router.merge(admission.router());
+        tokio::spawn(admission::publish_bundle(
             ctx.client.clone(),
             certs.clone(),
             ctx.leadership.clone(),

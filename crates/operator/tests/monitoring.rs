@@ -2,7 +2,7 @@
 
 use holdfast_api::ledger::{BackupStoreStatus, convert};
 use holdfast_core::quota::publish::{Published, WarningReason, WriteReason};
-use holdfast_operator::quota::enumerate::reason::StoreReason;
+use holdfast_operator::quota::inventory::reason::StoreReason;
 use holdfast_operator::quota::metrics::Limits;
 use holdfast_operator::runtime::metrics::{
     BackupResult, BatchOutcome, DeletionOutcome, ErrorClass, Kind, MaintenanceMode, MaintenanceResult,
@@ -65,13 +65,13 @@ fn exported() -> Exported {
         size: Some(1),
         count: Some(1),
     };
-    quota.figures("a", &published, limits);
+    quota.usage("a", &published, limits);
     quota.stranded("gone", Some(1));
     quota.missing(1);
     quota.removed(holdfast_core::quota::RemoveReason::NeverTakenUp);
     quota.written(WriteReason::Changed);
     quota.refused("a", "b", Some(true));
-    quota.misspelt("a", "b", WarningReason::UnknownKey, 1);
+    quota.misconfigured("a", "b", WarningReason::UnknownKey, 1);
     let artifact = json!({
         "metadata": { "name": "a" },
         "spec": { "namespace": "a", "applicationRef": { "kind": "Etcd", "name": "b" } },
@@ -83,15 +83,15 @@ fn exported() -> Exported {
     quota.ledger(1, 1, true);
     quota.rebuilt();
     quota.restored();
-    quota.bad_declarations(1);
-    quota.answered("NoLimit", Duration::ZERO);
+    quota.invalid_capabilities(1);
+    quota.record_decision("NoLimit", Duration::ZERO);
     quota.reserved(1);
     metrics.stores.attempted("a", StoreReason::Listed);
     let status = json!({ "lastCompleteListing": {
         "startedAt": "2026-01-01T00:00:00Z", "completedAt": "2026-01-01T00:00:00Z", "objects": 1, "bytes": 1,
     } });
     let status: BackupStoreStatus = serde_json::from_value(status).expect("a status");
-    metrics.stores.stands("a", &status);
+    metrics.stores.set_from_status("a", &status);
     let mut all = Exported::new();
     for line in metrics.text().lines().filter(|line| !line.starts_with('#')) {
         let end = line.find(['{', ' ']).expect("a name");

@@ -9,7 +9,7 @@ use holdfast_api::ledger::scope::scope;
 use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease, convert};
 use holdfast_api::names;
 use holdfast_core::quota::Ledger;
-use holdfast_core::quota::enumerate::waiting;
+use holdfast_core::quota::inventory::pending_release;
 use jiff::Timestamp;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -17,8 +17,8 @@ use serde::Serialize;
 use serde_json::json;
 use std::collections::BTreeMap;
 
-use super::rights::{self, Right};
-use super::{artifacts, json, render, sums};
+use super::permissions::{self, Permission};
+use super::{artifacts, json, render, report};
 use crate::connect::{Connection, RequestInfo, list};
 use crate::style::{Style, ago, bytes};
 use crate::waves::Output;
@@ -38,13 +38,13 @@ pub struct Args {
     output: Output,
 }
 
-const RIGHTS: [Right; 2] = [
-    Right {
+const PERMISSIONS: [Permission; 2] = [
+    Permission {
         verb: names::WRITE_OFF_VERB,
         plural: "backupstores",
         subresource: None,
     },
-    Right {
+    Permission {
         verb: "patch",
         plural: "backupstores",
         subresource: None,
@@ -54,7 +54,7 @@ const RIGHTS: [Right; 2] = [
 /// The JSON output.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer<'a> {
+struct JsonOutput<'a> {
     approved: bool,
     store: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -64,7 +64,7 @@ struct Answer<'a> {
 /// Runs `quota approve`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let api: Api<BackupStore> = Api::all(connection.client.clone());
-    let asked = |verb| RequestInfo {
+    let request = |verb| RequestInfo {
         verb,
         plural: "backupstores",
         name: Some(&args.store),
@@ -73,7 +73,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let store = api
         .get(&args.store)
         .await
-        .map_err(|error| asked("get").failed(error))?;
+        .map_err(|error| request("get").failed(error))?;
     let pending = store
         .status
         .as_ref()
@@ -81,16 +81,22 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let Some(pending) = pending else {
         return match args.output {
             Output::Table => Ok(format!("BackupStore {} has nothing to approve.\n", args.store)),
-            Output::Json => json(&Answer {
+            Output::Json => json(&JsonOutput {
                 approved: false,
                 store: &args.store,
                 release: None,
             }),
         };
     };
-    rights::require_permissions(connection, "approve freeing this quota", &args.store, &RIGHTS).await?;
-    eprint!("{}", shown(connection, &store, pending).await);
-    prompt::confirm(&question(&args.store, pending, Timestamp::now()), args.yes)?;
+    permissions::require_permissions(
+        connection,
+        "approve freeing this quota",
+        &args.store,
+        &PERMISSIONS,
+    )
+    .await?;
+    eprint!("{}", preview(connection, &store, pending).await);
+    prompt::confirm(&prompt_text(&args.store, pending, Timestamp::now()), args.yes)?;
     let annotations = BTreeMap::from([(names::APPROVE_RELEASE, &pending.token)]);
     let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
     let params = PatchParams {
@@ -99,9 +105,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     };
     api.patch(&args.store, &params, &patch)
         .await
-        .map_err(|error| asked("patch").failed(error))?;
+        .map_err(|error| request("patch").failed(error))?;
     match args.output {
-        Output::Json => json(&Answer {
+        Output::Json => json(&JsonOutput {
             approved: true,
             store: &args.store,
             release: Some(pending),
@@ -118,7 +124,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
 }
 
 /// A table of the artifacts awaiting approval, or a note if they are unreadable or have changed.
-async fn shown(connection: &Connection, store: &BackupStore, pending: &PendingRelease) -> String {
+async fn preview(connection: &Connection, store: &BackupStore, pending: &PendingRelease) -> String {
     let (Ok(artifacts), Ok(scope)) = (
         list::<Artifact>(&Api::all(connection.client.clone())).await,
         scope(store),
@@ -127,13 +133,13 @@ async fn shown(connection: &Connection, store: &BackupStore, pending: &PendingRe
             .to_owned();
     };
     let ledger = Ledger::of(artifacts.iter().map(convert::record));
-    match waiting(&ledger, &scope).filter(|held| held.token == pending.token) {
+    match pending_release(&ledger, &scope).filter(|held| held.token == pending.token) {
         Some(held) => {
-            let items: Vec<sums::Item> = held
+            let items: Vec<report::Item> = held
                 .names
                 .iter()
                 .filter_map(|name| ledger.get(name))
-                .map(sums::item)
+                .map(report::item)
                 .collect();
             render::largest(&items)
         }
@@ -144,7 +150,7 @@ async fn shown(connection: &Connection, store: &BackupStore, pending: &PendingRe
 }
 
 /// The confirmation prompt.
-pub fn question(store: &str, pending: &PendingRelease, now: Timestamp) -> String {
+pub fn prompt_text(store: &str, pending: &PendingRelease, now: Timestamp) -> String {
     format!(
         "The bucket of BackupStore {store} no longer contains {} ({}) ({}, since {}). Approving stops \
          counting the missing data against quota. If the endpoint, prefix or credentials are wrong, \

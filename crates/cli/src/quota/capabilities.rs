@@ -4,7 +4,7 @@
 use anyhow::Result;
 use comfy_table::{Table, presets};
 use holdfast_api::names;
-use holdfast_core::quota::capability::{Capabilities, built_in, in_force};
+use holdfast_core::quota::capability::{Capabilities, built_in, effective};
 use kube::api::{Api, ListParams};
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};
@@ -28,7 +28,7 @@ pub struct Args {
 
 /// The output of the command.
 #[derive(Debug, Default, Serialize)]
-pub struct Found {
+pub struct CapabilitiesReport {
     /// The installed strategies.
     pub strategies: Vec<Strategy>,
     /// Messages about data that could not be read.
@@ -71,7 +71,7 @@ pub struct Strategy {
 impl Strategy {
     /// Resolves the capabilities of a strategy with the given annotation.
     pub fn of(group: &str, kind: &str, name: Option<&str>, annotation: Option<&str>) -> Self {
-        let (in_force, error) = in_force(names::STRATEGY_GROUP, group, kind, annotation);
+        let (effective, error) = effective(names::STRATEGY_GROUP, group, kind, annotation);
         let Capabilities {
             deletion,
             size,
@@ -79,7 +79,7 @@ impl Strategy {
             identity,
             grows_after_ready,
             enumerable,
-        } = in_force.capabilities;
+        } = effective.capabilities;
         Self {
             group: group.to_owned(),
             kind: kind.to_owned(),
@@ -90,7 +90,7 @@ impl Strategy {
             identity: identity.as_str(),
             grows_after_ready,
             enumerable: enumerable.as_str(),
-            from: in_force.from.as_str(),
+            from: effective.from.as_str(),
             error: error.map(|error| error.to_string()),
             evidence: built_in(names::STRATEGY_GROUP, group, kind).map(|row| row.evidence),
         }
@@ -99,20 +99,20 @@ impl Strategy {
 
 /// Runs `quota capabilities`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let mut found = Found::default();
+    let mut report = CapabilitiesReport::default();
     let groups = std::iter::once(names::STRATEGY_GROUP).chain(args.groups.iter().map(String::as_str));
     for group in groups {
-        of_group(connection, group, &mut found).await?;
+        collect_group(connection, group, &mut report).await?;
     }
     match args.output {
-        Output::Json => json(&found),
-        Output::Table => Ok(table(&found, style)),
+        Output::Json => json(&report),
+        Output::Table => Ok(table(&report, style)),
     }
 }
 
 /// Adds the strategies of every kind in an API group.
-async fn of_group(connection: &Connection, group: &str, found: &mut Found) -> Result<()> {
-    let asked = RequestInfo {
+async fn collect_group(connection: &Connection, group: &str, report: &mut CapabilitiesReport) -> Result<()> {
+    let request = RequestInfo {
         verb: "get",
         plural: "API groups",
         name: None,
@@ -121,20 +121,20 @@ async fn of_group(connection: &Connection, group: &str, found: &mut Found) -> Re
     let discovered = match kube::discovery::group(&connection.client, group).await {
         Ok(discovered) => discovered,
         Err(kube::Error::Api(status)) if status.code == 404 => {
-            found.notes.push(format!("API group {group} is not installed"));
+            report.notes.push(format!("API group {group} is not installed"));
             return Ok(());
         }
         Err(kube::Error::Discovery(_)) => {
-            found.notes.push(format!("API group {group} is not installed"));
+            report.notes.push(format!("API group {group} is not installed"));
             return Ok(());
         }
-        Err(error) => return Err(asked.failed(error)),
+        Err(error) => return Err(request.failed(error)),
     };
     let mut kinds = discovered.recommended_resources();
     kinds.sort_by(|(a, _), (b, _)| a.kind.cmp(&b.kind));
-    for (resource, reach) in kinds {
-        match reach.scope {
-            Scope::Cluster => objects(connection, group, &resource, found).await?,
+    for (resource, capabilities) in kinds {
+        match capabilities.scope {
+            Scope::Cluster => collect_kind(connection, group, &resource, report).await?,
             // Strategies are cluster-scoped.
             Scope::Namespaced => {}
         }
@@ -142,14 +142,14 @@ async fn of_group(connection: &Connection, group: &str, found: &mut Found) -> Re
     Ok(())
 }
 
-async fn objects(
+async fn collect_kind(
     connection: &Connection,
     group: &str,
     resource: &ApiResource,
-    found: &mut Found,
+    report: &mut CapabilitiesReport,
 ) -> Result<()> {
     let api: Api<DynamicObject> = Api::all_with(connection.client.clone(), resource);
-    let asked = RequestInfo {
+    let request = RequestInfo {
         verb: "list",
         plural: &resource.plural,
         name: None,
@@ -161,17 +161,17 @@ async fn objects(
         let page = match api.list_metadata(&params).await {
             Ok(page) => page,
             Err(error) if RequestInfo::forbidden(&error) => {
-                found.notes.push(format!(
+                report.notes.push(format!(
                     "no permission to list {}.{group}: showing built-in capabilities, which an \
                      annotation may override",
                     resource.plural
                 ));
                 break;
             }
-            Err(error) => return Err(asked.failed(error)),
+            Err(error) => return Err(request.failed(error)),
         };
         any |= !page.items.is_empty();
-        found.strategies.extend(
+        report.strategies.extend(
             page.items
                 .iter()
                 .map(|object| strategy(group, &resource.kind, object)),
@@ -182,7 +182,7 @@ async fn objects(
         }
     }
     if !any {
-        found
+        report
             .strategies
             .push(Strategy::of(group, &resource.kind, None, None));
     }
@@ -202,13 +202,13 @@ fn strategy(group: &str, kind: &str, object: &PartialObjectMeta<DynamicObject>) 
 }
 
 /// Explains which columns affect usage.
-const INFORMS: &str = "DELETION determines whether deleting a Backup can free quota. IDENTITY determines whether a run may \
+const LEGEND: &str = "DELETION determines whether deleting a Backup can free quota. IDENTITY determines whether a run may \
  overwrite data that is already counted. The other columns do not affect usage.";
 
 /// Renders the report as a table.
-pub fn table(found: &Found, style: Style) -> String {
+pub fn table(report: &CapabilitiesReport, style: Style) -> String {
     let mut text = String::new();
-    if !found.strategies.is_empty() {
+    if !report.strategies.is_empty() {
         let mut table = Table::new();
         table.load_style(presets::NOTHING).set_header([
             "STRATEGY",
@@ -221,33 +221,33 @@ pub fn table(found: &Found, style: Style) -> String {
             "LISTED BY",
             "FROM",
         ]);
-        for one in &found.strategies {
+        for strategy in &report.strategies {
             table.add_row([
-                one.kind.as_str(),
-                one.name.as_deref().unwrap_or("-"),
-                one.deletion,
-                one.size,
-                one.pruning,
-                one.identity,
-                if one.grows_after_ready { "yes" } else { "no" },
-                one.enumerable,
-                one.from,
+                strategy.kind.as_str(),
+                strategy.name.as_deref().unwrap_or("-"),
+                strategy.deletion,
+                strategy.size,
+                strategy.pruning,
+                strategy.identity,
+                if strategy.grows_after_ready { "yes" } else { "no" },
+                strategy.enumerable,
+                strategy.from,
             ]);
         }
-        text.push_str(&format!("{}\n\n{INFORMS}\n", table.trim_fmt()));
+        text.push_str(&format!("{}\n\n{LEGEND}\n", table.trim_fmt()));
     }
-    for one in &found.strategies {
-        if let Some(error) = &one.error {
+    for strategy in &report.strategies {
+        if let Some(error) = &strategy.error {
             text.push_str(&format!(
                 "\n{} {} {}: ignoring invalid annotation {}: {error}\n",
                 style.bad("error:"),
-                one.kind,
-                one.name.as_deref().unwrap_or_default(),
+                strategy.kind,
+                strategy.name.as_deref().unwrap_or_default(),
                 names::CAPABILITIES
             ));
         }
     }
-    for note in &found.notes {
+    for note in &report.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
     }
     text

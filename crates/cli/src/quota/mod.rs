@@ -5,11 +5,11 @@
 
 mod approve;
 mod capabilities;
-mod frees;
+mod permissions;
 mod read;
+mod reclaimable;
 mod render;
-mod rights;
-mod sums;
+mod report;
 mod write_off;
 
 use anyhow::{Context as _, Result};
@@ -56,10 +56,10 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         None => {
             let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
             let cluster = read::read(connection, namespace).await?;
-            let told = sums::told(&cluster, namespace);
+            let report = report::report(&cluster, namespace);
             match args.output {
-                Output::Table => Ok(render::text(&told, namespace, Timestamp::now(), style)),
-                Output::Json => json(&told),
+                Output::Table => Ok(render::text(&report, namespace, Timestamp::now(), style)),
+                Output::Json => json(&report),
             }
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use holdfast_api::ledger::{Artifact, BackupStore, convert};
 use holdfast_api::names;
-use holdfast_core::quota::gate::Quota;
+use holdfast_core::quota::admission::Quota;
 use holdfast_core::quota::{Dimensions, Ledger};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
 use kube::Api;
@@ -39,7 +39,7 @@ pub struct Cluster {
 /// Fetches the state for one namespace, or for all if `namespace` is `None`.
 pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cluster> {
     let mut cluster = Cluster::default();
-    let asked = RequestInfo {
+    let request = RequestInfo {
         verb: "list",
         plural: "resourcequotas",
         name: None,
@@ -47,7 +47,7 @@ pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cl
     };
     let quotas: Vec<ResourceQuota> = list(&scoped(connection, namespace))
         .await
-        .map_err(|error| asked.failed(error))?;
+        .map_err(|error| request.failed(error))?;
     cluster.quotas = quotas.iter().filter_map(quota).collect();
     // List all records, because a namespace is also charged for its deleted children.
     cluster.ledger = cluster
@@ -64,7 +64,11 @@ pub async fn read(connection: &Connection, namespace: Option<&str>) -> Result<Cl
             "backups inherited from deleted namespaces",
         )
         .await?;
-    cluster.live = live.map(|all| all.into_iter().filter_map(|one| one.metadata.name).collect());
+    cluster.live = live.map(|all| {
+        all.into_iter()
+            .filter_map(|object| object.metadata.name)
+            .collect()
+    });
     Ok(cluster)
 }
 
@@ -80,7 +84,7 @@ impl Cluster {
                 );
                 Ok(None)
             }
-            Err(error) => Err(asked_all("artifacts").failed(error)),
+            Err(error) => Err(list_request("artifacts").failed(error)),
         }
     }
 
@@ -89,7 +93,7 @@ impl Cluster {
         &mut self,
         connection: &Connection,
         plural: &'static str,
-        what: &str,
+        subject: &str,
     ) -> Result<Option<Vec<K>>>
     where
         K: kube::Resource<Scope = kube::core::ClusterResourceScope>
@@ -98,23 +102,23 @@ impl Cluster {
             + std::fmt::Debug,
         K::DynamicType: Default,
     {
-        let asked = asked_all(plural);
+        let request = list_request(plural);
         match list::<K>(&Api::all(connection.client.clone())).await {
             Ok(all) => Ok(Some(all)),
             Err(error) if RequestInfo::forbidden(&error) => {
                 // Avoid a second note about the same missing role.
                 if self.ledger.is_some() {
                     self.notes
-                        .push(format!("{what} are not shown: {:#}", asked.failed(error)));
+                        .push(format!("{subject} are not shown: {:#}", request.failed(error)));
                 }
                 Ok(None)
             }
-            Err(error) => Err(asked.failed(error)),
+            Err(error) => Err(request.failed(error)),
         }
     }
 }
 
-fn asked_all(plural: &str) -> RequestInfo<'_> {
+fn list_request(plural: &str) -> RequestInfo<'_> {
     RequestInfo {
         verb: "list",
         plural,

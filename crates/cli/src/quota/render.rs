@@ -4,19 +4,19 @@ use comfy_table::{CellAlignment, Table, presets};
 use jiff::Timestamp;
 
 use super::artifacts;
-use super::frees::{Frees, Way};
-use super::sums::{From, Item, Namespace, Store, Told};
+use super::reclaimable::{Remedy, Suggestion};
+use super::report::{Item, Namespace, Report, Store, UsageSource};
 use crate::style::{Style, ago, bytes};
 
 /// Renders the overview table, plus a breakdown if a single namespace was requested.
-pub fn text(told: &Told, only: Option<&str>, now: Timestamp, style: Style) -> String {
+pub fn text(report: &Report, only: Option<&str>, now: Timestamp, style: Style) -> String {
     let mut text = String::new();
-    if told.namespaces.is_empty() {
+    if report.namespaces.is_empty() {
         text.push_str("No namespace has backup storage usage or limits.\n");
     } else {
-        text.push_str(&overview(&told.namespaces));
+        text.push_str(&overview(&report.namespaces));
     }
-    for namespace in &told.namespaces {
+    for namespace in &report.namespaces {
         if only.is_some() {
             text.push_str(&details(namespace, style));
         }
@@ -29,9 +29,9 @@ pub fn text(told: &Told, only: Option<&str>, now: Timestamp, style: Style) -> St
         }
     }
     if only.is_none() {
-        text.push_str(&stores(&told.stores, now, style));
+        text.push_str(&stores(&report.stores, now, style));
     }
-    for store in told.stores.iter().filter(|store| store.waiting_records > 0) {
+    for store in report.stores.iter().filter(|store| store.waiting_records > 0) {
         text.push_str(&format!(
             "\n{} the bucket of BackupStore {} no longer contains {} ({}). An administrator must \
              approve freeing this quota:\n    {}\n",
@@ -42,20 +42,20 @@ pub fn text(told: &Told, only: Option<&str>, now: Timestamp, style: Style) -> St
             style.strong(&format!("kubectl holdfast quota approve {}", store.name)),
         ));
     }
-    for note in &told.notes {
+    for note in &report.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
     }
     text
 }
 
-fn plain(header: &[&str]) -> Table {
+fn new_table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header.to_vec());
     table
 }
 
 fn overview(namespaces: &[Namespace]) -> String {
-    let mut table = plain(&[
+    let mut table = new_table(&[
         "NAMESPACE",
         "SIZE",
         "LIMIT",
@@ -73,8 +73,8 @@ fn overview(namespaces: &[Namespace]) -> String {
             ""
         };
         let known = |value: String| match namespace.from {
-            From::Ledger | From::Breakdown => value,
-            From::Nowhere => "?".to_owned(),
+            UsageSource::Ledger | UsageSource::Breakdown => value,
+            UsageSource::Nowhere => "?".to_owned(),
         };
         let parts = &namespace.parts;
         table.add_row([
@@ -110,16 +110,16 @@ fn details(namespace: &Namespace, style: Style) -> String {
         ));
     }
     match namespace.from {
-        From::Nowhere => {
+        UsageSource::Nowhere => {
             text.push_str("\nNo backup usage has been published for this namespace yet.\n");
             return text;
         }
-        From::Ledger | From::Breakdown => {}
+        UsageSource::Ledger | UsageSource::Breakdown => {}
     }
     let parts = &namespace.parts;
     text.push_str(&format!("\n{}\n", style.strong("Usage breakdown")));
-    let mut table = plain(&["", ""]);
-    for (what, value) in [
+    let mut table = new_table(&["", ""]);
+    for (label, value) in [
         ("attributed: data of existing Backups", bytes(parts.attributed)),
         ("retained: data that no Backup references", bytes(parts.retained)),
         ("  of which pending deletion", bytes(parts.pending_purge)),
@@ -138,14 +138,14 @@ fn details(namespace: &Namespace, style: Style) -> String {
         ),
         ("written off (not charged)", bytes(parts.written_off)),
     ] {
-        table.add_row([format!("  {what}"), value]);
+        table.add_row([format!("  {label}"), value]);
     }
     if let Some(column) = table.column_mut(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
     // Drop the empty header row.
-    let shown = table.trim_fmt();
-    text.push_str(&format!("{}\n", shown.trim_start_matches('\n')));
+    let rendered = table.trim_fmt();
+    text.push_str(&format!("{}\n", rendered.trim_start_matches('\n')));
     if !namespace.largest.is_empty() {
         text.push_str(&format!(
             "\n{}\n{}",
@@ -155,8 +155,8 @@ fn details(namespace: &Namespace, style: Style) -> String {
     }
     if !namespace.frees.is_empty() {
         text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
-        for one in &namespace.frees {
-            text.push_str(&frees(one, style));
+        for suggestion in &namespace.frees {
+            text.push_str(&frees(suggestion, style));
         }
     }
     text
@@ -168,7 +168,7 @@ fn size(item: &Item) -> String {
 
 /// A table of artifacts with their size, state and location.
 pub fn largest(items: &[Item]) -> String {
-    let mut table = plain(&[
+    let mut table = new_table(&[
         "ARTIFACT",
         "NAMESPACE",
         "SIZE",
@@ -194,32 +194,32 @@ pub fn largest(items: &[Item]) -> String {
     format!("{}\n", table.trim_fmt())
 }
 
-fn frees(one: &Frees, style: Style) -> String {
-    let unknown = if one.unreported > 0 {
-        format!(" and {} of unknown size", one.unreported)
+fn frees(suggestion: &Suggestion, style: Style) -> String {
+    let unknown = if suggestion.unreported > 0 {
+        format!(" and {} of unknown size", suggestion.unreported)
     } else {
         String::new()
     };
     let mut text = format!(
         "  {}{unknown}, {}: {}\n",
-        bytes(one.bytes),
-        artifacts(one.artifacts),
-        one.how
+        bytes(suggestion.bytes),
+        artifacts(suggestion.artifacts),
+        suggestion.how
     );
-    match one.way {
-        Way::DeleteBytes | Way::LookAtDriver => text.push_str(&format!(
+    match suggestion.way {
+        Remedy::DeleteBytes | Remedy::LookAtDriver => text.push_str(&format!(
             "    {}\n",
             style.strong(&format!(
                 "kubectl holdfast quota write-off {}{}",
-                one.names.join(" "),
-                if one.artifacts > u64::try_from(one.names.len()).unwrap_or(u64::MAX) {
+                suggestion.names.join(" "),
+                if suggestion.artifacts > u64::try_from(suggestion.names.len()).unwrap_or(u64::MAX) {
                     " ..."
                 } else {
                     ""
                 }
             ))
         )),
-        Way::WaitForDriver | Way::DeleteBackups | Way::DeleteBackupsAndBytes => {}
+        Remedy::WaitForDriver | Remedy::DeleteBackups | Remedy::DeleteBackupsAndBytes => {}
     }
     text
 }
@@ -228,7 +228,7 @@ fn stores(stores: &[Store], now: Timestamp, style: Style) -> String {
     if stores.is_empty() {
         return String::new();
     }
-    let mut table = plain(&["STORE", "LISTED", "UNACCOUNTED", "LAST ERROR"]);
+    let mut table = new_table(&["STORE", "LISTED", "UNACCOUNTED", "LAST ERROR"]);
     for store in stores {
         table.add_row([
             store.name.clone(),

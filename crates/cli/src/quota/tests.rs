@@ -1,8 +1,8 @@
-use super::capabilities::{Found, Strategy, table};
-use super::frees::{Way, ways};
+use super::capabilities::{CapabilitiesReport, Strategy, table};
 use super::read::{Cluster, quota};
-use super::sums::{From, told};
-use super::{approve, render, rights, write_off};
+use super::reclaimable::{Remedy, suggestions};
+use super::report::{UsageSource, report};
+use super::{approve, permissions, render, write_off};
 use crate::style::Style;
 use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease, convert};
 use holdfast_api::names;
@@ -100,22 +100,22 @@ fn cluster() -> Cluster {
 
 #[test]
 fn namespace_report_has_breakdown_limits_and_inherited_usage() {
-    let told = told(&cluster(), Some("tenant-a"));
-    let [one] = told.namespaces.as_slice() else {
-        panic!("{:?}", told.namespaces);
+    let report = report(&cluster(), Some("tenant-a"));
+    let [entry] = report.namespaces.as_slice() else {
+        panic!("{:?}", report.namespaces);
     };
-    assert_eq!(one.from, From::Ledger);
-    assert_eq!(one.used_bytes, 45 * MIB);
-    assert_eq!(one.used_count, 4);
-    assert_eq!((one.hard_bytes, one.hard_count), (Some(40 * MIB), Some(9)));
-    assert_eq!(one.parts.attributed, 10 * MIB);
-    assert_eq!(one.parts.retained, 35 * MIB);
-    assert_eq!(one.parts.stranded, 5 * MIB);
-    assert_eq!(one.parts.unreported, 1);
-    assert_eq!(one.parts.unaccounted, Some(7));
-    let largest: Vec<&str> = one.largest.iter().map(|item| item.name.as_str()).collect();
+    assert_eq!(entry.from, UsageSource::Ledger);
+    assert_eq!(entry.used_bytes, 45 * MIB);
+    assert_eq!(entry.used_count, 4);
+    assert_eq!((entry.hard_bytes, entry.hard_count), (Some(40 * MIB), Some(9)));
+    assert_eq!(entry.parts.attributed, 10 * MIB);
+    assert_eq!(entry.parts.retained, 35 * MIB);
+    assert_eq!(entry.parts.stranded, 5 * MIB);
+    assert_eq!(entry.parts.unreported, 1);
+    assert_eq!(entry.parts.unaccounted, Some(7));
+    let largest: Vec<&str> = entry.largest.iter().map(|item| item.name.as_str()).collect();
     assert_eq!(largest, ["etcd-2", "etcd-1", "etcd-5", "etcd-3"]);
-    let text = render::text(&told, Some("tenant-a"), at(0), Style::PLAIN);
+    let text = render::text(&report, Some("tenant-a"), at(0), Style::PLAIN);
     for part in [
         "45.0 MiB",
         "The limit is reached",
@@ -136,20 +136,24 @@ fn namespace_omitted_from_store_status_is_unknown_not_zero() {
         objects: 3,
         bytes: 30,
     });
-    let told = told(&cluster, None);
+    let report = report(&cluster, None);
     let of = |name: &str| {
-        let one = told.namespaces.iter().find(|one| one.namespace == name).unwrap();
-        one.parts.unaccounted
+        let entry = report
+            .namespaces
+            .iter()
+            .find(|entry| entry.namespace == name)
+            .unwrap();
+        entry.parts.unaccounted
     };
     assert_eq!((of("tenant-a"), of("elsewhere")), (Some(7), None));
     assert_eq!(
-        told.stores[0].unaccounted, 37,
+        report.stores[0].unaccounted, 37,
         "the total includes omitted namespaces"
     );
-    let json: Value = serde_json::from_str(&super::json(&told).unwrap()).unwrap();
+    let json: Value = serde_json::from_str(&super::json(&report).unwrap()).unwrap();
     assert!(json["namespaces"][0]["unaccounted"].is_null(), "{json}");
     let text = render::text(
-        &super::sums::told(&cluster, Some("elsewhere")),
+        &super::report::report(&cluster, Some("elsewhere")),
         Some("elsewhere"),
         at(0),
         Style::PLAIN,
@@ -159,13 +163,17 @@ fn namespace_omitted_from_store_status_is_unknown_not_zero() {
 
 #[test]
 fn all_namespaces_report_includes_stores() {
-    let told = told(&cluster(), None);
-    let names: Vec<&str> = told.namespaces.iter().map(|one| one.namespace.as_str()).collect();
+    let report = report(&cluster(), None);
+    let names: Vec<&str> = report
+        .namespaces
+        .iter()
+        .map(|entry| entry.namespace.as_str())
+        .collect();
     assert_eq!(names, ["elsewhere", "tenant-a", "tenant-a-gone"]);
-    let text = render::text(&told, None, at(0), Style::PLAIN);
+    let text = render::text(&report, None, at(0), Style::PLAIN);
     assert!(text.contains("tenant-a-gone (gone)"), "{text}");
     assert!(text.contains("STORE"), "{text}");
-    let json: Value = serde_json::from_str(&super::json(&told).unwrap()).unwrap();
+    let json: Value = serde_json::from_str(&super::json(&report).unwrap()).unwrap();
     assert_eq!(json["namespaces"][1]["retained"], 35 * MIB);
     assert_eq!(json["namespaces"][1]["frees"][0]["way"], "DeleteBytes");
     assert_eq!(json["stores"][0]["waitingRecords"], 12);
@@ -183,12 +191,12 @@ fn user_without_artifact_access_sees_published_usage() {
         quotas: vec![quota(&published).unwrap()],
         ..Cluster::default()
     };
-    let told = told(&cluster, Some("tenant-a"));
-    let one = &told.namespaces[0];
-    assert_eq!(one.from, From::Breakdown);
-    assert_eq!((one.used_bytes, one.hard_bytes), (30, Some(40)));
-    assert_eq!((one.parts.retained, one.parts.unreported), (20, 2));
-    assert!(one.largest.is_empty() && one.frees.is_empty());
+    let report = report(&cluster, Some("tenant-a"));
+    let entry = &report.namespaces[0];
+    assert_eq!(entry.from, UsageSource::Breakdown);
+    assert_eq!((entry.used_bytes, entry.hard_bytes), (30, Some(40)));
+    assert_eq!((entry.parts.retained, entry.parts.unreported), (20, 2));
+    assert!(entry.largest.is_empty() && entry.frees.is_empty());
 }
 
 #[test]
@@ -198,16 +206,16 @@ fn unpublished_usage_is_unknown_not_zero() {
         quotas: vec![quota(&fresh).unwrap()],
         ..Cluster::default()
     };
-    let told = told(&cluster, Some("tenant-a"));
-    assert_eq!(told.namespaces[0].from, From::Nowhere);
-    let text = render::text(&told, Some("tenant-a"), at(0), Style::PLAIN);
+    let report = report(&cluster, Some("tenant-a"));
+    assert_eq!(report.namespaces[0].from, UsageSource::Nowhere);
+    let text = render::text(&report, Some("tenant-a"), at(0), Style::PLAIN);
     assert!(text.contains("No backup usage has been published"), "{text}");
     assert!(text.contains('?'), "{text}");
 }
 
 #[test]
 fn misconfigured_keys_produce_warnings() {
-    let odd = resource_quota(
+    let misconfigured = resource_quota(
         json!({ format!("requests.{}", names::QUOTA_SIZE): "40" }),
         json!({}),
         None,
@@ -215,12 +223,12 @@ fn misconfigured_keys_produce_warnings() {
     assert!(quota(&resource_quota(json!({ "pods": "3" }), json!({}), None)).is_none());
     let cluster = Cluster {
         ledger: Some(Ledger::default()),
-        quotas: vec![quota(&odd).unwrap()],
+        quotas: vec![quota(&misconfigured).unwrap()],
         ..Cluster::default()
     };
-    let told = told(&cluster, None);
-    assert_eq!(told.namespaces[0].warnings.len(), 1);
-    assert!(render::text(&told, None, at(0), Style::PLAIN).contains("warning: tenant-a:"));
+    let report = report(&cluster, None);
+    assert_eq!(report.namespaces[0].warnings.len(), 1);
+    assert!(render::text(&report, None, at(0), Style::PLAIN).contains("warning: tenant-a:"));
 }
 
 #[test]
@@ -229,26 +237,26 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
         let mut artifact = artifact("x", "a", state, reason, Some(1));
         let status = artifact.status.as_mut().unwrap();
         status.capabilities.as_mut().unwrap().deletion = deletion.to_owned();
-        Way::of(&convert::record(&artifact))
+        Remedy::of(&convert::record(&artifact))
     };
     for (deletion, way) in [
-        ("none", Way::DeleteBackupsAndBytes),
-        ("recordOnly", Way::DeleteBackupsAndBytes),
-        ("unheard of", Way::DeleteBackupsAndBytes),
-        ("requested", Way::DeleteBackups),
-        ("confirmed", Way::DeleteBackups),
+        ("none", Remedy::DeleteBackupsAndBytes),
+        ("recordOnly", Remedy::DeleteBackupsAndBytes),
+        ("unheard of", Remedy::DeleteBackupsAndBytes),
+        ("requested", Remedy::DeleteBackups),
+        ("confirmed", Remedy::DeleteBackups),
     ] {
         assert_eq!(of("Attributed", "BackupSeen", deletion), Some(way), "{deletion}");
     }
     assert_eq!(
         of("PendingPurge", "DeletionRequested", "requested"),
-        Some(Way::WaitForDriver)
+        Some(Remedy::WaitForDriver)
     );
     assert_eq!(
         of("Retained", "PurgeUnproven", "requested"),
-        Some(Way::LookAtDriver)
+        Some(Remedy::LookAtDriver)
     );
-    assert_eq!(of("Retained", "NotPurged", "none"), Some(Way::DeleteBytes));
+    assert_eq!(of("Retained", "NotPurged", "none"), Some(Remedy::DeleteBytes));
     for (state, reason) in [
         ("Released", "ReadBack"),
         ("WrittenOff", "WrittenOff"),
@@ -261,8 +269,11 @@ fn deleting_backups_is_suggested_only_if_driver_deletes_data() {
 #[test]
 fn suggestions_name_largest_artifacts_and_count_unsized() {
     let all: Vec<Record> = records().iter().map(convert::record).collect();
-    let ways = ways(all.iter().filter(|record| record.namespace() == "tenant-a"));
-    let bytes = ways.iter().find(|one| one.way == Way::DeleteBytes).unwrap();
+    let suggestions = suggestions(all.iter().filter(|record| record.namespace() == "tenant-a"));
+    let bytes = suggestions
+        .iter()
+        .find(|entry| entry.way == Remedy::DeleteBytes)
+        .unwrap();
     assert_eq!((bytes.artifacts, bytes.bytes, bytes.unreported), (2, 30 * MIB, 1));
     assert_eq!(bytes.names, ["etcd-2", "etcd-3"]);
 }
@@ -275,29 +286,29 @@ fn write_off_accepts_only_unreferenced_artifacts() {
         write_off::plan(&all, &names, "ada", at(9))
     };
     let plan = prompt(&["etcd-2", "etcd-2", "etcd-3", "etcd-4"]);
-    assert!(plan.refused.is_empty(), "{:?}", plan.refused);
+    assert!(plan.rejected.is_empty(), "{:?}", plan.rejected);
     assert_eq!(plan.write.len(), 2);
     assert_eq!(plan.already, [("etcd-4".to_owned(), State::Released)]);
-    let question = write_off::question(&plan.write);
+    let prompt_text = write_off::prompt_text(&plan.write);
     for part in [
         "2 artifacts",
         "30.0 MiB and 1 of unknown size",
         "tenant-a",
         "not deleted",
     ] {
-        assert!(question.contains(part), "{question}");
+        assert!(prompt_text.contains(part), "{prompt_text}");
     }
     let plan = prompt(&["etcd-1", "etcd-9"]);
     assert!(plan.write.is_empty());
     assert!(
-        plan.refused[0].contains("delete the Backup first"),
+        plan.rejected[0].contains("delete the Backup first"),
         "{:?}",
-        plan.refused
+        plan.rejected
     );
     assert!(
-        plan.refused[1].contains("Artifact etcd-9 not found"),
+        plan.rejected[1].contains("Artifact etcd-9 not found"),
         "{:?}",
-        plan.refused
+        plan.rejected
     );
 }
 
@@ -307,7 +318,7 @@ fn write_off_patches_exactly_five_status_fields() {
     let all = ledger(std::slice::from_ref(&before));
     let plan = write_off::plan(&all, &["etcd-2".to_owned()], "ada", at(9));
     let status = before.status.unwrap();
-    let after = write_off::decided(&status, &plan.write[0]);
+    let after = write_off::written_off_status(&status, &plan.write[0]);
     let patch = holdfast_operator::runtime::diff::merge_patch(&status, &after).unwrap();
     assert_eq!(
         patch,
@@ -321,12 +332,12 @@ fn write_off_patches_exactly_five_status_fields() {
 
 #[test]
 fn missing_permission_error_names_verb_resource_and_role() {
-    let right = rights::Right {
+    let permission = permissions::Permission {
         verb: "patch",
         plural: "artifacts",
         subresource: Some("status"),
     };
-    let text = rights::missing("write off the Artifact", "etcd-2", right);
+    let text = permissions::missing("write off the Artifact", "etcd-2", permission);
     assert!(
         text.contains("the verb patch on artifacts.ledger.backups.cozystack.io/status etcd-2"),
         "{text}"
@@ -343,7 +354,7 @@ fn approval_prompt_explains_consequences() {
         since: at(0),
         reason: "ManyRecords".to_owned(),
     };
-    let text = approve::question("shared", &pending, at(60));
+    let text = approve::prompt_text("shared", &pending, at(60));
     for part in [
         "12 artifacts (2.0 KiB)",
         "ManyRecords, since 60 s ago",
@@ -355,7 +366,7 @@ fn approval_prompt_explains_consequences() {
 
 #[test]
 fn capabilities_report_shows_origin_and_errors() {
-    let found = Found {
+    let found = CapabilitiesReport {
         strategies: vec![
             Strategy::of(names::STRATEGY_GROUP, "Etcd", Some("daily"), None),
             Strategy::of(
@@ -374,13 +385,13 @@ fn capabilities_report_shows_origin_and_errors() {
         ],
         notes: Vec::new(),
     };
-    let words: Vec<(&str, &str)> = found
+    let values: Vec<(&str, &str)> = found
         .strategies
         .iter()
-        .map(|one| (one.deletion, one.from))
+        .map(|entry| (entry.deletion, entry.from))
         .collect();
     assert_eq!(
-        words,
+        values,
         [
             ("none", "builtIn"),
             ("confirmed", "annotation"),

@@ -16,9 +16,9 @@ use serde::Serialize;
 use serde_json::json;
 use std::collections::BTreeSet;
 
-use super::frees::count;
-use super::rights::{self, Right};
-use super::{artifacts, json, render, sums};
+use super::permissions::{self, Permission};
+use super::reclaimable::count;
+use super::{artifacts, json, render, report};
 use crate::connect::{Connection, RequestInfo};
 use crate::failure::{Code, failure};
 use crate::style::{Style, bytes};
@@ -39,13 +39,13 @@ pub struct Args {
     output: Output,
 }
 
-const RIGHTS: [Right; 2] = [
-    Right {
+const PERMISSIONS: [Permission; 2] = [
+    Permission {
         verb: names::WRITE_OFF_VERB,
         plural: "artifacts",
         subresource: None,
     },
-    Right {
+    Permission {
         verb: "patch",
         plural: "artifacts",
         subresource: Some("status"),
@@ -60,21 +60,21 @@ pub struct Plan {
     /// Artifacts that are already uncharged, with their state.
     pub already: Vec<(String, State)>,
     /// Error messages for ineligible Artifacts.
-    pub refused: Vec<String>,
+    pub rejected: Vec<String>,
 }
 
 /// Plans the write-off, ignoring duplicate names.
-pub fn plan(ledger: &Ledger, asked: &[String], who: &str, now: Timestamp) -> Plan {
+pub fn plan(ledger: &Ledger, requested: &[String], username: &str, now: Timestamp) -> Plan {
     let mut plan = Plan::default();
     let mut known = BTreeSet::new();
-    for name in asked.iter().filter(|name| known.insert(name.as_str())) {
-        match write_off(ledger, name, who, now) {
+    for name in requested.iter().filter(|name| known.insert(name.as_str())) {
+        match write_off(ledger, name, username, now) {
             WriteOff::Done(Change::Write(record)) => plan.write.push(*record),
-            WriteOff::Done(Change::Remove { name, .. }) => plan.refused.push(format!(
+            WriteOff::Done(Change::Remove { name, .. }) => plan.rejected.push(format!(
                 "internal error: the write-off would delete Artifact {name}"
             )),
             WriteOff::Already(state) => plan.already.push((name.clone(), state)),
-            WriteOff::Refused(why) => plan.refused.push(why),
+            WriteOff::Rejected(message) => plan.rejected.push(message),
         }
     }
     plan
@@ -83,8 +83,8 @@ pub fn plan(ledger: &Ledger, asked: &[String], who: &str, now: Timestamp) -> Pla
 /// The JSON output.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Answer {
-    written_off: Vec<sums::Item>,
+struct JsonOutput {
+    written_off: Vec<report::Item>,
     already: Vec<String>,
     failed: Vec<String>,
     bytes: i64,
@@ -94,29 +94,35 @@ struct Answer {
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let api: Api<Artifact> = Api::all(connection.client.clone());
     let objects = read(&api, &args.artifacts).await?;
-    let who = rights::who(connection).await?;
+    let username = permissions::username(connection).await?;
     let ledger = Ledger::of(objects.iter().map(convert::record));
-    let mut plan = plan(&ledger, &args.artifacts, &who, Timestamp::now());
-    let untold = objects.iter().filter(|object| object.status.is_none());
-    plan.refused.extend(untold.map(|object| {
+    let mut plan = plan(&ledger, &args.artifacts, &username, Timestamp::now());
+    let without_status = objects.iter().filter(|object| object.status.is_none());
+    plan.rejected.extend(without_status.map(|object| {
         format!(
             "Artifact {} has no status yet: try again in a moment",
             object.metadata.name.as_deref().unwrap_or_default()
         )
     }));
-    if !plan.refused.is_empty() {
-        return Err(anyhow!("nothing was written off: {}", plan.refused.join("; ")));
+    if !plan.rejected.is_empty() {
+        return Err(anyhow!("nothing was written off: {}", plan.rejected.join("; ")));
     }
-    let mut answer = Answer {
+    let mut output = JsonOutput {
         already: plan.already.iter().map(|(name, _)| name.clone()).collect(),
-        ..Answer::default()
+        ..JsonOutput::default()
     };
     if !plan.write.is_empty() {
         for record in &plan.write {
-            rights::require_permissions(connection, "write off the Artifact", &record.name, &RIGHTS).await?;
+            permissions::require_permissions(
+                connection,
+                "write off the Artifact",
+                &record.name,
+                &PERMISSIONS,
+            )
+            .await?;
         }
-        eprint!("{}", shown(&plan, &ledger));
-        prompt::confirm(&question(&plan.write), args.yes)?;
+        eprint!("{}", preview(&plan, &ledger));
+        prompt::confirm(&prompt_text(&plan.write), args.yes)?;
     }
     for record in &plan.write {
         let object = objects
@@ -124,45 +130,45 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             .find(|object| object.metadata.name.as_ref() == Some(&record.name));
         match write(&api, object, record).await {
             Ok(()) => {
-                answer.bytes = answer.bytes.saturating_add(record.size.bytes.unwrap_or(0));
-                answer.written_off.push(sums::item(record));
+                output.bytes = output.bytes.saturating_add(record.size.bytes.unwrap_or(0));
+                output.written_off.push(report::item(record));
             }
-            Err(error) => answer.failed.push(format!("{}: {error:#}", record.name)),
+            Err(error) => output.failed.push(format!("{}: {error:#}", record.name)),
         }
     }
-    if !answer.failed.is_empty() {
-        let code = if answer.written_off.is_empty() {
-            return Err(anyhow!("nothing was written off: {}", answer.failed.join("; ")));
+    if !output.failed.is_empty() {
+        let code = if output.written_off.is_empty() {
+            return Err(anyhow!("nothing was written off: {}", output.failed.join("; ")));
         } else {
             Code::Partial
         };
-        let done: Vec<&str> = answer.written_off.iter().map(|item| item.name.as_str()).collect();
+        let done: Vec<&str> = output.written_off.iter().map(|item| item.name.as_str()).collect();
         return Err(failure(
             code,
             format!(
                 "written off: {}; not written off: {}",
                 done.join(", "),
-                answer.failed.join("; ")
+                output.failed.join("; ")
             ),
         ));
     }
     match args.output {
-        Output::Json => json(&answer),
-        Output::Table => Ok(after(&answer, style)),
+        Output::Json => json(&output),
+        Output::Table => Ok(after(&output, style)),
     }
 }
 
-async fn read(api: &Api<Artifact>, asked: &[String]) -> Result<Vec<Artifact>> {
+async fn read(api: &Api<Artifact>, requested: &[String]) -> Result<Vec<Artifact>> {
     let mut objects = Vec::new();
-    for name in asked.iter().collect::<BTreeSet<_>>() {
-        let one = RequestInfo {
+    for name in requested.iter().collect::<BTreeSet<_>>() {
+        let request = RequestInfo {
             verb: "get",
             plural: "artifacts",
             name: Some(name),
             namespace: None,
         };
         // `plan` reports missing names together with the other errors.
-        if let Some(object) = api.get_opt(name).await.map_err(|error| one.failed(error))? {
+        if let Some(object) = api.get_opt(name).await.map_err(|error| request.failed(error))? {
             objects.push(object);
         }
     }
@@ -170,18 +176,18 @@ async fn read(api: &Api<Artifact>, asked: &[String]) -> Result<Vec<Artifact>> {
 }
 
 /// A table of the Artifacts to write off, in their current state.
-fn shown(plan: &Plan, ledger: &Ledger) -> String {
-    let items: Vec<sums::Item> = plan
+fn preview(plan: &Plan, ledger: &Ledger) -> String {
+    let items: Vec<report::Item> = plan
         .write
         .iter()
         .filter_map(|record| ledger.get(&record.name))
-        .map(sums::item)
+        .map(report::item)
         .collect();
     render::largest(&items)
 }
 
 /// The confirmation prompt.
-pub fn question(records: &[Record]) -> String {
+pub fn prompt_text(records: &[Record]) -> String {
     let namespaces: BTreeSet<&str> = records.iter().map(Record::namespace).collect();
     let known: i64 = records
         .iter()
@@ -205,14 +211,14 @@ pub fn question(records: &[Record]) -> String {
 }
 
 /// The status with only the write-off fields changed.
-pub fn decided(before: &ArtifactStatus, record: &Record) -> ArtifactStatus {
-    let told = convert::status(record);
+pub fn written_off_status(before: &ArtifactStatus, record: &Record) -> ArtifactStatus {
+    let desired = convert::status(record);
     let mut after = before.clone();
-    after.state = told.state;
-    after.reason = told.reason;
-    after.message = told.message;
-    after.written_off_by = told.written_off_by;
-    after.times.released_at = told.times.released_at;
+    after.state = desired.state;
+    after.reason = desired.reason;
+    after.message = desired.message;
+    after.written_off_by = desired.written_off_by;
+    after.times.released_at = desired.times.released_at;
     after
 }
 
@@ -225,7 +231,7 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
             "the Artifact has no status or resourceVersion; run the command again"
         ));
     };
-    let Some(status) = merge_patch(before, &decided(before, record)) else {
+    let Some(status) = merge_patch(before, &written_off_status(before, record)) else {
         return Ok(());
     };
     let patch = json!({ "metadata": { "resourceVersion": version }, "status": status });
@@ -233,7 +239,7 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
         field_manager: Some(MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    let asked = RequestInfo {
+    let requested = RequestInfo {
         verb: "patch",
         plural: "artifacts",
         name: Some(&record.name),
@@ -247,24 +253,24 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
         Err(kube::Error::Api(status)) if status.code == 409 => Err(anyhow!(
             "the Artifact changed after it was displayed; review it and run the command again"
         )),
-        Err(error) => Err(asked.failed(error)),
+        Err(error) => Err(requested.failed(error)),
     }
 }
 
-fn after(answer: &Answer, style: Style) -> String {
+fn after(output: &JsonOutput, style: Style) -> String {
     let mut text = String::new();
-    if !answer.written_off.is_empty() {
+    if !output.written_off.is_empty() {
         text.push_str(&format!(
             "{} {}, {}. No data was deleted.\n",
             style.good("Written off:"),
-            artifacts(count(answer.written_off.len())),
-            bytes(answer.bytes)
+            artifacts(count(output.written_off.len())),
+            bytes(output.bytes)
         ));
     }
-    if !answer.already.is_empty() {
+    if !output.already.is_empty() {
         text.push_str(&format!(
             "Already excluded from quota: {}.\n",
-            answer.already.join(", ")
+            output.already.join(", ")
         ));
     }
     text

@@ -5,7 +5,7 @@
 
 /// The largest published value, 8 Pi. The API server validates quantities as 64-bit milli-units, so it
 /// rejects 9 Pi.
-pub const LARGEST: i64 = 8 << 50;
+pub const MAX_QUANTITY: i64 = 8 << 50;
 
 /// Why a string is not a valid quantity or limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,7 +41,7 @@ impl Nanos {
 }
 
 fn parse(text: &str) -> Result<Nanos, AmountError> {
-    let no = || AmountError::NotAQuantity(text.to_owned());
+    let invalid = || AmountError::NotAQuantity(text.to_owned());
     let (negative, unsigned) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),
         Some(b'+') => (false, &text[1..]),
@@ -53,9 +53,9 @@ fn parse(text: &str) -> Result<Nanos, AmountError> {
     let (number, suffix) = unsigned.split_at(end);
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if fraction.contains('.') || (whole.is_empty() && fraction.is_empty()) {
-        return Err(no());
+        return Err(invalid());
     }
-    let (shift, exponent) = scale(suffix).ok_or_else(no)?;
+    let (shift, exponent) = scale(suffix).ok_or_else(invalid)?;
     let mut mantissa: i128 = 0;
     for digit in whole.bytes().chain(fraction.bytes()) {
         mantissa = mantissa
@@ -139,14 +139,14 @@ pub fn limit(text: &str) -> Result<i64, AmountError> {
 
 /// Whether two quantities are numerically equal. An invalid quantity equals nothing.
 #[must_use]
-pub fn same(one: &str, other: &str) -> bool {
-    matches!((parse(one), parse(other)), (Ok(one), Ok(other)) if one == other)
+pub fn same(left: &str, right: &str) -> bool {
+    matches!((parse(left), parse(right)), (Ok(left), Ok(right)) if left == right)
 }
 
-/// Clamps a value to the publishable range, zero to [`LARGEST`].
+/// Clamps a value to the publishable range, zero to [`MAX_QUANTITY`].
 #[must_use]
 pub fn clamp(amount: i64) -> i64 {
-    amount.clamp(0, LARGEST)
+    amount.clamp(0, MAX_QUANTITY)
 }
 
 /// Formats bytes as a canonical quantity: `48Mi`, `1025`.
@@ -164,6 +164,6 @@ pub fn bytes(amount: i64) -> String {
 
 /// Formats a count as plain digits.
 #[must_use]
-pub fn things(amount: i64) -> String {
+pub fn count_text(amount: i64) -> String {
     amount.to_string()
 }

@@ -5,10 +5,10 @@
 //! strategy object (`docs/design.md` 4.2). An invalid annotation is ignored as a whole. Unknown drivers get
 //! conservative values that never free quota.
 
-use super::words;
+use super::string_enum;
 use serde_json::Value;
 
-words! {
+string_enum! {
     /// The effect of deleting a Backup on the stored data.
     Deletion {
         /// The data is kept.
@@ -23,7 +23,7 @@ words! {
         Unknown => "unknown",
     }
 }
-words! {
+string_enum! {
     /// The source of artifact sizes.
     SizeReport {
         /// No size is reported.
@@ -36,7 +36,7 @@ words! {
         Unknown => "unknown",
     }
 }
-words! {
+string_enum! {
     /// Whether the driver prunes old data by itself while the Backup object remains.
     Pruning {
         /// The driver never prunes.
@@ -51,7 +51,7 @@ words! {
         Unknown => "unknown",
     }
 }
-words! {
+string_enum! {
     /// Whether each Backup has an artifact of its own.
     IdentityKind {
         /// One artifact per Backup.
@@ -62,7 +62,7 @@ words! {
         Unknown => "unknown",
     }
 }
-words! {
+string_enum! {
     /// Whether artifacts can be listed.
     Enumerable {
         /// Artifacts cannot be listed.
@@ -94,7 +94,7 @@ pub struct Capabilities {
 }
 
 /// Capabilities assumed for an unknown driver.
-pub const CAREFUL: Capabilities = Capabilities {
+pub const CONSERVATIVE: Capabilities = Capabilities {
     deletion: Deletion::Unknown,
     size: SizeReport::Unknown,
     pruning: Pruning::Unknown,
@@ -103,23 +103,23 @@ pub const CAREFUL: Capabilities = Capabilities {
     enumerable: Enumerable::Unknown,
 };
 
-words! {
+string_enum! {
     /// The origin of a set of capabilities.
     DeclaredBy {
-        /// The built-in table, [`TABLE`].
+        /// The built-in table, [`KNOWN_DRIVERS`].
         BuiltIn => "builtIn",
         /// The annotation on the strategy.
         Annotation => "annotation",
-        /// No source describes the driver, so [`CAREFUL`] applies.
+        /// No source describes the driver, so [`CONSERVATIVE`] applies.
         Unknown => "unknown",
-        /// The record's status was never written. [`CAREFUL`] applies until a Backup is observed again.
+        /// The record's status was never written. [`CONSERVATIVE`] applies until a Backup is observed again.
         Unwritten => "unwritten",
     }
 }
 
 /// The capabilities in effect for a strategy, with their origin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct InForce {
+pub struct EffectiveCapabilities {
     /// How the driver treats stored data.
     pub capabilities: Capabilities,
     /// The origin of the value.
@@ -142,7 +142,7 @@ pub struct BuiltIn {
 }
 
 /// The drivers in Cozystack's strategy API group.
-pub const TABLE: &[BuiltIn] = &[
+pub const KNOWN_DRIVERS: &[BuiltIn] = &[
     BuiltIn {
         kind: "Altinity",
         capabilities: Capabilities {
@@ -308,11 +308,11 @@ pub const TABLE: &[BuiltIn] = &[
 
 /// Looks up a known driver. Kinds outside Cozystack's strategy group never match.
 #[must_use]
-pub fn built_in(platform_group: &str, group: &str, kind: &str) -> Option<&'static BuiltIn> {
-    if group != platform_group {
+pub fn built_in(cozystack_group: &str, group: &str, kind: &str) -> Option<&'static BuiltIn> {
+    if group != cozystack_group {
         return None;
     }
-    TABLE.iter().find(|row| row.kind == kind)
+    KNOWN_DRIVERS.iter().find(|row| row.kind == kind)
 }
 
 /// Why a capabilities annotation is invalid.
@@ -351,11 +351,15 @@ pub fn declared(text: &str, base: Capabilities) -> Result<Capabilities, Declarat
     let mut all = base;
     for (field, value) in &fields {
         match field.as_str() {
-            "deletion" => all.deletion = word("deletion", value, Deletion::ALL, Deletion::as_str)?,
-            "size" => all.size = word("size", value, SizeReport::ALL, SizeReport::as_str)?,
-            "pruning" => all.pruning = word("pruning", value, Pruning::ALL, Pruning::as_str)?,
-            "identity" => all.identity = word("identity", value, IdentityKind::ALL, IdentityKind::as_str)?,
-            "enumerable" => all.enumerable = word("enumerable", value, Enumerable::ALL, Enumerable::as_str)?,
+            "deletion" => all.deletion = parse_field("deletion", value, Deletion::ALL, Deletion::as_str)?,
+            "size" => all.size = parse_field("size", value, SizeReport::ALL, SizeReport::as_str)?,
+            "pruning" => all.pruning = parse_field("pruning", value, Pruning::ALL, Pruning::as_str)?,
+            "identity" => {
+                all.identity = parse_field("identity", value, IdentityKind::ALL, IdentityKind::as_str)?
+            }
+            "enumerable" => {
+                all.enumerable = parse_field("enumerable", value, Enumerable::ALL, Enumerable::as_str)?
+            }
             "growsAfterReady" => {
                 all.grows_after_ready = value.as_bool().ok_or_else(|| DeclarationError::BadValue {
                     field: "growsAfterReady",
@@ -369,7 +373,7 @@ pub fn declared(text: &str, base: Capabilities) -> Result<Capabilities, Declarat
     Ok(all)
 }
 
-fn word<T: Copy>(
+fn parse_field<T: Copy>(
     field: &'static str,
     value: &Value,
     all: &[T],
@@ -377,13 +381,13 @@ fn word<T: Copy>(
 ) -> Result<T, DeclarationError> {
     value
         .as_str()
-        .and_then(|text| all.iter().copied().find(|word| as_str(*word) == text))
+        .and_then(|text| all.iter().copied().find(|variant| as_str(*variant) == text))
         .ok_or_else(|| DeclarationError::BadValue {
             field,
             value: value.to_string(),
             expected: all
                 .iter()
-                .map(|word| as_str(*word))
+                .map(|variant| as_str(*variant))
                 .collect::<Vec<_>>()
                 .join(", "),
         })
@@ -392,26 +396,26 @@ fn word<T: Copy>(
 /// Resolves a strategy's capabilities from the annotation, then the built-in table, then the conservative
 /// defaults. An invalid annotation is ignored and its error is returned alongside.
 #[must_use]
-pub fn in_force(
-    platform_group: &str,
+pub fn effective(
+    cozystack_group: &str,
     group: &str,
     kind: &str,
     annotation: Option<&str>,
-) -> (InForce, Option<DeclarationError>) {
-    let base = match built_in(platform_group, group, kind) {
-        Some(row) => InForce {
+) -> (EffectiveCapabilities, Option<DeclarationError>) {
+    let base = match built_in(cozystack_group, group, kind) {
+        Some(row) => EffectiveCapabilities {
             capabilities: row.capabilities,
             from: DeclaredBy::BuiltIn,
         },
-        None => InForce {
-            capabilities: CAREFUL,
+        None => EffectiveCapabilities {
+            capabilities: CONSERVATIVE,
             from: DeclaredBy::Unknown,
         },
     };
     match annotation.map(|text| declared(text, base.capabilities)) {
         None => (base, None),
         Some(Ok(capabilities)) => (
-            InForce {
+            EffectiveCapabilities {
                 capabilities,
                 from: DeclaredBy::Annotation,
             },

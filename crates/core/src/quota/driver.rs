@@ -23,7 +23,7 @@ pub enum Request {
     #[default]
     None,
     /// A request exists and has no outcome yet.
-    Asked,
+    Pending,
     /// The last processed request had errors.
     Failed,
     /// A request was processed without errors.
@@ -37,15 +37,15 @@ impl Request {
         match (self, processed) {
             (Self::Succeeded, _) | (_, Some(0)) => Self::Succeeded,
             (_, Some(_)) => Self::Failed,
-            (Self::None, None) => Self::Asked,
-            (Self::Asked | Self::Failed, None) => self,
+            (Self::None, None) => Self::Pending,
+            (Self::Pending | Self::Failed, None) => self,
         }
     }
 }
 
 /// The state of the driver's own backup object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub enum OwnRecord {
+pub enum DriverObject {
     /// Not observed since this process started.
     #[default]
     NeverSeen,
@@ -61,7 +61,7 @@ pub struct DriverFacts {
     /// The outcome of deletion requests.
     pub request: Request,
     /// The state of the driver's backup object.
-    pub own_record: OwnRecord,
+    pub driver_object: DriverObject,
 }
 
 /// The outcome of a requested deletion, or `None` while it is undetermined.
@@ -73,22 +73,22 @@ pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<E
             return None;
         }
     }
-    match (facts.request, facts.own_record) {
+    match (facts.request, facts.driver_object) {
         // The driver deletes its object last. While the object exists, the success may belong to an earlier
         // backup.
-        (Request::Succeeded, OwnRecord::Exists) => None,
-        (Request::Succeeded, OwnRecord::NeverSeen | OwnRecord::Gone(_)) => Some(Evidence::Succeeded),
+        (Request::Succeeded, DriverObject::Exists) => None,
+        (Request::Succeeded, DriverObject::NeverSeen | DriverObject::Gone(_)) => Some(Evidence::Succeeded),
         // If the object disappeared despite the failure, a user removed it, which does not delete the data.
-        (Request::Failed, OwnRecord::NeverSeen | OwnRecord::Exists | OwnRecord::Gone(_)) => {
+        (Request::Failed, DriverObject::NeverSeen | DriverObject::Exists | DriverObject::Gone(_)) => {
             Some(Evidence::Failed)
         }
-        (Request::Asked, OwnRecord::Gone(_)) => Some(Evidence::DriverRecordGone),
+        (Request::Pending, DriverObject::Gone(_)) => Some(Evidence::DriverRecordGone),
         // Either the request was missed or a user removed the object. In the second case the driver recreates
         // it.
-        (Request::None, OwnRecord::Gone(since)) => {
+        (Request::None, DriverObject::Gone(since)) => {
             (now.duration_since(since) >= RESYNC).then_some(Evidence::DriverRecordGone)
         }
-        (Request::Asked | Request::None, OwnRecord::NeverSeen | OwnRecord::Exists) => None,
+        (Request::Pending | Request::None, DriverObject::NeverSeen | DriverObject::Exists) => None,
     }
 }
 
@@ -96,7 +96,7 @@ pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<E
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RunState {
     /// The run has no driver object.
-    NotKnown,
+    Unobserved,
     /// At least one object is still running.
     Running,
     /// All objects finished, and at least one succeeded fully or partially.
@@ -113,20 +113,20 @@ impl RunState {
             (Self::Running, _) | (_, Self::Running) => Self::Running,
             (Self::Completed, _) | (_, Self::Completed) => Self::Completed,
             (Self::Failed, _) | (_, Self::Failed) => Self::Failed,
-            (Self::NotKnown, Self::NotKnown) => Self::NotKnown,
+            (Self::Unobserved, Self::Unobserved) => Self::Unobserved,
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::capability::{CAREFUL, DeclaredBy, InForce};
+    use super::super::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
     use super::super::identity::StrategyKind;
     use super::super::record::{Application, Reason, Size, Subject, Times};
     use super::*;
     use std::collections::BTreeMap;
 
-    const THEN: Timestamp = Timestamp::UNIX_EPOCH;
+    const EPOCH: Timestamp = Timestamp::UNIX_EPOCH;
 
     fn record(state: State) -> Record {
         Record {
@@ -138,8 +138,8 @@ mod tests {
             state,
             reason: Reason::DeletionRequested,
             size: Size::UNKNOWN,
-            in_force: InForce {
-                capabilities: CAREFUL,
+            effective: EffectiveCapabilities {
+                capabilities: CONSERVATIVE,
                 from: DeclaredBy::Unknown,
             },
             backups: BTreeMap::new(),
@@ -153,45 +153,48 @@ mod tests {
         }
     }
 
-    fn proves(request: Request, own_record: OwnRecord, now: Timestamp) -> Option<Evidence> {
-        let facts = DriverFacts { request, own_record };
+    fn proves(request: Request, driver_object: DriverObject, now: Timestamp) -> Option<Evidence> {
+        let facts = DriverFacts {
+            request,
+            driver_object,
+        };
         evidence(&record(State::PendingPurge), facts, now)
     }
 
     #[test]
     fn missing_driver_object_proves_deletion_only_after_request_or_resync() {
-        let gone = OwnRecord::Gone(THEN);
-        for never in [OwnRecord::NeverSeen, OwnRecord::Exists] {
-            assert_eq!(proves(Request::None, never, THEN), None);
-            assert_eq!(proves(Request::Asked, never, THEN), None);
+        let gone = DriverObject::Gone(EPOCH);
+        for never in [DriverObject::NeverSeen, DriverObject::Exists] {
+            assert_eq!(proves(Request::None, never, EPOCH), None);
+            assert_eq!(proves(Request::Pending, never, EPOCH), None);
         }
         assert_eq!(
-            proves(Request::Asked, gone, THEN),
+            proves(Request::Pending, gone, EPOCH),
             Some(Evidence::DriverRecordGone)
         );
         assert_eq!(
-            proves(Request::None, gone, THEN),
+            proves(Request::None, gone, EPOCH),
             None,
             "the driver may recreate the object from the bucket"
         );
         assert_eq!(
-            proves(Request::None, gone, THEN + RESYNC),
+            proves(Request::None, gone, EPOCH + RESYNC),
             Some(Evidence::DriverRecordGone)
         );
     }
 
     #[test]
     fn success_requires_deleted_driver_object_but_failure_does_not() {
-        let gone = OwnRecord::Gone(THEN);
-        assert_eq!(proves(Request::Succeeded, OwnRecord::Exists, THEN), None);
-        assert_eq!(proves(Request::Succeeded, gone, THEN), Some(Evidence::Succeeded));
+        let gone = DriverObject::Gone(EPOCH);
+        assert_eq!(proves(Request::Succeeded, DriverObject::Exists, EPOCH), None);
+        assert_eq!(proves(Request::Succeeded, gone, EPOCH), Some(Evidence::Succeeded));
         assert_eq!(
-            proves(Request::Succeeded, OwnRecord::NeverSeen, THEN),
+            proves(Request::Succeeded, DriverObject::NeverSeen, EPOCH),
             Some(Evidence::Succeeded)
         );
-        for own in [OwnRecord::NeverSeen, OwnRecord::Exists, gone] {
+        for own in [DriverObject::NeverSeen, DriverObject::Exists, gone] {
             assert_eq!(
-                proves(Request::Failed, own, THEN + RESYNC),
+                proves(Request::Failed, own, EPOCH + RESYNC),
                 Some(Evidence::Failed)
             );
         }
@@ -201,13 +204,13 @@ mod tests {
     fn evidence_applies_only_to_pending_or_retained_records() {
         let facts = DriverFacts {
             request: Request::Succeeded,
-            own_record: OwnRecord::Gone(THEN),
+            driver_object: DriverObject::Gone(EPOCH),
         };
         for state in State::ALL {
-            let asked = matches!(state, State::PendingPurge | State::Retained);
+            let eligible = matches!(state, State::PendingPurge | State::Retained);
             assert_eq!(
-                evidence(&record(*state), facts, THEN).is_some(),
-                asked,
+                evidence(&record(*state), facts, EPOCH).is_some(),
+                eligible,
                 "{state:?}"
             );
         }
@@ -215,8 +218,11 @@ mod tests {
 
     #[test]
     fn request_success_is_final_but_failure_is_not() {
-        let seen = |all: &[Option<usize>]| all.iter().fold(Request::None, |request, one| request.with(*one));
-        assert_eq!(seen(&[None]), Request::Asked);
+        let seen = |all: &[Option<usize>]| {
+            all.iter()
+                .fold(Request::None, |request, item| request.with(*item))
+        };
+        assert_eq!(seen(&[None]), Request::Pending);
         assert_eq!(seen(&[None, Some(2)]), Request::Failed);
         assert_eq!(seen(&[None, Some(2), None]), Request::Failed);
         assert_eq!(seen(&[Some(2), Some(0)]), Request::Succeeded);
@@ -225,9 +231,9 @@ mod tests {
 
     #[test]
     fn run_state_combines_all_driver_objects() {
-        use RunState::{Completed, Failed, NotKnown, Running};
-        let run = |all: &[RunState]| all.iter().fold(NotKnown, |state, one| state.with(*one));
-        assert_eq!(run(&[]), NotKnown);
+        use RunState::{Completed, Failed, Running, Unobserved};
+        let run = |all: &[RunState]| all.iter().fold(Unobserved, |state, item| state.with(*item));
+        assert_eq!(run(&[]), Unobserved);
         assert_eq!(run(&[Failed, Failed]), Failed);
         assert_eq!(run(&[Failed, Completed, Failed]), Completed);
         assert_eq!(run(&[Completed, Running, Failed]), Running);

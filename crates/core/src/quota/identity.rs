@@ -28,11 +28,11 @@ pub struct Location {
 
 /// How an artifact is identified.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Thing {
+pub enum ArtifactId {
     /// By its storage location.
     At(Location),
     /// By the UID of the Backup or BackupJob that produced it.
-    OfBackup(String),
+    BackupUid(String),
 }
 
 /// The unique key of a ledger record.
@@ -43,16 +43,16 @@ pub struct Identity {
     /// The driver that wrote the data.
     pub strategy: StrategyKind,
     /// The stored data.
-    pub thing: Thing,
+    pub artifact_id: ArtifactId,
 }
 
 impl Identity {
     /// Name of the record: `<kind>-<16 hex of SHA-256 of the identity>` (`docs/design.md` section 7).
     #[must_use]
     pub fn record_name(&self) -> String {
-        let (tag, place, key) = match &self.thing {
-            Thing::At(location) => ("at", location.place.as_str(), location.key.as_str()),
-            Thing::OfBackup(uid) => ("backup", "", uid.as_str()),
+        let (tag, place, key) = match &self.artifact_id {
+            ArtifactId::At(location) => ("at", location.place.as_str(), location.key.as_str()),
+            ArtifactId::BackupUid(uid) => ("backup", "", uid.as_str()),
         };
         let mut hasher = Sha256::new();
         for part in [
@@ -79,9 +79,9 @@ impl Identity {
     /// The storage location, if known.
     #[must_use]
     pub fn location(&self) -> Option<&Location> {
-        match &self.thing {
-            Thing::At(location) => Some(location),
-            Thing::OfBackup(_) => None,
+        match &self.artifact_id {
+            ArtifactId::At(location) => Some(location),
+            ArtifactId::BackupUid(_) => None,
         }
     }
 }
@@ -94,19 +94,20 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
     if let Some(location) = uri.and_then(parse_uri) {
         return Some(location);
     }
-    let note = |key: &str| {
+    let metadata = |key: &str| {
         driver_metadata
             .get(key)
             .map(String::as_str)
             .filter(|v| !v.is_empty())
     };
     // CNPG and Velero synthesize their URIs from these keys; the other drivers store a URI directly.
-    if let (Some(server), Some(backup)) = (note("cnpg.io/server-name"), note("cnpg.io/backup-name")) {
+    if let (Some(server), Some(backup)) = (metadata("cnpg.io/server-name"), metadata("cnpg.io/backup-name")) {
         return parse_uri(&format!("cnpg://{server}/{backup}"));
     }
-    if let (Some(namespace), Some(backup)) =
-        (note("velero.io/backup-namespace"), note("velero.io/backup-name"))
-    {
+    if let (Some(namespace), Some(backup)) = (
+        metadata("velero.io/backup-namespace"),
+        metadata("velero.io/backup-name"),
+    ) {
         return parse_uri(&format!("velero://{namespace}/{backup}"));
     }
     [
@@ -115,7 +116,7 @@ pub fn locate(uri: Option<&str>, driver_metadata: &BTreeMap<String, String>) -> 
         "apps.foundationdb.org/storage-uri",
     ]
     .into_iter()
-    .find_map(|key| note(key).and_then(parse_uri))
+    .find_map(|key| metadata(key).and_then(parse_uri))
 }
 
 /// Parses `scheme://place/key`. Any other non-empty string is a key at an unknown location.
@@ -154,9 +155,9 @@ pub fn of_backup(
     Identity {
         namespace: namespace.to_owned(),
         strategy: strategy.clone(),
-        thing: match locate(uri, driver_metadata) {
-            Some(location) => Thing::At(location),
-            None => Thing::OfBackup(uid.to_owned()),
+        artifact_id: match locate(uri, driver_metadata) {
+            Some(location) => ArtifactId::At(location),
+            None => ArtifactId::BackupUid(uid.to_owned()),
         },
     }
 }

@@ -4,10 +4,10 @@
 //! Changes update the indexes incrementally, and rebuilding from the records gives an equal ledger. The
 //! ledger must hold every record and have a single writer.
 
-use super::figures::Figures;
 use super::identity::{Location, StrategyKind};
 use super::record::{Application, BackupEntry, Record, RemoveReason, State};
-use super::words;
+use super::string_enum;
+use super::usage::Usage;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -38,9 +38,9 @@ impl Change {
 }
 
 type Name = Arc<str>;
-type Found = BTreeSet<Name>;
+type NameSet = BTreeSet<Name>;
 
-words! {
+string_enum! {
     /// The state of the ledger when a replica becomes leader.
     Start {
         /// A new installation. Backups deleted earlier are not counted.
@@ -54,8 +54,8 @@ words! {
 
 /// Compares the marker ConfigMap (`None` if absent) with the records found at startup.
 #[must_use]
-pub fn start(marker_says_records: Option<bool>, there_are_records: bool) -> Start {
-    match (marker_says_records, there_are_records) {
+pub fn start(had_records: Option<bool>, has_records: bool) -> Start {
+    match (had_records, has_records) {
         (_, true) | (Some(false), false) => Start::Resumed,
         (Some(true), false) => Start::Rebuilt,
         (None, false) => Start::First,
@@ -86,9 +86,9 @@ impl Estimate {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Namespace {
-    records: Found,
-    figures: Figures,
-    in_flight: Found,
+    records: NameSet,
+    usage: Usage,
+    in_flight: NameSet,
     /// Known sizes, sorted to find the largest.
     sizes: BTreeSet<(i64, Name)>,
     /// Known sizes of each application, by when they were attributed.
@@ -100,50 +100,50 @@ struct Namespace {
 pub struct Ledger {
     records: BTreeMap<Name, Arc<Record>>,
     namespaces: BTreeMap<String, Namespace>,
-    by_backup: HashMap<String, Found>,
-    by_backup_name: HashMap<(String, String), Found>,
-    runs_by_job_name: HashMap<(String, String), Found>,
-    by_location: HashMap<(StrategyKind, Location), Found>,
+    by_backup: HashMap<String, NameSet>,
+    by_backup_name: HashMap<(String, String), NameSet>,
+    runs_by_job_name: HashMap<(String, String), NameSet>,
+    by_location: HashMap<(StrategyKind, Location), NameSet>,
     /// Records in a state that can time out.
-    timed: Found,
-    results: Results,
+    timed: NameSet,
+    recent_backups: RecentBackups,
 }
 
 /// Creation time of the newest recorded Backup of each name. Prevents charging a run again after its Backup
 /// is deleted. Kept in memory only; after a restart the BackupJob's age is used instead.
 #[derive(Debug, Clone, Default)]
-struct Results {
+struct RecentBackups {
     newest: HashMap<(String, String), Option<Timestamp>>,
     /// The entry count that triggers the next eviction.
-    look_at: usize,
+    evict_at: usize,
 }
 
 /// Ledger equality depends on the records only, not on this in-memory history.
-impl PartialEq for Results {
+impl PartialEq for RecentBackups {
     fn eq(&self, _: &Self) -> bool {
         true
     }
 }
 
-impl Eq for Results {}
+impl Eq for RecentBackups {}
 
-impl Results {
+impl RecentBackups {
     /// Longer than any run waits for its Backup.
-    const KEPT: SignedDuration = SignedDuration::from_hours(48);
+    const TTL: SignedDuration = SignedDuration::from_hours(48);
     /// No eviction happens below this entry count.
-    const FEW: usize = 10_000;
+    const MIN_EVICTION_SIZE: usize = 10_000;
 
-    fn note(&mut self, namespace: &str, backup: &BackupEntry) {
+    fn remember(&mut self, namespace: &str, backup: &BackupEntry) {
         let key = (namespace.to_owned(), backup.name.clone());
         let known = self.newest.entry(key).or_default();
         *known = (*known).max(backup.created_at);
-        if self.newest.len() > self.look_at.max(Self::FEW) {
+        if self.newest.len() > self.evict_at.max(Self::MIN_EVICTION_SIZE) {
             let last = self.newest.values().flatten().max().copied();
             self.newest.retain(|_, at| {
                 at.zip(last)
-                    .is_some_and(|(at, last)| last.duration_since(at) < Self::KEPT)
+                    .is_some_and(|(at, last)| last.duration_since(at) < Self::TTL)
             });
-            self.look_at = self.newest.len().saturating_mul(2);
+            self.evict_at = self.newest.len().saturating_mul(2);
         }
     }
 }
@@ -169,7 +169,7 @@ impl Ledger {
                 let name: Name = Arc::from(name);
                 let record = Arc::new((**record).clone());
                 for backup in record.backups.values() {
-                    self.results.note(record.namespace(), backup);
+                    self.recent_backups.remember(record.namespace(), backup);
                 }
                 self.index(&name, &record, true);
                 self.records.insert(name, record);
@@ -181,8 +181,8 @@ impl Ledger {
     fn index(&mut self, name: &Name, record: &Record, add: bool) {
         let namespace = record.namespace().to_owned();
         for (uid, backup) in &record.backups {
-            put(&mut self.by_backup, uid.clone(), name, add);
-            put(
+            update_index(&mut self.by_backup, uid.clone(), name, add);
+            update_index(
                 &mut self.by_backup_name,
                 (namespace.clone(), backup.name.clone()),
                 name,
@@ -193,10 +193,10 @@ impl Ledger {
             && let Some(location) = identity.location()
         {
             let key = (identity.strategy.clone(), location.clone());
-            put(&mut self.by_location, key, name, add);
+            update_index(&mut self.by_location, key, name, add);
         }
         if let (State::InFlight, Some(job)) = (record.state, &record.job) {
-            put(
+            update_index(
                 &mut self.runs_by_job_name,
                 (namespace.clone(), job.name.clone()),
                 name,
@@ -208,7 +208,7 @@ impl Ledger {
             State::Attributed | State::Retained | State::WrittenOff | State::Unknown => false,
         };
         if timed {
-            set(&mut self.timed, name, add);
+            update_set(&mut self.timed, name, add);
         }
         let known = self.namespaces.entry(namespace.clone()).or_default();
         known.change(name, record, add);
@@ -254,32 +254,32 @@ impl Ledger {
 
     /// The records of a namespace, sorted by name.
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
-        self.found(self.namespaces.get(namespace).map(|known| &known.records))
+        self.resolve(self.namespaces.get(namespace).map(|known| &known.records))
     }
 
     /// The usage of a namespace.
     #[must_use]
-    pub fn figures(&self, namespace: &str) -> Figures {
+    pub fn usage(&self, namespace: &str) -> Usage {
         self.namespaces
             .get(namespace)
-            .map(|known| known.figures)
+            .map(|known| known.usage)
             .unwrap_or_default()
     }
 
     /// The usage of a namespace, recomputed from its records.
     #[must_use]
-    pub fn recount(&self, namespace: &str) -> Figures {
-        Figures::count_all(self.records().filter(|record| record.namespace() == namespace))
+    pub fn recount(&self, namespace: &str) -> Usage {
+        Usage::count_all(self.records().filter(|record| record.namespace() == namespace))
     }
 
     /// The runs in progress in a namespace.
     pub fn in_flight<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
-        self.found(self.namespaces.get(namespace).map(|known| &known.in_flight))
+        self.resolve(self.namespaces.get(namespace).map(|known| &known.in_flight))
     }
 
     /// The records that a Backup references: exactly one, unless the operator crashed between two writes.
     pub fn of_backup<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Record> {
-        self.found(self.by_backup.get(uid))
+        self.resolve(self.by_backup.get(uid))
     }
 
     /// UIDs of all Backups that records refer to.
@@ -289,22 +289,28 @@ impl Ledger {
 
     /// The runs in progress whose BackupJob has this name.
     pub fn runs_named<'a>(&'a self, namespace: &str, job: &str) -> impl Iterator<Item = &'a Record> {
-        self.found(self.runs_by_job_name.get(&(namespace.to_owned(), job.to_owned())))
+        self.resolve(self.runs_by_job_name.get(&(namespace.to_owned(), job.to_owned())))
     }
 
     /// Whether this run's Backup is or was recorded: a Backup with the job's name that is not older than the
     /// job.
     #[must_use]
-    pub fn has_result_of(&self, namespace: &str, job: &str, created_at: Option<Timestamp>) -> bool {
+    pub fn has_backup_for(&self, namespace: &str, job: &str, created_at: Option<Timestamp>) -> bool {
         // Assume a match if a timestamp is missing, to avoid charging one run twice permanently.
         let not_older =
             |backup: Option<Timestamp>| backup.zip(created_at).is_none_or(|(backup, job)| backup >= job);
         let key = (namespace.to_owned(), job.to_owned());
-        let records = self.found(self.by_backup_name.get(&key));
+        let records = self.resolve(self.by_backup_name.get(&key));
         let recorded = records
             .flat_map(|record| record.backups.values())
             .any(|backup| backup.name == job && not_older(backup.created_at));
-        recorded || self.results.newest.get(&key).copied().is_some_and(not_older)
+        recorded
+            || self
+                .recent_backups
+                .newest
+                .get(&key)
+                .copied()
+                .is_some_and(not_older)
     }
 
     /// The records at a storage location, in all namespaces.
@@ -313,12 +319,12 @@ impl Ledger {
         strategy: &StrategyKind,
         location: &Location,
     ) -> impl Iterator<Item = &'a Record> {
-        self.found(self.by_location.get(&(strategy.clone(), location.clone())))
+        self.resolve(self.by_location.get(&(strategy.clone(), location.clone())))
     }
 
     /// Records in a state that can time out.
     pub fn timed(&self) -> impl Iterator<Item = &Record> {
-        self.found(Some(&self.timed))
+        self.resolve(Some(&self.timed))
     }
 
     /// Estimates the size of an application's next backup.
@@ -338,7 +344,7 @@ impl Ledger {
         }
     }
 
-    fn found<'a>(&'a self, names: Option<&'a Found>) -> impl Iterator<Item = &'a Record> {
+    fn resolve<'a>(&'a self, names: Option<&'a NameSet>) -> impl Iterator<Item = &'a Record> {
         names
             .into_iter()
             .flatten()
@@ -348,14 +354,14 @@ impl Ledger {
 
 impl Namespace {
     fn change(&mut self, name: &Name, record: &Record, add: bool) {
-        set(&mut self.records, name, add);
+        update_set(&mut self.records, name, add);
         if add {
-            self.figures.add(record);
+            self.usage.add(record);
         } else {
-            self.figures.remove(record);
+            self.usage.remove(record);
         }
         if record.state == State::InFlight {
-            set(&mut self.in_flight, name, add);
+            update_set(&mut self.in_flight, name, add);
         }
         let Some(bytes) = record.size.bytes else {
             return;
@@ -379,7 +385,7 @@ impl Namespace {
     }
 }
 
-fn set(names: &mut Found, name: &Name, add: bool) {
+fn update_set(names: &mut NameSet, name: &Name, add: bool) {
     if add {
         names.insert(name.clone());
     } else {
@@ -387,7 +393,7 @@ fn set(names: &mut Found, name: &Name, add: bool) {
     }
 }
 
-fn put<K: std::hash::Hash + Eq>(index: &mut HashMap<K, Found>, key: K, name: &Name, add: bool) {
+fn update_index<K: std::hash::Hash + Eq>(index: &mut HashMap<K, NameSet>, key: K, name: &Name, add: bool) {
     if add {
         index.entry(key).or_default().insert(name.clone());
     } else if let Some(names) = index.get_mut(&key) {

@@ -5,21 +5,20 @@
 //! running backup. Deleting a Kubernetes object never lowers usage. Only a confirmed deletion, a smaller
 //! measurement or an administrator's write-off does.
 //!
-//! [`transitions`], [`runs`], [`driver`] and [`enumerate`] compute ledger changes. [`figures`] sums records,
-//! [`gate`] enforces limits, and [`publish`] computes ResourceQuota status.
+//! [`transitions`], [`runs`], [`driver`] and [`inventory`] compute ledger changes. [`usage`] sums records,
+//! [`admission`] enforces limits, and [`publish`] computes ResourceQuota status.
 //!
 //! The caller must persist each [`Change`] in order before applying it to the [`Ledger`]. After a crash, it
 //! rebuilds the ledger from the persisted records and reconciles every object again.
 
+pub mod admission;
 pub mod amount;
 pub mod capability;
 pub mod driver;
-pub mod enumerate;
-pub mod figures;
-pub mod gate;
 pub mod identity;
+pub mod inventory;
 pub mod ledger;
-pub mod pace;
+pub mod listing_schedule;
 pub mod publish;
 pub mod record;
 pub mod reservations;
@@ -27,16 +26,17 @@ pub mod runs;
 pub mod tenancy;
 pub mod transitions;
 pub mod unaccounted;
-pub mod watches;
+pub mod usage;
+pub mod watch_health;
 
-pub use capability::{Capabilities, DeclaredBy, Deletion, InForce};
-pub use figures::Figures;
-pub use identity::{Identity, Location, StrategyKind, Thing};
+pub use capability::{Capabilities, DeclaredBy, Deletion, EffectiveCapabilities};
+pub use identity::{ArtifactId, Identity, Location, StrategyKind};
 pub use ledger::{Change, Ledger};
 pub use record::{
     Application, BackupEntry, JobEntry, ListingEntry, Reason, Record, RemoveReason, Size, SizeSource, State,
     Subject, Times,
 };
+pub use usage::Usage;
 
 /// The ResourceQuota keys of the two backup limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,8 +48,8 @@ pub struct Dimensions<'a> {
 }
 
 /// Defines an enum whose variants each have a stable string form.
-macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident => $word:literal,)* }) => {
+macro_rules! string_enum {
+    ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident => $text:literal,)* }) => {
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum $name { $($(#[$vdoc])* $variant,)* }
@@ -61,15 +61,15 @@ macro_rules! words {
             /// The string used in records, events, metrics and documentation.
             #[must_use]
             pub fn as_str(self) -> &'static str {
-                match self { $(Self::$variant => $word,)* }
+                match self { $(Self::$variant => $text,)* }
             }
 
             /// The inverse of `as_str`.
             #[must_use]
-            pub fn parse(word: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|variant| variant.as_str() == word)
+            pub fn parse(text: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|variant| variant.as_str() == text)
             }
         }
     };
 }
-pub(crate) use words;
+pub(crate) use string_enum;

@@ -4,10 +4,10 @@
 //! changes. Scoped quotas are skipped. Each write carries all keys, because server-side apply removes omitted
 //! ones (`docs/design.md` 4.3).
 
-use super::amount::{LARGEST, bytes, clamp, same, things};
-use super::figures::Figures;
-use super::gate::Quota;
-use super::{Dimensions, words};
+use super::admission::Quota;
+use super::amount::{MAX_QUANTITY, bytes, clamp, count_text, same};
+use super::usage::Usage;
+use super::{Dimensions, string_enum};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Published {
     /// Usage of the namespace's own records.
-    pub own: Figures,
+    pub own: Usage,
     /// Usage inherited from deleted child namespaces.
-    pub stranded: Figures,
+    pub stranded: Usage,
     /// Stored bytes that match no record; reported but not charged. `None` if unknown.
     pub unaccounted: Option<i64>,
 }
@@ -25,7 +25,7 @@ pub struct Published {
 impl Published {
     /// The usage that counts against limits.
     #[must_use]
-    pub fn charged(&self) -> Figures {
+    pub fn charged(&self) -> Usage {
         self.own.plus(self.stranded)
     }
 
@@ -43,13 +43,13 @@ impl Published {
             "stranded": self.stranded.used_size(),
             "writtenOff": all.written_off(),
             "shared": all.shared(),
-            "clamped": all.used_size() > LARGEST,
+            "clamped": all.used_size() > MAX_QUANTITY,
         })
         .to_string()
     }
 }
 
-words! {
+string_enum! {
     /// Why a quota is written.
     WriteReason {
         /// A backup key is missing from `status.used`.
@@ -85,12 +85,12 @@ pub fn writes(
     published: &Published,
     before: Option<&Published>,
 ) -> Vec<Write> {
-    let due = values(dimensions, published);
+    let desired = values(dimensions, published);
     let before = before.map(|before| values(dimensions, before));
     let breakdown = published.breakdown();
     let mut all = Vec::new();
     for quota in quotas.iter().filter(|quota| !quota.scoped) {
-        let used: BTreeMap<String, String> = due
+        let used: BTreeMap<String, String> = desired
             .iter()
             .filter(|(key, _)| quota.hard.contains_key(*key))
             .map(|(key, value)| (key.clone(), value.clone()))
@@ -98,17 +98,17 @@ pub fn writes(
         let reason = used
             .iter()
             .filter_map(|(key, value)| {
-                let there = match quota.used.get(key) {
+                let current = match quota.used.get(key) {
                     None => return Some(WriteReason::Missing),
-                    Some(there) => there,
+                    Some(current) => current,
                 };
-                if same(there, value) {
+                if same(current, value) {
                     return None;
                 }
                 let ours = before
                     .as_ref()
                     .and_then(|before| before.get(key))
-                    .is_none_or(|before| same(before, there));
+                    .is_none_or(|before| same(before, current));
                 Some(if ours {
                     WriteReason::Changed
                 } else {
@@ -145,7 +145,7 @@ fn values(dimensions: Dimensions<'_>, published: &Published) -> BTreeMap<String,
     let all = published.charged();
     BTreeMap::from([
         (dimensions.size.to_owned(), bytes(all.published_size())),
-        (dimensions.count.to_owned(), things(clamp(all.used_count()))),
+        (dimensions.count.to_owned(), count_text(clamp(all.used_count()))),
     ])
 }
 
@@ -162,7 +162,7 @@ pub struct Warning {
     pub message: String,
 }
 
-words! {
+string_enum! {
     /// The ways in which a quota key can be misconfigured.
     WarningReason {
         /// With the `requests.` prefix, Kubernetes treats the key as a Pod resource.

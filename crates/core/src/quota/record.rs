@@ -4,14 +4,14 @@
 //! Sizes reported in a Backup's status are untrusted: they are bounded and can only raise the charge. Only a
 //! measurement of the storage can lower a size.
 
-use super::amount::LARGEST;
-use super::capability::InForce;
+use super::amount::MAX_QUANTITY;
+use super::capability::EffectiveCapabilities;
 use super::identity::{Identity, StrategyKind};
-use super::words;
+use super::string_enum;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-words! {
+string_enum! {
     /// The lifecycle state of a record.
     State {
         /// The backup is running. Admission counts it in addition to usage.
@@ -42,7 +42,7 @@ impl State {
     }
 }
 
-words! {
+string_enum! {
     /// Why a record is in its state.
     Reason {
         /// InFlight: the BackupJob was admitted and has no Backup yet.
@@ -89,7 +89,7 @@ words! {
 impl Reason {
     /// The text for the Artifact's `status.message`.
     #[must_use]
-    pub fn sentence(self) -> &'static str {
+    pub fn message(self) -> &'static str {
         match self {
             Self::Admitted => "the BackupJob was admitted and has not produced a Backup yet",
             Self::JobDeleted => "the BackupJob was deleted, but the backup driver may still be writing data",
@@ -154,7 +154,7 @@ impl Reason {
     }
 }
 
-words! {
+string_enum! {
     /// Why a record is deleted.
     RemoveReason {
         /// The run's Backup is recorded.
@@ -176,7 +176,7 @@ words! {
     }
 }
 
-words! {
+string_enum! {
     /// The origin of a recorded size.
     SizeSource {
         /// A Backup's status.
@@ -207,18 +207,19 @@ impl Size {
     /// Sanitizes a Backup's `sizeBytes`: absent, zero and negative mean unknown, and large values are
     /// clamped.
     #[must_use]
-    pub fn claim(raw: Option<i64>) -> Option<i64> {
-        raw.filter(|bytes| *bytes > 0).map(|bytes| bytes.min(LARGEST))
+    pub fn reported(raw: Option<i64>) -> Option<i64> {
+        raw.filter(|bytes| *bytes > 0)
+            .map(|bytes| bytes.min(MAX_QUANTITY))
     }
 
     /// Applies a newly reported size, which can only increase the charge.
     #[must_use]
-    pub fn with_claim(self, claim: i64) -> Self {
-        if self.bytes.is_some_and(|bytes| claim <= bytes) {
+    pub fn with_reported(self, reported: i64) -> Self {
+        if self.bytes.is_some_and(|bytes| reported <= bytes) {
             return self;
         }
         Self {
-            bytes: Some(claim),
+            bytes: Some(reported),
             source: SizeSource::Claim,
         }
     }
@@ -227,7 +228,7 @@ impl Size {
     #[must_use]
     pub fn measured(bytes: i64) -> Self {
         Self {
-            bytes: Some(bytes.clamp(0, LARGEST)),
+            bytes: Some(bytes.clamp(0, MAX_QUANTITY)),
             source: SizeSource::Measured,
         }
     }
@@ -296,7 +297,7 @@ pub struct BackupEntry {
     pub created_at: Option<Timestamp>,
     /// The largest size this Backup has reported, in bytes. Only a larger report raises the charge, so an old
     /// report cannot undo a measurement.
-    pub claimed: Option<i64>,
+    pub reported: Option<i64>,
 }
 
 /// The BackupJob of a run.
@@ -358,7 +359,7 @@ pub struct Record {
     /// The charged size.
     pub size: Size,
     /// The driver's capabilities when the record was created.
-    pub in_force: InForce,
+    pub effective: EffectiveCapabilities,
     /// The Backups that reference the artifact, by UID.
     pub backups: BTreeMap<String, BackupEntry>,
     /// The application that was backed up.

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long an admitted job may stay unseen.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const RESERVATION_TTL: Duration = Duration::from_secs(90);
 /// The API server's request timeout: an admitted job is created within this time or never.
-pub const ARRIVES: Duration = Duration::from_secs(60);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An admitted BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,12 +65,16 @@ impl Reservations {
 
     /// Removes and returns expired reservations. `last_activity` is when the BackupJob watch last received
     /// data; a stalled watch does not prove that a job is absent.
-    pub fn expire(&mut self, now: Duration, told: Option<Duration>) -> Vec<Reservation> {
-        let is_proof = |at: Duration| told.is_some_and(|told| told >= at.saturating_add(ARRIVES));
+    pub fn expire(&mut self, now: Duration, last_activity: Option<Duration>) -> Vec<Reservation> {
+        let watch_caught_up = |at: Duration| {
+            last_activity.is_some_and(|last_activity| last_activity >= at.saturating_add(REQUEST_TIMEOUT))
+        };
         let old: Vec<String> = self
             .by_uid
             .values()
-            .filter(|reservation| now.saturating_sub(reservation.at) >= PATIENCE && is_proof(reservation.at))
+            .filter(|reservation| {
+                now.saturating_sub(reservation.at) >= RESERVATION_TTL && watch_caught_up(reservation.at)
+            })
             .map(|reservation| reservation.uid.clone())
             .collect();
         old.iter().filter_map(|uid| self.remove(uid)).collect()
@@ -110,26 +114,26 @@ mod tests {
 
     #[test]
     fn reservation_does_not_expire_while_watch_is_stalled() {
-        let mut desk = Reservations::default();
-        desk.reserve(Reservation {
+        let mut reservations = Reservations::default();
+        reservations.reserve(Reservation {
             uid: "u".to_owned(),
             namespace: "a".to_owned(),
             application: Application::default(),
             at: at(100),
         });
         assert!(
-            desk.expire(at(5_000), None).is_empty(),
+            reservations.expire(at(5_000), None).is_empty(),
             "the watch never received data"
         );
         assert!(
-            desk.expire(at(5_000), Some(at(159))).is_empty(),
+            reservations.expire(at(5_000), Some(at(159))).is_empty(),
             "the job may have been created after the watch stalled"
         );
         assert!(
-            desk.expire(at(189), Some(at(189))).is_empty(),
+            reservations.expire(at(189), Some(at(189))).is_empty(),
             "the reservation has not timed out"
         );
-        assert_eq!(desk.expire(at(190), Some(at(160))).len(), 1);
-        assert!(desk.is_empty());
+        assert_eq!(reservations.expire(at(190), Some(at(160))).len(), 1);
+        assert!(reservations.is_empty());
     }
 }

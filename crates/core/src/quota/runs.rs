@@ -9,15 +9,15 @@
 //! A Backup has its BackupJob's name and is created before the job succeeds, but the two watches may deliver
 //! them in either order (`docs/design.md` 4.1).
 
-use super::capability::{IdentityKind, InForce, built_in};
-use super::identity::{Identity, StrategyKind, Thing};
+use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
+use super::identity::{ArtifactId, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
 /// The deadline of a run whose driver has none.
-pub const RUN_LIMIT: SignedDuration = SignedDuration::from_hours(24);
+pub const DEFAULT_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
 
 /// Phase of a BackupJob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -40,7 +40,7 @@ pub enum Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum DriverRun {
     /// No driver object was observed.
-    NotKnown,
+    Unobserved,
     /// The driver is still running.
     Running,
     /// The driver finished and wrote data.
@@ -53,12 +53,12 @@ pub enum DriverRun {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ResultLookup {
     /// Not looked up; the watch may still deliver the Backup.
-    NotLooked,
+    NotChecked,
     /// An uncached read found no matching Backup.
     Absent,
     /// Absent, and the job was created after tracking began, so it must be charged even if it was never
     /// recorded.
-    AbsentOfNewJob,
+    AbsentForNewJob,
 }
 
 /// The observed state of a BackupJob and its run.
@@ -73,7 +73,7 @@ pub struct RunFact {
     /// The strategy that its BackupClass names, if that could be resolved.
     pub strategy: Option<StrategyKind>,
     /// The driver's capabilities.
-    pub in_force: InForce,
+    pub effective: EffectiveCapabilities,
     /// The application being backed up.
     pub application: Application,
     /// `status.phase`.
@@ -88,15 +88,15 @@ pub struct RunFact {
 
 /// Cozystack's strategy API group, to which the built-in driver table applies.
 #[derive(Debug, Clone, Copy)]
-pub struct Platform<'a>(pub &'a str);
+pub struct StrategyGroup<'a>(pub &'a str);
 
 /// Computes the ledger changes for an observed BackupJob. Idempotent.
 #[must_use]
-pub fn run_seen(platform: Platform<'_>, ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> {
+pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: Timestamp) -> Vec<Change> {
     let recorded = ledger
         .get(&fact.job.uid)
         .filter(|record| record.state == State::InFlight);
-    if ledger.has_result_of(&fact.namespace, &fact.job.name, fact.job.created_at) {
+    if ledger.has_backup_for(&fact.namespace, &fact.job.name, fact.job.created_at) {
         return recorded
             .map(|run| remove(run, RemoveReason::Recorded))
             .into_iter()
@@ -106,11 +106,13 @@ pub fn run_seen(platform: Platform<'_>, ledger: &Ledger, fact: &RunFact, now: Ti
     if fact.phase == Phase::Succeeded {
         return match (recorded, fact.result) {
             // The Backup watch may lag behind the BackupJob watch.
-            (_, ResultLookup::NotLooked) => Vec::new(),
-            (Some(run), ResultLookup::Absent | ResultLookup::AbsentOfNewJob) => {
-                left_behind(ledger, run, Some(run), Wrote::Something, now)
+            (_, ResultLookup::NotChecked) => Vec::new(),
+            (Some(run), ResultLookup::Absent | ResultLookup::AbsentForNewJob) => {
+                charge_without_backup(ledger, run, Some(run), RunData::MayOverwrite, now)
             }
-            (None, ResultLookup::AbsentOfNewJob) => left_behind(ledger, &seen, None, Wrote::Something, now),
+            (None, ResultLookup::AbsentForNewJob) => {
+                charge_without_backup(ledger, &seen, None, RunData::MayOverwrite, now)
+            }
             // The Backup was deleted before tracking began.
             (None, ResultLookup::Absent) => Vec::new(),
         };
@@ -118,12 +120,12 @@ pub fn run_seen(platform: Platform<'_>, ledger: &Ledger, fact: &RunFact, now: Ti
     let ended = match (fact.phase, fact.driver) {
         (_, DriverRun::Completed) => {
             return recorded
-                .map(|run| left_behind(ledger, run, Some(run), Wrote::ItsOwn, now))
+                .map(|run| charge_without_backup(ledger, run, Some(run), RunData::Separate, now))
                 .unwrap_or_default();
         }
         (_, DriverRun::Failed) => Some(RemoveReason::RunOver),
-        (Phase::Failed, DriverRun::NotKnown) => Some(RemoveReason::RunFailed),
-        (_, DriverRun::NotKnown | DriverRun::Running) => limit_passed(platform, &seen, now),
+        (Phase::Failed, DriverRun::Unobserved) => Some(RemoveReason::RunFailed),
+        (_, DriverRun::Unobserved | DriverRun::Running) => deadline_passed(group, &seen, now),
     };
     match (recorded, ended) {
         (Some(run), Some(reason)) => vec![remove(run, reason)],
@@ -152,7 +154,7 @@ fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
         state: State::InFlight,
         reason: Reason::Admitted,
         size: Size::UNKNOWN,
-        in_force: fact.in_force,
+        effective: fact.effective,
         backups: BTreeMap::new(),
         application: fact.application.clone(),
         job: Some(fact.job.clone()),
@@ -169,22 +171,22 @@ fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
 
 /// Whether a run without a Backup is known to have written separate data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wrote {
+enum RunData {
     /// The driver has an object for this run's data.
-    ItsOwn,
+    Separate,
     /// Unknown: a driver that reuses one key may have overwritten data that is already charged.
-    Something,
+    MayOverwrite,
 }
 
 /// Charges a run that may have written data but has no Backup, and removes its in-flight record `recorded`.
-fn left_behind(
+fn charge_without_backup(
     ledger: &Ledger,
     run: &Record,
     recorded: Option<&Record>,
-    wrote: Wrote,
+    data: RunData,
     now: Timestamp,
 ) -> Vec<Change> {
-    let Some(left) = what_is_left(ledger, run, wrote, now) else {
+    let Some(retained) = retained_record(ledger, run, data, now) else {
         let reason = match run.subject.strategy() {
             Some(_) => RemoveReason::Replaced,
             None => RemoveReason::RunOver,
@@ -192,31 +194,33 @@ fn left_behind(
         return recorded.map(|run| remove(run, reason)).into_iter().collect();
     };
     let mut changes = Vec::new();
-    if ledger.get(&left.name).is_none() {
-        changes.push(Change::Write(Box::new(left)));
+    if ledger.get(&retained.name).is_none() {
+        changes.push(Change::Write(Box::new(retained)));
     }
     changes.extend(recorded.map(|run| remove(run, RemoveReason::Replaced)));
     changes
 }
 
 /// The retained record for such a run; `None` if its driver is unknown or it overwrote charged data.
-fn what_is_left(ledger: &Ledger, run: &Record, wrote: Wrote, now: Timestamp) -> Option<Record> {
+fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp) -> Option<Record> {
     let strategy = run.subject.strategy().cloned()?;
-    let over_another = match (run.in_force.capabilities.identity, wrote) {
-        (IdentityKind::Shared, Wrote::Something) => ledger.of_namespace(run.namespace()).any(|other| {
+    let overwrote_charged = match (run.effective.capabilities.identity, data) {
+        (IdentityKind::Shared, RunData::MayOverwrite) => ledger.of_namespace(run.namespace()).any(|other| {
             other.state.is_charged()
                 && other.application == run.application
                 && other.subject.strategy() == Some(&strategy)
         }),
-        (IdentityKind::Shared, Wrote::ItsOwn) | (IdentityKind::Unique | IdentityKind::Unknown, _) => false,
+        (IdentityKind::Shared, RunData::Separate) | (IdentityKind::Unique | IdentityKind::Unknown, _) => {
+            false
+        }
     };
-    if over_another {
+    if overwrote_charged {
         return None;
     }
     let identity = Identity {
         namespace: run.namespace().to_owned(),
         strategy,
-        thing: Thing::OfBackup(run.name.clone()),
+        artifact_id: ArtifactId::BackupUid(run.name.clone()),
     };
     Some(Record {
         name: identity.record_name(),
@@ -233,11 +237,11 @@ fn what_is_left(ledger: &Ledger, run: &Record, wrote: Wrote, now: Timestamp) -> 
 /// Handles a deleted BackupJob. The run keeps counting unless it was a pod owned by the job. `begun` is the
 /// job's last observed `status.startedAt`.
 #[must_use]
-pub fn run_gone(
-    platform: Platform<'_>,
+pub fn job_deleted(
+    group: StrategyGroup<'_>,
     ledger: &Ledger,
     job_uid: &str,
-    begun: Option<Timestamp>,
+    last_started_at: Option<Timestamp>,
     now: Timestamp,
 ) -> Option<Change> {
     let run = ledger
@@ -246,7 +250,7 @@ pub fn run_gone(
     let dies = run
         .subject
         .strategy()
-        .and_then(|kind| built_in(platform.0, &kind.group, &kind.kind))
+        .and_then(|kind| built_in(group.0, &kind.group, &kind.kind))
         .is_some_and(|row| row.dies_with_job);
     if dies {
         return Some(remove(run, RemoveReason::DiedWithJob));
@@ -255,7 +259,7 @@ pub fn run_gone(
         Change::Write(Box::new(Record {
             times: Times {
                 deleted_at: Some(now),
-                started_at: run.times.started_at.or(begun),
+                started_at: run.times.started_at.or(last_started_at),
                 ..run.times
             },
             ..run.moved(State::InFlight, Reason::JobDeleted)
@@ -274,7 +278,7 @@ pub enum RunEnd {
 
 /// Handles the end of a run whose BackupJob was deleted.
 #[must_use]
-pub fn run_over(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp) -> Vec<Change> {
+pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp) -> Vec<Change> {
     let in_flight = |record: &&Record| record.state == State::InFlight;
     let Some(run) = ledger.get(job_uid).filter(in_flight) else {
         return Vec::new();
@@ -282,20 +286,20 @@ pub fn run_over(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp) -> 
     let has_result = run
         .job
         .as_ref()
-        .is_some_and(|job| ledger.has_result_of(run.namespace(), &job.name, job.created_at));
+        .is_some_and(|job| ledger.has_backup_for(run.namespace(), &job.name, job.created_at));
     match end {
         RunEnd::Completed if has_result => vec![remove(run, RemoveReason::Recorded)],
-        RunEnd::Completed => left_behind(ledger, run, Some(run), Wrote::ItsOwn, now),
+        RunEnd::Completed => charge_without_backup(ledger, run, Some(run), RunData::Separate, now),
         RunEnd::Failed => vec![remove(run, RemoveReason::RunOver)],
     }
 }
 
 /// UIDs of recorded runs whose BackupJob is missing from a complete list.
 #[must_use]
-pub fn runs_gone_since(ledger: &Ledger, is_there: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn missing_jobs(ledger: &Ledger, exists: impl Fn(&str) -> bool) -> Vec<String> {
     ledger
         .timed()
-        .filter(|record| record.state == State::InFlight && !is_there(&record.name))
+        .filter(|record| record.state == State::InFlight && !exists(&record.name))
         .map(|record| record.name.clone())
         .collect()
 }
@@ -303,14 +307,14 @@ pub fn runs_gone_since(ledger: &Ledger, is_there: impl Fn(&str) -> bool) -> Vec<
 /// Ends a run that is past its deadline. A run deleted midway may have succeeded unobserved, so it is
 /// charged.
 #[must_use]
-pub fn overdue(platform: Platform<'_>, ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
-    let Some(reason) = limit_passed(platform, run, now) else {
+pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, run: &Record, now: Timestamp) -> Vec<Change> {
+    let Some(reason) = deadline_passed(group, run, now) else {
         return Vec::new();
     };
     let unseen = run.reason == Reason::JobDeleted && run.times.started_at.is_some();
-    match what_is_left(ledger, run, Wrote::Something, now).filter(|_| unseen) {
-        Some(left) => vec![
-            Change::Write(Box::new(left)),
+    match retained_record(ledger, run, RunData::MayOverwrite, now).filter(|_| unseen) {
+        Some(retained) => vec![
+            Change::Write(Box::new(retained)),
             remove(run, RemoveReason::DeadlinePassed),
         ],
         None => vec![remove(run, reason)],
@@ -319,13 +323,13 @@ pub fn overdue(platform: Platform<'_>, ledger: &Ledger, run: &Record, now: Times
 
 /// The time at which a run stops counting, and the reason.
 #[must_use]
-pub fn limit(platform: Platform<'_>, run: &Record) -> Option<(Timestamp, RemoveReason)> {
+pub fn limit(group: StrategyGroup<'_>, run: &Record) -> Option<(Timestamp, RemoveReason)> {
     let driver = run
         .subject
         .strategy()
-        .and_then(|kind| built_in(platform.0, &kind.group, &kind.kind))
+        .and_then(|kind| built_in(group.0, &kind.group, &kind.kind))
         .and_then(|row| row.deadline_seconds)
-        .map_or(RUN_LIMIT, SignedDuration::from_secs);
+        .map_or(DEFAULT_DEADLINE, SignedDuration::from_secs);
     let since = |at: Timestamp, limit: SignedDuration| at.checked_add(limit).unwrap_or(Timestamp::MAX);
     match (run.times.started_at, run.reason, run.times.deleted_at) {
         (Some(started), _, _) => Some((since(started, driver), RemoveReason::DeadlinePassed)),
@@ -335,13 +339,13 @@ pub fn limit(platform: Platform<'_>, run: &Record) -> Option<(Timestamp, RemoveR
         }
         (None, _, _) => {
             let admitted = run.times.admitted_at.or(run.times.recorded_at)?;
-            Some((since(admitted, RUN_LIMIT), RemoveReason::NeverTakenUp))
+            Some((since(admitted, DEFAULT_DEADLINE), RemoveReason::NeverTakenUp))
         }
     }
 }
 
-fn limit_passed(platform: Platform<'_>, run: &Record, now: Timestamp) -> Option<RemoveReason> {
-    limit(platform, run)
+fn deadline_passed(group: StrategyGroup<'_>, run: &Record, now: Timestamp) -> Option<RemoveReason> {
+    limit(group, run)
         .filter(|(at, _)| *at <= now)
         .map(|(_, reason)| reason)
 }

@@ -4,8 +4,8 @@
 //! Cozystack encodes the hierarchy in names: `tenant-a-b` is a child of `tenant-a`, which is a child of
 //! `tenant-root`. Usage without an existing ancestor is reported as stranded.
 
-use super::figures::Figures;
 use super::ledger::Ledger;
+use super::usage::Usage;
 use std::collections::{BTreeMap, BTreeSet};
 
 const PREFIX: &str = "tenant-";
@@ -13,7 +13,7 @@ const ROOT: &str = "tenant-root";
 
 /// The nearest ancestor of a tenant namespace that is in `live`.
 #[must_use]
-pub fn nearest_living_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>) -> Option<&'a str> {
+pub fn nearest_existing_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>) -> Option<&'a str> {
     let mut rest = namespace.strip_prefix(PREFIX)?;
     if rest.is_empty() || namespace == ROOT {
         return None;
@@ -32,9 +32,9 @@ pub fn nearest_living_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>) 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Stranded {
     /// Inherited usage, by the ancestor that is charged.
-    pub by_heir: BTreeMap<String, Figures>,
+    pub inherited: BTreeMap<String, Usage>,
     /// Usage that no namespace inherits, by deleted namespace.
-    pub without_heir: BTreeMap<String, Figures>,
+    pub uninherited: BTreeMap<String, Usage>,
 }
 
 /// Assigns the usage of namespaces that are not in `live` to their ancestors.
@@ -42,14 +42,14 @@ pub struct Stranded {
 pub fn stranded(ledger: &Ledger, live: &BTreeSet<String>) -> Stranded {
     let mut all = Stranded::default();
     for namespace in ledger.namespaces().filter(|namespace| !live.contains(*namespace)) {
-        let figures = ledger.figures(namespace);
-        match nearest_living_ancestor(namespace, live) {
-            Some(heir) => {
-                let sum = all.by_heir.entry(heir.to_owned()).or_default();
-                *sum = sum.plus(figures);
+        let usage = ledger.usage(namespace);
+        match nearest_existing_ancestor(namespace, live) {
+            Some(ancestor) => {
+                let sum = all.inherited.entry(ancestor.to_owned()).or_default();
+                *sum = sum.plus(usage);
             }
             None => {
-                all.without_heir.insert(namespace.to_owned(), figures);
+                all.uninherited.insert(namespace.to_owned(), usage);
             }
         }
     }

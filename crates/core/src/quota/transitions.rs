@@ -2,21 +2,21 @@
 //! change the storage charged to a namespace (`docs/design.md` 4.1).
 //!
 //! Transitions are idempotent and accept events in any order. A new record is written before the one it
-//! replaces is removed, and deleting a Backup never frees quota by itself. [`gone_since`] finds missed
+//! replaces is removed, and deleting a Backup never frees quota by itself. [`missing_backups`] finds missed
 //! deletions.
 
-use super::capability::{Capabilities, DeclaredBy, Deletion, InForce};
+use super::capability::{Capabilities, DeclaredBy, Deletion, EffectiveCapabilities};
 use super::identity::{self, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, BackupEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
-use super::runs::Platform;
+use super::runs::StrategyGroup;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
 /// How long a driver has to confirm a deletion before the record becomes Retained.
-pub const PURGE_PATIENCE: SignedDuration = SignedDuration::from_hours(24);
+pub const PURGE_TIMEOUT: SignedDuration = SignedDuration::from_hours(24);
 /// How long a released record is kept, so that it is not released twice.
-pub const REMEMBERED: SignedDuration = SignedDuration::from_hours(7 * 24);
+pub const RELEASED_TTL: SignedDuration = SignedDuration::from_hours(7 * 24);
 
 /// The observed state of a Backup. The phase is omitted because data may exist in any phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct BackupFact {
     /// The driver that wrote the data.
     pub strategy: StrategyKind,
     /// The driver's current capabilities.
-    pub in_force: InForce,
+    pub effective: EffectiveCapabilities,
     /// The application that was backed up.
     pub application: Application,
     /// `status.artifact.uri`.
@@ -60,7 +60,7 @@ impl BackupFact {
 
     /// Whether the reported size is negative, and therefore treated as unknown.
     #[must_use]
-    pub fn size_is_nonsense(&self) -> bool {
+    pub fn has_negative_size(&self) -> bool {
         self.size_bytes.is_some_and(|bytes| bytes < 0)
     }
 }
@@ -71,7 +71,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
     let identity = fact.identity();
     let name = identity.record_name();
     let mut changes = Vec::new();
-    if let Some(record) = seen_at(ledger, fact, identity, &name, now)
+    if let Some(record) = updated_record(ledger, fact, identity, &name, now)
         && ledger.get(&name) != Some(&record)
     {
         changes.push(Change::Write(Box::new(record)));
@@ -83,7 +83,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
         changes.push(Change::Write(Box::new(without_backup(
             old,
             &fact.uid,
-            Left::Moved,
+            BackupRemoval::Moved,
             now,
         ))));
     }
@@ -100,7 +100,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
 }
 
 /// The artifact's record updated with this Backup; `None` if it must not change.
-fn seen_at(
+fn updated_record(
     ledger: &Ledger,
     fact: &BackupFact,
     identity: Identity,
@@ -108,11 +108,11 @@ fn seen_at(
     now: Timestamp,
 ) -> Option<Record> {
     let Some(record) = ledger.get(name) else {
-        return Some(first_seen(fact, identity, name, now));
+        return Some(new_record(fact, identity, name, now));
     };
     let known = record.backups.contains_key(&fact.uid);
     let before = record.backups.get(&fact.uid);
-    let size = with_claim(record.size, before, fact);
+    let size = with_reported(record.size, before, fact);
     let renewed = match record.state {
         State::Unknown | State::InFlight => return None,
         State::Attributed => Record {
@@ -137,21 +137,21 @@ fn seen_at(
             if let Some(before) = before {
                 // Record the reported size without charging it. Otherwise a later Backup of this artifact
                 // could be charged that size, depending on event order.
-                let noted = entry(Some(before), fact);
-                return (noted != *before).then(|| {
+                let updated = entry(Some(before), fact);
+                return (updated != *before).then(|| {
                     let mut record = record.clone();
-                    record.backups.insert(fact.uid.clone(), noted);
+                    record.backups.insert(fact.uid.clone(), updated);
                     record
                 });
             }
             if listed_since {
                 // Keep the reference, so that the record is not garbage collected while the Backup exists.
-                let mut noted = record.clone();
-                noted.backups.insert(fact.uid.clone(), entry(None, fact));
-                return Some(noted);
+                let mut updated = record.clone();
+                updated.backups.insert(fact.uid.clone(), entry(None, fact));
+                return Some(updated);
             }
             Record {
-                size: with_claim(Size::UNKNOWN, None, fact),
+                size: with_reported(Size::UNKNOWN, None, fact),
                 written_off_by: None,
                 times: Times {
                     attributed_at: Some(now),
@@ -165,24 +165,24 @@ fn seen_at(
     };
     let mut renewed = Record {
         namespace_uid: fact.namespace_uid.clone().or(renewed.namespace_uid),
-        in_force: written(renewed.in_force, fact.in_force),
+        effective: written(renewed.effective, fact.effective),
         ..renewed
     };
     if !known {
         // Earlier listings saw the data of a previous run.
         renewed.listing = None;
         renewed.times.last_backup_at = Some(now);
-        renewed.in_force = more_careful(renewed.in_force, fact.in_force);
+        renewed.effective = more_conservative(renewed.effective, fact.effective);
     }
     renewed.backups.insert(fact.uid.clone(), entry(before, fact));
     Some(renewed)
 }
 
 /// Applies the Backup's reported size if it exceeds the Backup's earlier reports.
-fn with_claim(size: Size, before: Option<&BackupEntry>, fact: &BackupFact) -> Size {
-    let claimed = before.and_then(|entry| entry.claimed);
-    match Size::claim(fact.size_bytes) {
-        Some(claim) if claimed.is_none_or(|before| claim > before) => size.with_claim(claim),
+fn with_reported(size: Size, before: Option<&BackupEntry>, fact: &BackupFact) -> Size {
+    let reported = before.and_then(|entry| entry.reported);
+    match Size::reported(fact.size_bytes) {
+        Some(bytes) if reported.is_none_or(|before| bytes > before) => size.with_reported(bytes),
         Some(_) | None => size,
     }
 }
@@ -191,20 +191,20 @@ fn entry(before: Option<&BackupEntry>, fact: &BackupFact) -> BackupEntry {
     BackupEntry {
         name: fact.name.clone(),
         created_at: Some(fact.created_at),
-        claimed: before
-            .and_then(|entry| entry.claimed)
-            .max(Size::claim(fact.size_bytes)),
+        reported: before
+            .and_then(|entry| entry.reported)
+            .max(Size::reported(fact.size_bytes)),
     }
 }
 
-fn first_seen(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp) -> Record {
+fn new_record(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp) -> Record {
     Record {
         name: name.to_owned(),
         subject: Subject::Artifact(identity),
         state: State::Attributed,
         reason: Reason::BackupSeen,
-        size: with_claim(Size::UNKNOWN, None, fact),
-        in_force: fact.in_force,
+        size: with_reported(Size::UNKNOWN, None, fact),
+        effective: fact.effective,
         backups: BTreeMap::from([(fact.uid.clone(), entry(None, fact))]),
         application: fact.application.clone(),
         job: None,
@@ -222,7 +222,7 @@ fn first_seen(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp)
 }
 
 /// Replaces the placeholder capabilities of a record whose status was never written.
-fn written(recorded: InForce, seen: InForce) -> InForce {
+fn written(recorded: EffectiveCapabilities, seen: EffectiveCapabilities) -> EffectiveCapabilities {
     match recorded.from {
         DeclaredBy::Unwritten => seen,
         DeclaredBy::BuiltIn | DeclaredBy::Annotation | DeclaredBy::Unknown => recorded,
@@ -230,8 +230,8 @@ fn written(recorded: InForce, seen: InForce) -> InForce {
 }
 
 /// When Backups share an artifact, the weaker deletion guarantee applies.
-fn more_careful(one: InForce, other: InForce) -> InForce {
-    fn proof(capabilities: Capabilities) -> u8 {
+fn more_conservative(current: EffectiveCapabilities, other: EffectiveCapabilities) -> EffectiveCapabilities {
+    fn strength(capabilities: Capabilities) -> u8 {
         match capabilities.deletion {
             Deletion::Unknown => 0,
             Deletion::None => 1,
@@ -240,10 +240,10 @@ fn more_careful(one: InForce, other: InForce) -> InForce {
             Deletion::Confirmed => 4,
         }
     }
-    if proof(other.capabilities) < proof(one.capabilities) {
+    if strength(other.capabilities) < strength(current.capabilities) {
         other
     } else {
-        one
+        current
     }
 }
 
@@ -289,7 +289,7 @@ fn flagged(record: &Record) -> Change {
 
 /// How a Backup stopped referencing an artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Left {
+pub enum BackupRemoval {
     /// The Backup was deleted.
     Deleted,
     /// The Backup was removed and its data kept deliberately.
@@ -300,15 +300,15 @@ pub enum Left {
 
 /// Computes the ledger changes for a deleted Backup.
 #[must_use]
-pub fn backup_gone(ledger: &Ledger, uid: &str, left: Left, now: Timestamp) -> Vec<Change> {
+pub fn backup_deleted(ledger: &Ledger, uid: &str, removal: BackupRemoval, now: Timestamp) -> Vec<Change> {
     ledger
         .of_backup(uid)
         .filter(|record| record.state != State::Unknown)
-        .map(|record| Change::Write(Box::new(without_backup(record, uid, left, now))))
+        .map(|record| Change::Write(Box::new(without_backup(record, uid, removal, now))))
         .collect()
 }
 
-fn without_backup(record: &Record, uid: &str, left: Left, now: Timestamp) -> Record {
+fn without_backup(record: &Record, uid: &str, removal: BackupRemoval, now: Timestamp) -> Record {
     let mut rest = record.clone();
     rest.backups.remove(uid);
     if !rest.backups.is_empty() {
@@ -316,7 +316,7 @@ fn without_backup(record: &Record, uid: &str, left: Left, now: Timestamp) -> Rec
     }
     match record.state {
         State::Attributed => {
-            let (state, reason) = after_last(record.in_force.capabilities.deletion, left);
+            let (state, reason) = state_after_last_backup(record.effective.capabilities.deletion, removal);
             rest.times.deleted_at = Some(now);
             rest.moved(state, reason)
         }
@@ -331,25 +331,25 @@ fn without_backup(record: &Record, uid: &str, left: Left, now: Timestamp) -> Rec
 
 /// The state of an artifact after its last Backup is removed.
 #[must_use]
-pub fn after_last(deletion: Deletion, left: Left) -> (State, Reason) {
-    match (left, deletion) {
-        (Left::Kept, _) => (State::Retained, Reason::KeptOnPurpose),
-        (Left::Moved, _) => (State::Retained, Reason::BackupMoved),
-        (Left::Deleted, Deletion::Confirmed) => (State::PendingPurge, Reason::AwaitingReadBack),
-        (Left::Deleted, Deletion::Requested) => (State::PendingPurge, Reason::DeletionRequested),
-        (Left::Deleted, Deletion::None) => (State::Retained, Reason::NotPurged),
-        (Left::Deleted, Deletion::RecordOnly) => (State::Retained, Reason::RecordOnlyDeleted),
-        (Left::Deleted, Deletion::Unknown) => (State::Retained, Reason::CapabilityUnknown),
+pub fn state_after_last_backup(deletion: Deletion, removal: BackupRemoval) -> (State, Reason) {
+    match (removal, deletion) {
+        (BackupRemoval::Kept, _) => (State::Retained, Reason::KeptOnPurpose),
+        (BackupRemoval::Moved, _) => (State::Retained, Reason::BackupMoved),
+        (BackupRemoval::Deleted, Deletion::Confirmed) => (State::PendingPurge, Reason::AwaitingReadBack),
+        (BackupRemoval::Deleted, Deletion::Requested) => (State::PendingPurge, Reason::DeletionRequested),
+        (BackupRemoval::Deleted, Deletion::None) => (State::Retained, Reason::NotPurged),
+        (BackupRemoval::Deleted, Deletion::RecordOnly) => (State::Retained, Reason::RecordOnlyDeleted),
+        (BackupRemoval::Deleted, Deletion::Unknown) => (State::Retained, Reason::CapabilityUnknown),
     }
 }
 
 /// UIDs of recorded Backups that no longer exist. `exists` must reflect a complete list started after the
 /// records were read.
 #[must_use]
-pub fn gone_since(ledger: &Ledger, is_there: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn missing_backups(ledger: &Ledger, exists: impl Fn(&str) -> bool) -> Vec<String> {
     let mut gone: Vec<String> = ledger
         .backup_uids()
-        .filter(|uid| !is_there(uid))
+        .filter(|uid| !exists(uid))
         .map(str::to_owned)
         .collect();
     gone.sort_unstable();
@@ -373,15 +373,15 @@ pub enum Evidence {
 #[must_use]
 pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) -> Option<Change> {
     let record = ledger.get(name)?;
-    let asked = match (record.state, record.reason) {
+    let requested = match (record.state, record.reason) {
         (State::PendingPurge, _) | (State::Retained, Reason::PurgeFailed | Reason::PurgeUnproven) => true,
         (State::Retained | State::InFlight | State::Attributed, _)
         | (State::Released | State::WrittenOff | State::Unknown, _) => false,
     };
-    if !asked {
+    if !requested {
         return None;
     }
-    let proven = match (evidence, record.in_force.capabilities.deletion) {
+    let proven = match (evidence, record.effective.capabilities.deletion) {
         (Evidence::ReadBack, _) => Some(Reason::ReadBack),
         (Evidence::Succeeded | Evidence::DriverRecordGone, Deletion::Requested) => Some(Reason::PurgeProven),
         // A driver that declares `confirmed` must provide verification.
@@ -416,20 +416,20 @@ pub enum WriteOff {
     /// The record is already uncharged.
     Already(State),
     /// The record cannot be written off; holds the message for the user.
-    Refused(String),
+    Rejected(String),
 }
 
 /// Cancels the charge for a record on an administrator's request. Later listings do not charge it again.
 #[must_use]
-pub fn write_off(ledger: &Ledger, name: &str, who: &str, now: Timestamp) -> WriteOff {
+pub fn write_off(ledger: &Ledger, name: &str, user: &str, now: Timestamp) -> WriteOff {
     let Some(record) = ledger.get(name) else {
-        return WriteOff::Refused(format!(
+        return WriteOff::Rejected(format!(
             "Artifact {name} not found: check the name with `kubectl get artifacts`"
         ));
     };
     match record.state {
         State::PendingPurge | State::Retained => WriteOff::Done(Change::Write(Box::new(Record {
-            written_off_by: Some(who.to_owned()),
+            written_off_by: Some(user.to_owned()),
             times: Times {
                 released_at: Some(now),
                 ..record.times
@@ -437,13 +437,13 @@ pub fn write_off(ledger: &Ledger, name: &str, who: &str, now: Timestamp) -> Writ
             ..record.moved(State::WrittenOff, Reason::WrittenOff)
         }))),
         State::Released | State::WrittenOff => WriteOff::Already(record.state),
-        State::Attributed => WriteOff::Refused(format!(
+        State::Attributed => WriteOff::Rejected(format!(
             "Artifact {name} is still referenced by a Backup: delete the Backup first"
         )),
-        State::InFlight => WriteOff::Refused(format!(
+        State::InFlight => WriteOff::Rejected(format!(
             "Artifact {name} tracks a running backup: wait until the backup finishes"
         )),
-        State::Unknown => WriteOff::Refused(format!(
+        State::Unknown => WriteOff::Rejected(format!(
             "Artifact {name} was written by a newer version of Holdfast: upgrade Holdfast"
         )),
     }
@@ -466,21 +466,21 @@ pub fn namespace_seen(ledger: &Ledger, namespace: &str, uid: &str) -> Vec<Change
 
 /// Applies timeouts to a record from [`Ledger::timed`]. For runs, see [`super::runs::overdue`].
 #[must_use]
-pub fn overdue(platform: Platform<'_>, ledger: &Ledger, record: &Record, now: Timestamp) -> Vec<Change> {
+pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, record: &Record, now: Timestamp) -> Vec<Change> {
     let passed = |since: Option<Timestamp>, limit: SignedDuration| {
         since.is_some_and(|since| now.duration_since(since) >= limit)
     };
     match record.state {
-        State::PendingPurge if passed(record.times.deleted_at, PURGE_PATIENCE) => vec![Change::Write(
+        State::PendingPurge if passed(record.times.deleted_at, PURGE_TIMEOUT) => vec![Change::Write(
             Box::new(record.moved(State::Retained, Reason::PurgeUnproven)),
         )],
-        State::Released if record.backups.is_empty() && passed(record.times.released_at, REMEMBERED) => {
+        State::Released if record.backups.is_empty() && passed(record.times.released_at, RELEASED_TTL) => {
             vec![Change::Remove {
                 name: record.name.clone(),
                 reason: RemoveReason::Forgotten,
             }]
         }
-        State::InFlight => super::runs::overdue(platform, ledger, record, now),
+        State::InFlight => super::runs::overdue(group, ledger, record, now),
         State::PendingPurge
         | State::Released
         | State::Attributed

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The unaccounted bytes reported by one store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Told {
+pub struct StoreReport {
     /// Bytes by namespace. Keys that do not match the layout are under the empty string.
     pub by_namespace: BTreeMap<String, i64>,
     /// Whether `by_namespace` is complete rather than truncated.
-    pub names_all: bool,
+    pub is_complete: bool,
 }
 
 /// Unaccounted bytes by namespace, summed over all stores.
@@ -24,11 +24,11 @@ pub struct Unaccounted {
 
 impl Unaccounted {
     /// Sums the reports of several stores.
-    pub fn of<'a>(stores: impl IntoIterator<Item = &'a Told>) -> Self {
+    pub fn of<'a>(stores: impl IntoIterator<Item = &'a StoreReport>) -> Self {
         let mut all = Self::default();
-        for told in stores {
+        for report in stores {
             // Keys that do not match the layout belong to no namespace.
-            let parts = told
+            let parts = report
                 .by_namespace
                 .iter()
                 .filter(|(namespace, _)| !namespace.is_empty());
@@ -36,10 +36,10 @@ impl Unaccounted {
                 let sum = all.sums.entry(namespace.clone()).or_default();
                 *sum = sum.saturating_add((*bytes).max(0));
             }
-            if !told.names_all {
-                let is_named = |namespace: &String| told.by_namespace.contains_key(namespace);
+            if !report.is_complete {
+                let is_named = |namespace: &String| report.by_namespace.contains_key(namespace);
                 all.named = Some(match all.named.take() {
-                    None => told.by_namespace.keys().cloned().collect(),
+                    None => report.by_namespace.keys().cloned().collect(),
                     Some(named) => named.into_iter().filter(is_named).collect(),
                 });
             }
@@ -70,22 +70,22 @@ impl Unaccounted {
 mod tests {
     use super::*;
 
-    fn told(parts: &[(&str, i64)], names_all: bool) -> Told {
-        Told {
+    fn report(parts: &[(&str, i64)], is_complete: bool) -> StoreReport {
+        StoreReport {
             by_namespace: parts
                 .iter()
                 .map(|(name, bytes)| ((*name).to_owned(), *bytes))
                 .collect(),
-            names_all,
+            is_complete,
         }
     }
 
     #[test]
     fn reports_are_summed_and_truncated_namespaces_are_unknown() {
-        let whole = told(&[("a", 1), ("", 9)], true);
-        let part = told(&[("a", 10), ("b", 20)], false);
-        let other = told(&[("b", 200), ("c", 300)], false);
-        let of = |stores: &[&Told], namespace: &str| {
+        let whole = report(&[("a", 1), ("", 9)], true);
+        let part = report(&[("a", 10), ("b", 20)], false);
+        let other = report(&[("b", 200), ("c", 300)], false);
+        let of = |stores: &[&StoreReport], namespace: &str| {
             Unaccounted::of(stores.iter().copied()).of_namespace(namespace)
         };
         assert_eq!(of(&[], "a"), Some(0), "no store: nothing");

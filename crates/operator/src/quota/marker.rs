@@ -5,7 +5,7 @@
 //! Existing Backups are recorded again, but the data of deleted Backups no longer counts against any quota.
 //! The ConfigMap is namespaced and Artifacts are cluster-scoped, so they are unlikely to be lost together.
 
-use super::Account;
+use super::QuotaContext;
 use crate::context::Error;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
@@ -20,19 +20,19 @@ const REBUILT_AT: &str = "ledgerRebuiltAt";
 
 /// Number of records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Counted {
+pub struct RecordCounts {
     /// Total number of records.
     pub records: u64,
     /// Records excluding running backups; `None` in markers written by an older version.
     pub artifacts: Option<u64>,
 }
 
-impl Counted {
+impl RecordCounts {
     /// The ledger's current counts.
     #[must_use]
-    pub fn of(account: &Account) -> Self {
+    pub fn of(ctx: &QuotaContext) -> Self {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        account.book.read(|ledger| Self {
+        ctx.ledger.read(|ledger| Self {
             records: number(ledger.len()),
             artifacts: Some(number(ledger.artifacts())),
         })
@@ -41,22 +41,22 @@ impl Counted {
     /// Whether the marker must be updated immediately: the ledger became empty or non-empty, or a legitimate
     /// removal could later be mistaken for a loss.
     #[must_use]
-    pub fn is_urgent(self, noted: Option<Self>) -> bool {
-        noted.is_none_or(|noted| {
-            (noted.records == 0) != (self.records == 0) || self.artifacts < noted.artifacts
+    pub fn is_urgent(self, stored: Option<Self>) -> bool {
+        stored.is_none_or(|stored| {
+            (stored.records == 0) != (self.records == 0) || self.artifacts < stored.artifacts
         })
     }
 }
 
 /// The result of comparing the marker with the ledger.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found {
+pub enum Integrity {
     /// No marker exists.
     FirstStart,
     /// No record is missing.
-    Known,
+    Intact,
     /// Some records are missing.
-    Fewer {
+    PartlyLost {
         /// Number of missing records.
         missing: u64,
     },
@@ -67,12 +67,12 @@ pub enum Found {
     },
 }
 
-fn judge(marker: Option<Counted>, now: Counted) -> Found {
+fn evaluate(marker: Option<RecordCounts>, now: RecordCounts) -> Integrity {
     let Some(before) = marker else {
-        return Found::FirstStart;
+        return Integrity::FirstStart;
     };
     if before.records > 0 && now.records == 0 {
-        return Found::Lost {
+        return Integrity::Lost {
             records: before.records,
         };
     }
@@ -81,85 +81,85 @@ fn judge(marker: Option<Counted>, now: Counted) -> Found {
         .unwrap_or(0)
         .saturating_sub(now.artifacts.unwrap_or(u64::MAX));
     if missing > 0 {
-        Found::Fewer { missing }
+        Integrity::PartlyLost { missing }
     } else {
-        Found::Known
+        Integrity::Intact
     }
 }
 
-fn api(account: &Account) -> Api<ConfigMap> {
-    Api::namespaced(account.client.clone(), &account.settings.namespace)
+fn api(ctx: &QuotaContext) -> Api<ConfigMap> {
+    Api::namespaced(ctx.client.clone(), &ctx.settings.namespace)
 }
 
 /// Compares the marker with the ledger and reports losses. Must succeed before any record is written.
-pub async fn compare(account: &Account) -> Result<Found, Error> {
-    let marker = api(account).get_opt(names::LEDGER_MARKER).await?;
-    let counted = marker.as_ref().map(|marker| {
-        let noted = |key: &str| marker.data.as_ref()?.get(key)?.parse().ok();
-        Counted {
-            records: noted(RECORDS).unwrap_or_default(),
-            artifacts: noted(ARTIFACTS),
+pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
+    let marker = api(ctx).get_opt(names::LEDGER_MARKER).await?;
+    let counts = marker.as_ref().map(|marker| {
+        let stored = |key: &str| marker.data.as_ref()?.get(key)?.parse().ok();
+        RecordCounts {
+            records: stored(RECORDS).unwrap_or_default(),
+            artifacts: stored(ARTIFACTS),
         }
     });
-    let now = Counted::of(account);
-    let found = judge(counted, now);
+    let now = RecordCounts::of(ctx);
+    let integrity = evaluate(counts, now);
     let uid = marker.and_then(|marker| marker.metadata.uid);
-    match found {
-        Found::FirstStart | Found::Known => {}
-        Found::Fewer { missing } => {
+    match integrity {
+        Integrity::FirstStart | Integrity::Intact => {}
+        Integrity::PartlyLost { missing } => {
             let note = format!(
                 "{missing} Artifact objects were deleted while Holdfast had no leader, so backup \
                  quota usage may be too low. Existing Backups are counted again, but data left by \
                  deleted Backups is not. Check the audit log for deletions of artifacts; routine \
                  cleanup just before the last leader stopped can also cause this warning"
             );
-            account.metrics.quota.missing(missing);
-            say(account, uid, "RecordsMissing", &note).await;
-            note_counted(account, now).await?;
+            ctx.metrics.quota.missing(missing);
+            report_loss(ctx, uid, "RecordsMissing", &note).await;
+            store_counts(ctx, now).await?;
         }
-        Found::Lost { records } => {
+        Integrity::Lost { records } => {
             let note = format!(
                 "All {records} Artifact objects were lost, so backup quota usage may be too low. \
                  Existing Backups are counted again, but data left by deleted Backups is not. Check \
                  the audit log for deletions of artifacts or their CRD"
             );
-            account.metrics.quota.rebuilt();
-            say(account, uid, "LedgerRebuilt", &note).await;
-            let at = account.clock.now().to_string();
-            write(account, json!({ RECORDS: "0", ARTIFACTS: "0", REBUILT_AT: at })).await?;
+            ctx.metrics.quota.rebuilt();
+            report_loss(ctx, uid, "LedgerRebuilt", &note).await;
+            let at = ctx.clock.now().to_string();
+            write(ctx, json!({ RECORDS: "0", ARTIFACTS: "0", REBUILT_AT: at })).await?;
         }
     }
-    Ok(found)
+    Ok(integrity)
 }
 
-async fn say(account: &Account, uid: Option<String>, reason: &str, note: &str) {
+async fn report_loss(ctx: &QuotaContext, uid: Option<String>, reason: &str, note: &str) {
     tracing::error!(reason, "{note}");
-    let about = ObjectReference {
+    let regarding = ObjectReference {
         api_version: Some("v1".to_owned()),
         kind: Some("ConfigMap".to_owned()),
         name: Some(names::LEDGER_MARKER.to_owned()),
-        namespace: Some(account.settings.namespace.clone()),
+        namespace: Some(ctx.settings.namespace.clone()),
         uid,
         ..ObjectReference::default()
     };
-    let _ = account
+    let _ = ctx
         .events
-        .publish(&about, EventType::Warning, reason, note, "CountRecords")
+        .publish(&regarding, EventType::Warning, reason, note, "CountRecords")
         .await;
 }
 
 /// Stores the record counts in the marker.
-pub async fn note_counted(account: &Account, counted: Counted) -> Result<(), Error> {
-    let artifacts = counted.artifacts.unwrap_or_default().to_string();
+pub async fn store_counts(ctx: &QuotaContext, counts: RecordCounts) -> Result<(), Error> {
+    let artifacts = counts.artifacts.unwrap_or_default().to_string();
     write(
-        account,
-        json!({ RECORDS: counted.records.to_string(), ARTIFACTS: artifacts }),
+        ctx,
+        json!({ RECORDS: counts.records.to_string(), ARTIFACTS: artifacts }),
     )
     .await
 }
 
-async fn write(account: &Account, data: serde_json::Value) -> Result<(), Error> {
-    account.leadership.guard()?;
+async fn write(ctx: &QuotaContext, data: serde_json::Value) -> Result<(), Error> {
+    ctx.leadership.guard()?;
     let patch = json!({
         "metadata": { "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } },
         "data": data,
@@ -168,7 +168,7 @@ async fn write(account: &Account, data: serde_json::Value) -> Result<(), Error> 
         field_manager: Some(names::FIELD_MANAGER.to_owned()),
         ..PatchParams::default()
     };
-    let written = api(account)
+    let written = api(ctx)
         .patch(names::LEDGER_MARKER, &params, &Patch::Merge(&patch))
         .await;
     match written {
@@ -177,7 +177,7 @@ async fn write(account: &Account, data: serde_json::Value) -> Result<(), Error> 
             let mut object = patch;
             object["metadata"]["name"] = json!(names::LEDGER_MARKER);
             let object: ConfigMap = serde_json::from_value(object).unwrap_or_default();
-            api(account)
+            api(ctx)
                 .create(&kube::api::PostParams::default(), &object)
                 .await?;
             Ok(())
@@ -190,8 +190,8 @@ async fn write(account: &Account, data: serde_json::Value) -> Result<(), Error> 
 mod tests {
     use super::*;
 
-    fn counted(records: u64, artifacts: u64) -> Counted {
-        Counted {
+    fn counts(records: u64, artifacts: u64) -> RecordCounts {
+        RecordCounts {
             records,
             artifacts: Some(artifacts),
         }
@@ -199,48 +199,48 @@ mod tests {
 
     #[test]
     fn only_non_empty_ledger_can_be_lost() {
-        assert_eq!(judge(None, counted(0, 0)), Found::FirstStart);
-        assert_eq!(judge(None, counted(5, 5)), Found::FirstStart);
-        assert_eq!(judge(Some(counted(0, 0)), counted(0, 0)), Found::Known);
+        assert_eq!(evaluate(None, counts(0, 0)), Integrity::FirstStart);
+        assert_eq!(evaluate(None, counts(5, 5)), Integrity::FirstStart);
+        assert_eq!(evaluate(Some(counts(0, 0)), counts(0, 0)), Integrity::Intact);
         assert_eq!(
-            judge(Some(counted(7, 7)), counted(0, 0)),
-            Found::Lost { records: 7 }
+            evaluate(Some(counts(7, 7)), counts(0, 0)),
+            Integrity::Lost { records: 7 }
         );
     }
 
     #[test]
     fn missing_artifacts_are_reported_but_finished_runs_are_not() {
         assert_eq!(
-            judge(Some(counted(7, 7)), counted(3, 3)),
-            Found::Fewer { missing: 4 }
+            evaluate(Some(counts(7, 7)), counts(3, 3)),
+            Integrity::PartlyLost { missing: 4 }
         );
         assert_eq!(
-            judge(Some(counted(7, 3)), counted(3, 3)),
-            Found::Known,
+            evaluate(Some(counts(7, 3)), counts(3, 3)),
+            Integrity::Intact,
             "four runs ended"
         );
-        assert_eq!(judge(Some(counted(3, 3)), counted(9, 5)), Found::Known);
+        assert_eq!(evaluate(Some(counts(3, 3)), counts(9, 5)), Integrity::Intact);
         assert_eq!(
-            judge(Some(counted(9, 3)), counted(9, 2)),
-            Found::Fewer { missing: 1 }
+            evaluate(Some(counts(9, 3)), counts(9, 2)),
+            Integrity::PartlyLost { missing: 1 }
         );
-        let older = Counted {
+        let older = RecordCounts {
             records: 7,
             artifacts: None,
         };
         assert_eq!(
-            judge(Some(older), counted(3, 3)),
-            Found::Known,
+            evaluate(Some(older), counts(3, 3)),
+            Integrity::Intact,
             "an older marker has no artifact count"
         );
     }
 
     #[test]
     fn legitimate_removal_updates_marker_immediately() {
-        assert!(counted(3, 3).is_urgent(None));
-        assert!(counted(3, 2).is_urgent(Some(counted(3, 3))));
-        assert!(counted(1, 0).is_urgent(Some(counted(0, 0))));
-        assert!(!counted(2, 3).is_urgent(Some(counted(3, 3))), "a run ended");
-        assert!(!counted(9, 9).is_urgent(Some(counted(3, 3))));
+        assert!(counts(3, 3).is_urgent(None));
+        assert!(counts(3, 2).is_urgent(Some(counts(3, 3))));
+        assert!(counts(1, 0).is_urgent(Some(counts(0, 0))));
+        assert!(!counts(2, 3).is_urgent(Some(counts(3, 3))), "a run ended");
+        assert!(!counts(9, 9).is_urgent(Some(counts(3, 3))));
     }
 }

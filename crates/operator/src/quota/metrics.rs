@@ -62,26 +62,26 @@ pub struct QuotaMetrics {
     stranded: PerNamespace,
     writes: Family<ByReason, Counter>,
     refused: Family<ByQuota, Gauge>,
-    misspelt: Family<ByQuotaAndReason, Gauge>,
+    misconfigured: Family<ByQuotaAndReason, Gauge>,
     transitions: Family<ByTransition, Counter>,
     removed: Family<ByReason, Counter>,
     records: Gauge,
-    behind: Gauge,
+    backlog: Gauge,
     complete: Gauge,
     rebuilt: Counter,
     missing: Counter,
     restored: Counter,
-    bad_declarations: Gauge,
-    answers: Family<ByReason, Counter>,
-    answer_seconds: AnswerSeconds,
+    invalid_capabilities: Gauge,
+    admissions: Family<ByReason, Counter>,
+    admission_seconds: AdmissionSeconds,
     reservations: Gauge,
 }
 
 /// The latency of the webhook handler.
 #[derive(Debug)]
-struct AnswerSeconds(Histogram);
+struct AdmissionSeconds(Histogram);
 
-impl Default for AnswerSeconds {
+impl Default for AdmissionSeconds {
     fn default() -> Self {
         Self(Histogram::new([
             0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.01, 0.1, 1.0,
@@ -175,7 +175,7 @@ impl QuotaMetrics {
         r.register(
             "cozystack_backup_quota_misspelt_keys",
             "Misconfigured backup keys in the ResourceQuota, by reason",
-            self.misspelt.clone(),
+            self.misconfigured.clone(),
         );
         r.register(
             "cozystack_backup_quota_transitions",
@@ -190,7 +190,7 @@ impl QuotaMetrics {
         r.register(
             "cozystack_backup_quota_ledger_behind",
             "Observed changes not yet written to Artifact objects",
-            self.behind.clone(),
+            self.backlog.clone(),
         );
         r.register(
             "cozystack_backup_quota_ledger_complete",
@@ -220,17 +220,17 @@ impl QuotaMetrics {
         r.register(
             "cozystack_backup_quota_bad_declarations",
             "Backup strategies with an invalid capabilities annotation",
-            self.bad_declarations.clone(),
+            self.invalid_capabilities.clone(),
         );
         r.register(
             "cozystack_backup_quota_admissions",
             "Decisions of the quota admission webhook, by reason",
-            self.answers.clone(),
+            self.admissions.clone(),
         );
         r.register(
             "cozystack_backup_quota_admission_seconds",
             "Time the quota admission webhook spent handling a request",
-            self.answer_seconds.0.clone(),
+            self.admission_seconds.0.clone(),
         );
         r.register(
             "cozystack_backup_quota_reservations",
@@ -240,19 +240,19 @@ impl QuotaMetrics {
     }
 
     /// Records an admission decision.
-    pub fn answered(&self, reason: &'static str, took: Duration) {
-        self.answers.get_or_create(&ByReason { reason }).inc();
-        self.answer_seconds.0.observe(took.as_secs_f64());
+    pub fn record_decision(&self, reason: &'static str, took: Duration) {
+        self.admissions.get_or_create(&ByReason { reason }).inc();
+        self.admission_seconds.0.observe(took.as_secs_f64());
     }
 
     /// Sets the number of reservations.
     pub fn reserved(&self, reservations: usize) {
-        self.reservations.set(figure(reservations));
+        self.reservations.set(gauge_value(reservations));
     }
 
     /// Sets a namespace's usage and limit gauges.
-    pub fn figures(&self, namespace: &str, published: &Published, limits: Limits) {
-        let at = ByNamespace {
+    pub fn usage(&self, namespace: &str, published: &Published, limits: Limits) {
+        let labels = ByNamespace {
             namespace: namespace.to_owned(),
         };
         let all = published.charged();
@@ -266,7 +266,7 @@ impl QuotaMetrics {
             (&self.unreported, all.unreported()),
             (&self.in_flight, all.in_flight()),
         ] {
-            family.get_or_create(&at).set(value);
+            family.get_or_create(&labels).set(value);
         }
         for (family, known) in [
             (&self.unaccounted, published.unaccounted),
@@ -274,19 +274,19 @@ impl QuotaMetrics {
             (&self.limit_count, limits.count),
         ] {
             match known {
-                Some(known) => _ = family.get_or_create(&at).set(known),
-                None => _ = family.remove(&at),
+                Some(known) => _ = family.get_or_create(&labels).set(known),
+                None => _ = family.remove(&labels),
             }
         }
     }
 
     /// Removes a namespace's gauges.
     pub fn forget(&self, namespace: &str) {
-        let at = ByNamespace {
+        let labels = ByNamespace {
             namespace: namespace.to_owned(),
         };
         for family in self.per_namespace() {
-            family.remove(&at);
+            family.remove(&labels);
         }
     }
 
@@ -309,12 +309,12 @@ impl QuotaMetrics {
 
     /// Sets the uninherited bytes of a deleted namespace; `None` removes the series.
     pub fn stranded(&self, namespace: &str, bytes: Option<i64>) {
-        let at = ByNamespace {
+        let labels = ByNamespace {
             namespace: namespace.to_owned(),
         };
         match bytes {
-            Some(bytes) => _ = self.stranded.get_or_create(&at).set(bytes),
-            None => _ = self.stranded.remove(&at),
+            Some(bytes) => _ = self.stranded.get_or_create(&labels).set(bytes),
+            None => _ = self.stranded.remove(&labels),
         }
     }
 
@@ -326,27 +326,27 @@ impl QuotaMetrics {
 
     /// Sets whether status updates of a quota are denied; `None` removes the series.
     pub fn refused(&self, namespace: &str, quota: &str, refused: Option<bool>) {
-        let at = ByQuota {
+        let labels = ByQuota {
             namespace: namespace.to_owned(),
             quota: quota.to_owned(),
         };
         match refused {
-            Some(refused) => _ = self.refused.get_or_create(&at).set(i64::from(refused)),
-            None => _ = self.refused.remove(&at),
+            Some(refused) => _ = self.refused.get_or_create(&labels).set(i64::from(refused)),
+            None => _ = self.refused.remove(&labels),
         }
     }
 
     /// Sets the number of misconfigured keys in a quota; zero removes the series.
-    pub fn misspelt(&self, namespace: &str, quota: &str, reason: WarningReason, keys: usize) {
-        let at = ByQuotaAndReason {
+    pub fn misconfigured(&self, namespace: &str, quota: &str, reason: WarningReason, keys: usize) {
+        let labels = ByQuotaAndReason {
             namespace: namespace.to_owned(),
             quota: quota.to_owned(),
             reason: reason.as_str(),
         };
         if keys == 0 {
-            self.misspelt.remove(&at);
+            self.misconfigured.remove(&labels);
         } else {
-            self.misspelt.get_or_create(&at).set(figure(keys));
+            self.misconfigured.get_or_create(&labels).set(gauge_value(keys));
         }
     }
 
@@ -367,9 +367,9 @@ impl QuotaMetrics {
     }
 
     /// Sets the ledger's size, backlog and sync gauges.
-    pub fn ledger(&self, records: usize, behind: usize, complete: bool) {
-        self.records.set(figure(records));
-        self.behind.set(figure(behind));
+    pub fn ledger(&self, records: usize, backlog: usize, complete: bool) {
+        self.records.set(gauge_value(records));
+        self.backlog.set(gauge_value(backlog));
         self.complete.set(i64::from(complete));
     }
 
@@ -389,8 +389,8 @@ impl QuotaMetrics {
     }
 
     /// Strategies with an invalid capabilities annotation.
-    pub fn bad_declarations(&self, strategies: usize) {
-        self.bad_declarations.set(figure(strategies));
+    pub fn invalid_capabilities(&self, strategies: usize) {
+        self.invalid_capabilities.set(gauge_value(strategies));
     }
 
     /// Removes the leader-only series.
@@ -399,11 +399,11 @@ impl QuotaMetrics {
             family.clear();
         }
         self.refused.clear();
-        self.misspelt.clear();
+        self.misconfigured.clear();
         self.complete.set(0);
     }
 }
 
-fn figure(number: usize) -> i64 {
+fn gauge_value(number: usize) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -4,25 +4,23 @@
 //! describe (`docs/design.md` section 4).
 //!
 //! - [`watch`] feeds the [`cache`].
-//! - [`ledger`] maintains the Artifacts, and [`enumerate`] corrects them from bucket listings.
+//! - [`ledger`] maintains the Artifacts, and [`inventory`] corrects them from bucket listings.
 //! - [`publisher`] writes usage into ResourceQuota status.
-//! - [`gate`] rejects BackupJobs that exceed a limit.
+//! - [`admission`] rejects BackupJobs that exceed a limit.
 //!
 //! Only the leader writes. Usage is unknown, and is not published, until the initial sync completes.
 
-pub mod book;
+pub mod admission;
 pub mod cache;
-pub mod definitions;
-pub mod enumerate;
-pub mod gate;
+pub mod crds;
+pub mod inventory;
 pub mod ledger;
 mod marker;
 pub mod metrics;
-mod moment;
-pub mod publish;
-pub mod pulse;
+pub mod publisher;
 pub mod settings;
 pub mod watch;
+pub mod watch_health;
 pub mod work;
 
 use crate::runtime::clock::Clock;
@@ -30,18 +28,18 @@ use crate::runtime::events::Events;
 use crate::runtime::leader::Leadership;
 use crate::runtime::metrics::Metrics;
 use crate::runtime::queue::Queue;
-use book::{Book, Touched};
 use cache::{Cache, Change, Dirty, Kind, Observed};
 use holdfast_api::{Artifact, names};
-use holdfast_core::quota::gate::Knowledge;
+use holdfast_core::quota::admission::LedgerState;
 use holdfast_core::quota::unaccounted::Unaccounted;
-use holdfast_core::quota::{Dimensions, Figures};
+use holdfast_core::quota::{Dimensions, Usage};
 use ledger::Item;
-use ledger::arrears::Arrears;
-use pulse::Pulse;
-use settings::AccountSettings;
+use ledger::backlog::Backlog;
+use ledger::cache::{Affected, LedgerCache};
+use settings::QuotaSettings;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
+use watch_health::WatchHealth;
 
 /// The ResourceQuota keys of the two backup limits.
 pub const DIMENSIONS: Dimensions<'static> = Dimensions {
@@ -50,11 +48,11 @@ pub const DIMENSIONS: Dimensions<'static> = Dimensions {
 };
 
 /// State shared by the quota controllers.
-pub struct Account {
+pub struct QuotaContext {
     /// The operator's Kubernetes client.
     pub client: kube::Client,
     /// Startup configuration.
-    pub settings: AccountSettings,
+    pub settings: QuotaSettings,
     /// The wall clock.
     pub clock: Clock,
     /// Whether this process may write.
@@ -66,27 +64,27 @@ pub struct Account {
     /// The watch cache.
     pub cache: Arc<Cache>,
     /// Detects stalled watches.
-    pub pulse: Arc<Pulse>,
+    pub watch_health: Arc<WatchHealth>,
     /// The cached ledger.
-    pub book: Book,
+    pub ledger: LedgerCache,
     /// Observed changes that await a ledger write.
-    pub arrears: Arrears,
+    pub backlog: Backlog,
     /// The ledger controller's work queue.
     pub items: Arc<Queue<Item>>,
     /// The publisher's work queue.
     pub namespaces: Arc<Queue<String>>,
     /// The publisher's in-memory state.
-    desk: Mutex<publish::Desk>,
+    publish_state: Mutex<publisher::PublishState>,
     /// Stored bytes that match no record, from bucket listings.
     unaccounted: Mutex<Unaccounted>,
 }
 
-impl Account {
+impl QuotaContext {
     /// Creates the context. Call [`start`] to run the watches and workers.
     #[must_use]
     pub fn new(
         client: kube::Client,
-        settings: AccountSettings,
+        settings: QuotaSettings,
         clock: Clock,
         leadership: Leadership,
         events: Events,
@@ -100,12 +98,12 @@ impl Account {
             events,
             metrics,
             cache: Cache::new(),
-            pulse: Arc::default(),
-            book: Book::default(),
-            arrears: Arrears::default(),
+            watch_health: Arc::default(),
+            ledger: LedgerCache::default(),
+            backlog: Backlog::default(),
             items: Queue::new(),
             namespaces: Queue::new(),
-            desk: Mutex::default(),
+            publish_state: Mutex::default(),
             unaccounted: Mutex::default(),
         })
     }
@@ -115,7 +113,7 @@ impl Account {
         // A standby replica resyncs everything when it becomes leader.
         if !self.leadership.is_leader() {
             self.cache.apply(change);
-            self.cache.forget_all_begun();
+            self.cache.forget_start_times();
             return;
         }
         // Add to the backlog first: the webhook treats a cached job that is not in the backlog as recorded.
@@ -123,25 +121,25 @@ impl Account {
             && !self.cache.has_job(&view.uid)
         {
             let namespace = view.namespace.to_string();
-            self.arrears
-                .owe(&Item::Job(Arc::clone(&view.uid)), Some(namespace));
+            self.backlog
+                .track(&Item::Job(Arc::clone(&view.uid)), Some(namespace));
         }
-        for one in self.cache.apply(change) {
-            self.distribute(one);
+        for dirty in self.cache.apply(change) {
+            self.dispatch(dirty);
         }
     }
 
-    fn distribute(&self, dirty: Dirty) {
+    fn dispatch(&self, dirty: Dirty) {
         match dirty {
-            Dirty::Backup(uid) => self.owe(Item::Backup(uid)),
-            Dirty::Job(uid) => self.owe(Item::Job(uid)),
+            Dirty::Backup(uid) => self.track(Item::Backup(uid)),
+            Dirty::Job(uid) => self.track(Item::Job(uid)),
             Dirty::Namespace(name) => {
-                self.touch_family(&name);
-                self.owe(Item::Namespace(name));
+                self.queue_publish_with_ancestor(&name);
+                self.track(Item::Namespace(name));
             }
-            Dirty::Quotas(namespace) => self.touch(namespace),
+            Dirty::Quotas(namespace) => self.queue_publish(namespace),
             Dirty::Location(at) => {
-                let names = self.book.read(|ledger| ledger::at_location(ledger, &at));
+                let names = self.ledger.read(|ledger| ledger::at_location(ledger, &at));
                 if names.is_empty() {
                     self.cache.forget_location(&at);
                 }
@@ -150,7 +148,7 @@ impl Account {
                     .for_each(|name| self.items.add(Item::Record(name)));
             }
             Dirty::Run(namespace, job) => {
-                let uids: Vec<Arc<str>> = self.book.read(|ledger| {
+                let uids: Vec<Arc<str>> = self.ledger.read(|ledger| {
                     ledger
                         .runs_named(&namespace, &job)
                         .map(|run| run.name.as_str().into())
@@ -163,14 +161,14 @@ impl Account {
     }
 
     /// Adds an item to the backlog and the work queue.
-    fn owe(&self, item: Item) {
-        self.arrears.owe(&item, self.namespace_of(&item));
+    fn track(&self, item: Item) {
+        self.backlog.track(&item, self.namespace_of(&item));
         self.items.add(item);
     }
 
     fn namespace_of(&self, item: &Item) -> Option<String> {
         let recorded = |uid: &str| {
-            self.book.read(|ledger| {
+            self.ledger.read(|ledger| {
                 ledger
                     .of_backup(uid)
                     .next()
@@ -178,7 +176,7 @@ impl Account {
             })
         };
         let named = |name: &str| {
-            self.book
+            self.ledger
                 .read(|ledger| ledger.get(name).map(|record| record.namespace().to_owned()))
         };
         match item {
@@ -197,57 +195,57 @@ impl Account {
     }
 
     /// Queues a debounced update of the namespace's ResourceQuotas.
-    pub fn touch(&self, namespace: String) {
+    pub fn queue_publish(&self, namespace: String) {
         self.namespaces.add_after(namespace, self.settings.debounce);
     }
 
     /// Also queues the ancestor that inherits the namespace's usage.
-    fn touch_family(&self, namespace: &str) {
+    fn queue_publish_with_ancestor(&self, namespace: &str) {
         let live = self.cache.namespaces();
-        if let Some(heir) = holdfast_core::quota::tenancy::nearest_living_ancestor(namespace, &live) {
-            self.touch(heir.to_owned());
+        if let Some(ancestor) = holdfast_core::quota::tenancy::nearest_existing_ancestor(namespace, &live) {
+            self.queue_publish(ancestor.to_owned());
         }
-        self.touch(namespace.to_owned());
+        self.queue_publish(namespace.to_owned());
     }
 
-    fn touched(&self, touched: Touched) {
+    fn affected(&self, affected: Affected) {
         if !self.leadership.is_leader() {
             return;
         }
-        for namespace in touched.namespaces {
+        for namespace in affected.namespaces {
             if self.cache.namespace(&namespace).is_some() {
-                self.touch(namespace);
+                self.queue_publish(namespace);
             } else {
-                self.touch_family(&namespace);
+                self.queue_publish_with_ancestor(&namespace);
             }
         }
-        for name in touched.lost {
+        for name in affected.lost {
             tracing::warn!(name, "another client deleted an Artifact; recreating it");
-            self.owe(Item::Record(name.into()));
+            self.track(Item::Record(name.into()));
         }
     }
 
     /// Marks the start of an Artifact relist.
     pub fn records_list_begins(&self) {
-        self.book.list_begins();
+        self.ledger.list_begins();
     }
 
     /// Marks the end of an Artifact relist.
     pub fn records_list_ends(&self) {
-        let touched = self.book.list_ends(self.leadership.is_leader());
-        self.touched(touched);
+        let affected = self.ledger.list_ends(self.leadership.is_leader());
+        self.affected(affected);
     }
 
     /// Handles an added or modified Artifact.
     pub fn record_seen(&self, artifact: &Artifact) {
-        let touched = self.book.seen(artifact);
-        self.touched(touched);
+        let affected = self.ledger.seen(artifact);
+        self.affected(affected);
     }
 
     /// Handles a deleted Artifact.
-    pub fn record_gone(&self, artifact: &Artifact) {
-        let touched = self.book.deleted(artifact, self.leadership.is_leader());
-        self.touched(touched);
+    pub fn record_deleted(&self, artifact: &Artifact) {
+        let affected = self.ledger.deleted(artifact, self.leadership.is_leader());
+        self.affected(affected);
     }
 
     /// Replaces the unaccounted bytes and queues the affected namespaces.
@@ -259,10 +257,10 @@ impl Account {
         // A namespace in neither report can still change between zero and unknown.
         let quotas = self.cache.namespaces_with_quotas();
         let named = before.namespaces().chain(all.namespaces()).map(str::to_owned);
-        let all_of_them: BTreeSet<String> = named.chain(quotas).collect();
-        let is_other = |namespace: &String| before.of_namespace(namespace) != all.of_namespace(namespace);
-        let concerned = all_of_them.into_iter().filter(is_other);
-        concerned.for_each(|namespace| self.touch(namespace));
+        let candidates: BTreeSet<String> = named.chain(quotas).collect();
+        let has_changed = |namespace: &String| before.of_namespace(namespace) != all.of_namespace(namespace);
+        let changed = candidates.into_iter().filter(has_changed);
+        changed.for_each(|namespace| self.queue_publish(namespace));
     }
 
     fn unaccounted(&self, namespace: &str) -> Option<i64> {
@@ -272,27 +270,29 @@ impl Account {
 
     /// The kinds that affect usage and whose watch has stalled.
     #[must_use]
-    pub fn silent_kinds(&self) -> Vec<Kind> {
+    pub fn stalled_kinds(&self) -> Vec<Kind> {
         let watched = Kind::FIXED.into_iter().filter(|kind| self.cache.is_synced(kind));
-        watched.filter(|kind| self.pulse.is_silent(kind)).collect()
+        watched
+            .filter(|kind| self.watch_health.is_stalled(kind))
+            .collect()
     }
 
     /// Whether a namespace's usage is current, not yet synced, or stale because of a stalled watch or an old
     /// backlog.
     #[must_use]
-    pub fn knowledge(&self, namespace: &str, figures: Figures) -> Knowledge {
-        if !self.cache.is_complete() || !self.arrears.is_added_up(namespace) {
-            return Knowledge::NotYetCounted;
+    pub fn ledger_state(&self, namespace: &str, usage: Usage) -> LedgerState {
+        if !self.cache.is_complete() || !self.backlog.is_synced(namespace) {
+            return LedgerState::NotYetCounted;
         }
-        if self.arrears.is_stale(namespace) || !self.silent_kinds().is_empty() {
-            return Knowledge::Stale;
+        if self.backlog.is_stale(namespace) || !self.stalled_kinds().is_empty() {
+            return LedgerState::Stale;
         }
-        Knowledge::Current(figures)
+        LedgerState::Current(usage)
     }
 
     /// A namespace's charged usage, including inherited usage.
     #[must_use]
-    pub fn figures(&self, namespace: &str) -> Figures {
+    pub fn usage(&self, namespace: &str) -> Usage {
         self.published(namespace).charged()
     }
 }

@@ -34,7 +34,7 @@ impl QuotaArgs {
 
 /// Configuration of the quota controllers.
 #[derive(Debug, Clone)]
-pub struct AccountSettings {
+pub struct QuotaSettings {
     /// The operator's namespace.
     pub namespace: String,
     /// Name of this pod.
@@ -49,7 +49,7 @@ pub struct AccountSettings {
     pub debounce: Duration,
 }
 
-impl AccountSettings {
+impl QuotaSettings {
     /// Extracts the quota configuration from the operator's settings.
     #[must_use]
     pub fn of(settings: &crate::settings::Settings) -> Self {

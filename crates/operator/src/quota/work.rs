@@ -3,8 +3,8 @@
 //! Only the leader reconciles. Each leadership term and each completed cache sync triggers a full resync
 //! before usage is published. On shutdown, workers finish their current reconcile.
 
-use super::ledger::{self, first_look};
-use super::{Account, definitions, enumerate, marker, publish, watch};
+use super::ledger::{self, resync};
+use super::{QuotaContext, crds, inventory, marker, publisher, watch};
 use crate::controllers::work;
 use crate::runtime::leader::Standing;
 use crate::runtime::metrics::Kind;
@@ -17,16 +17,16 @@ use tokio_util::sync::CancellationToken;
 /// The interval between checks for timed-out records.
 const TICK: Duration = Duration::from_secs(5);
 /// The interval between checks for missed Backup deletions.
-const COMPARE: Duration = Duration::from_secs(15);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(15);
 /// The interval between routine updates of the marker ConfigMap.
-const MARK: Duration = Duration::from_secs(60);
+const MARKER_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Starts all quota tasks. Join the returned set to wait for shutdown.
 #[must_use = "the Lease is released only after the workers have ended"]
-pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
+pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
     let mut set = JoinSet::new();
     for watches in [true, false] {
-        let (account, end) = (Arc::clone(account), end.clone());
+        let (ctx, end) = (Arc::clone(ctx), end.clone());
         set.spawn(async move {
             // Dropping the future ends the watches.
             tokio::select! {
@@ -34,21 +34,21 @@ pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
                 () = end.cancelled() => {}
                 () = async {
                     if watches {
-                        watch::follow_builtin(account).await;
+                        watch::follow_builtin(ctx).await;
                     } else {
-                        definitions::run(account).await;
+                        crds::run(ctx).await;
                     }
                 } => {}
             }
         });
     }
-    for _ in 0..account.settings.concurrency {
-        let (worker, ends) = (Arc::clone(account), end.clone());
+    for _ in 0..ctx.settings.concurrency {
+        let (worker, ends) = (Arc::clone(ctx), end.clone());
         set.spawn(async move {
             let (leadership, metrics) = (&worker.leadership, &worker.metrics);
             let reconcile = |item| {
-                let account = Arc::clone(&worker);
-                async move { ledger::reconcile(&account, &item).await }
+                let ctx = Arc::clone(&worker);
+                async move { ledger::reconcile(&ctx, &item).await }
             };
             work(
                 leadership,
@@ -60,12 +60,12 @@ pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
             )
             .await;
         });
-        let (worker, end) = (Arc::clone(account), end.clone());
+        let (worker, end) = (Arc::clone(ctx), end.clone());
         set.spawn(async move {
             let (leadership, metrics) = (&worker.leadership, &worker.metrics);
             let reconcile = |namespace: String| {
-                let account = Arc::clone(&worker);
-                async move { publish::reconcile(&account, &namespace).await }
+                let ctx = Arc::clone(&worker);
+                async move { publisher::reconcile(&ctx, &namespace).await }
             };
             work(
                 leadership,
@@ -78,36 +78,36 @@ pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
             .await;
         });
     }
-    set.spawn(look_first(Arc::clone(account), end.clone()));
-    set.spawn(enumerate::run(Arc::clone(account), end.clone()));
-    set.spawn(keep_time(Arc::clone(account), end.clone()));
+    set.spawn(resync_on_leadership(Arc::clone(ctx), end.clone()));
+    set.spawn(inventory::run(Arc::clone(ctx), end.clone()));
+    set.spawn(run_periodic(Arc::clone(ctx), end.clone()));
     set
 }
 
 /// Runs a full resync whenever this replica is the leader and the cache becomes complete.
-async fn look_first(account: Arc<Account>, end: CancellationToken) {
-    let mut standing = account.leadership.changed();
-    let mut complete = account.cache.completeness();
-    let mut looked_in = None;
+async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
+    let mut standing = ctx.leadership.changed();
+    let mut complete = ctx.cache.completeness();
+    let mut resynced_in = None;
     let mut failed = false;
     loop {
         let now = *standing.borrow_and_update();
         let is_complete = *complete.borrow_and_update();
         match now {
             Standing::Standby => {
-                if looked_in.take().is_some() {
-                    account.arrears.begin();
-                    account.leave_desk();
+                if resynced_in.take().is_some() {
+                    ctx.backlog.reset();
+                    ctx.reset_publisher();
                 }
             }
-            Standing::Leader { .. } if is_complete && looked_in != Some(now) => {
-                match marker::compare(&account).await {
+            Standing::Leader { .. } if is_complete && resynced_in != Some(now) => {
+                match marker::compare(&ctx).await {
                     Ok(found) => {
-                        let began = Instant::now();
-                        let owed = first_look(&account);
-                        let records = account.book.read(|ledger| ledger.len());
-                        tracing::info!(?found, records, owed, took = ?began.elapsed(), "initial quota sync completed");
-                        looked_in = Some(now);
+                        let started = Instant::now();
+                        let pending = resync(&ctx);
+                        let records = ctx.ledger.read(|ledger| ledger.len());
+                        tracing::info!(?found, records, pending, took = ?started.elapsed(), "initial quota sync completed");
+                        resynced_in = Some(now);
                         failed = false;
                     }
                     Err(error) => {
@@ -118,7 +118,7 @@ async fn look_first(account: Arc<Account>, end: CancellationToken) {
                 }
             }
             // A CRD was installed; resync once its kind has been listed.
-            Standing::Leader { .. } if !is_complete => looked_in = None,
+            Standing::Leader { .. } if !is_complete => resynced_in = None,
             Standing::Leader { .. } => {}
         }
         tokio::select! {
@@ -132,12 +132,12 @@ async fn look_first(account: Arc<Account>, end: CancellationToken) {
 }
 
 /// Queues timed-out records and updates the ledger metrics and the marker ConfigMap.
-async fn keep_time(account: Arc<Account>, end: CancellationToken) {
-    let mut marked: Option<marker::Counted> = None;
+async fn run_periodic(ctx: Arc<QuotaContext>, end: CancellationToken) {
+    let mut marked: Option<marker::RecordCounts> = None;
     let mut last_mark = Instant::now();
-    let mut bad = BTreeSet::new();
+    let mut invalid = BTreeSet::new();
     let mut waited_for = Vec::new();
-    let mut silent = Vec::new();
+    let mut stalled = Vec::new();
     let (mut last_compare, mut missed) = (Instant::now(), BTreeSet::new());
     loop {
         tokio::select! {
@@ -145,45 +145,44 @@ async fn keep_time(account: Arc<Account>, end: CancellationToken) {
             () = end.cancelled() => return,
             () = tokio::time::sleep(TICK) => {}
         }
-        if !account.leadership.is_leader() {
+        if !ctx.leadership.is_leader() {
             marked = None;
             continue;
         }
-        let records = account.book.read(|ledger| ledger.len());
-        let looked = account.cache.is_complete() && account.arrears.has_looked();
-        let silent_now = account.silent_kinds();
-        account
-            .metrics
+        let records = ctx.ledger.read(|ledger| ledger.len());
+        let resynced = ctx.cache.is_complete() && ctx.backlog.has_resynced();
+        let stalled_now = ctx.stalled_kinds();
+        ctx.metrics
             .quota
-            .ledger(records, account.arrears.len(), looked && silent_now.is_empty());
-        if silent_now != silent {
-            if silent_now.is_empty() {
+            .ledger(records, ctx.backlog.len(), resynced && stalled_now.is_empty());
+        if stalled_now != stalled {
+            if stalled_now.is_empty() {
                 tracing::info!("quota watches recovered");
             } else {
-                tracing::warn!(silent = ?silent_now, "quota watches stalled; usage is stale until they recover");
+                tracing::warn!(stalled = ?stalled_now, "quota watches stalled; usage is stale until they recover");
             }
-            silent = silent_now;
+            stalled = stalled_now;
         }
-        if !looked {
-            let waits_for = account.cache.waits_for();
-            if waits_for != waited_for {
-                tracing::info!(?waits_for, "waiting for quota caches to sync");
-                waited_for = waits_for;
+        if !resynced {
+            let unsynced_kinds = ctx.cache.unsynced_kinds();
+            if unsynced_kinds != waited_for {
+                tracing::info!(?unsynced_kinds, "waiting for quota caches to sync");
+                waited_for = unsynced_kinds;
             }
             continue;
         }
-        for name in ledger::due(&account) {
-            account.items.add(ledger::Item::Record(name));
+        for name in ledger::due(&ctx) {
+            ctx.items.add(ledger::Item::Record(name));
         }
-        if last_compare.elapsed() >= COMPARE {
-            missed = compare(&account, &missed);
+        if last_compare.elapsed() >= COMPARE_INTERVAL {
+            missed = compare(&ctx, &missed);
             last_compare = Instant::now();
         }
-        declarations(&account, &mut bad);
-        let counted = marker::Counted::of(&account);
-        if counted.is_urgent(marked) || (marked != Some(counted) && last_mark.elapsed() >= MARK) {
-            match marker::note_counted(&account, counted).await {
-                Ok(()) => (marked, last_mark) = (Some(counted), Instant::now()),
+        queue_invalid_strategies(&ctx, &mut invalid);
+        let counts = marker::RecordCounts::of(&ctx);
+        if counts.is_urgent(marked) || (marked != Some(counts) && last_mark.elapsed() >= MARKER_INTERVAL) {
+            match marker::store_counts(&ctx, counts).await {
+                Ok(()) => (marked, last_mark) = (Some(counts), Instant::now()),
                 Err(error) => {
                     tracing::warn!(%error, "cannot update the holdfast-ledger ConfigMap; retrying")
                 }
@@ -194,24 +193,24 @@ async fn keep_time(account: Arc<Account>, end: CancellationToken) {
 
 /// Queues recorded Backups that were missing in two consecutive checks, in case an event was lost. Returns
 /// the Backups missing now.
-fn compare(account: &Account, before: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
-    let gone = ledger::gone_backups(account);
+fn compare(ctx: &QuotaContext, before: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
+    let gone = ledger::missing_backups(ctx);
     for uid in gone.intersection(before) {
         tracing::warn!(%uid, "an Artifact still references a deleted Backup; requeuing");
-        account.items.add(ledger::Item::Backup(Arc::clone(uid)));
+        ctx.items.add(ledger::Item::Backup(Arc::clone(uid)));
     }
     gone
 }
 
 /// Queues strategies with an invalid capabilities annotation, including those that predate this process.
-fn declarations(account: &Account, known: &mut BTreeSet<super::cache::views::StrategyRef>) {
-    let bad = account.cache.bad_declarations();
-    if bad == *known {
+fn queue_invalid_strategies(ctx: &QuotaContext, known: &mut BTreeSet<super::cache::views::StrategyRef>) {
+    let invalid = ctx.cache.invalid_capabilities();
+    if invalid == *known {
         return;
     }
-    account.metrics.quota.bad_declarations(bad.len());
-    for strategy in bad.difference(known) {
-        account.items.add(ledger::Item::Strategy(strategy.clone()));
+    ctx.metrics.quota.invalid_capabilities(invalid.len());
+    for strategy in invalid.difference(known) {
+        ctx.items.add(ledger::Item::Strategy(strategy.clone()));
     }
-    *known = bad;
+    *known = invalid;
 }

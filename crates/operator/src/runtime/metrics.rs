@@ -144,7 +144,7 @@ pub struct Metrics {
     /// Figures of Account.
     pub quota: crate::quota::metrics::QuotaMetrics,
     /// Figures of stores that are listed.
-    pub stores: crate::quota::enumerate::metrics::StoreMetrics,
+    pub stores: crate::quota::inventory::metrics::StoreMetrics,
     foreign: Gauge,
 }
 
@@ -185,7 +185,7 @@ impl Metrics {
             maintenance_configured: Family::default(),
             leader: Gauge::default(),
             quota: crate::quota::metrics::QuotaMetrics::default(),
-            stores: crate::quota::enumerate::metrics::StoreMetrics::default(),
+            stores: crate::quota::inventory::metrics::StoreMetrics::default(),
             foreign: Gauge::default(),
         };
         metrics.register();

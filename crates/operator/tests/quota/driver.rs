@@ -1,7 +1,7 @@
 //! Tests that Velero's deletion results free quota, and that CRDs can be added and removed while the operator
 //! runs.
 
-use super::office::{Tenant, define, may_read, permissive};
+use super::operator::{Tenant, grant_read, install_crd, permissive};
 use holdfast_api::names;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 fn velero(tenant: &Tenant, kind: &str, plural: &str) -> Api<DynamicObject> {
     let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk("velero.io", "v1", kind), plural);
-    Api::namespaced_with(tenant.lab.client.clone(), tenant.namespace(), &resource)
+    Api::namespaced_with(tenant.fixture.client.clone(), tenant.namespace(), &resource)
 }
 
 /// Installs Velero's CRDs and waits until they are watched.
@@ -18,18 +18,18 @@ pub async fn install(tenant: &Tenant) {
         ("Backup", "backups"),
         ("DeleteBackupRequest", "deletebackuprequests"),
     ] {
-        define(
-            &tenant.lab.client,
+        install_crd(
+            &tenant.fixture.client,
             permissive("velero.io", "v1", kind, plural, "Namespaced"),
         )
         .await;
     }
-    let account = tenant.office.account();
+    let ctx = tenant.operator.ctx();
     use holdfast_operator::quota::cache::Kind;
     tenant
-        .lab
+        .fixture
         .until("Velero's kinds to be watched", async || {
-            account.cache.is_synced(&Kind::VeleroBackup) && account.cache.is_synced(&Kind::VeleroRequest)
+            ctx.cache.is_synced(&Kind::VeleroBackup) && ctx.cache.is_synced(&Kind::VeleroRequest)
         })
         .await;
 }
@@ -121,7 +121,7 @@ async fn requested_deletion_is_charged_until_driver_confirms() {
         .until_states(&[("PendingPurge DeletionRequested", 3)])
         .await;
     assert_eq!(
-        tenant.lab.used("cap").await[super::lab::COUNT],
+        tenant.fixture.used("cap").await[super::fixture::COUNT],
         "3",
         "a request alone frees no quota"
     );
@@ -161,16 +161,16 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
     tenant.quota().await;
     // A kind that RBAC forbids must not block the sync.
     let locked = permissive(names::STRATEGY_GROUP, "v1alpha1", "Locked", "lockeds", "Cluster");
-    define(&tenant.lab.client, locked).await;
+    install_crd(&tenant.fixture.client, locked).await;
     let (kind, plural) = ("Tape", "tapes");
-    may_read(&tenant.lab.client, plural).await;
-    let definition = permissive(names::STRATEGY_GROUP, "v1alpha1", kind, plural, "Cluster");
-    define(&tenant.lab.client, definition).await;
+    grant_read(&tenant.fixture.client, plural).await;
+    let crd = permissive(names::STRATEGY_GROUP, "v1alpha1", kind, plural, "Cluster");
+    install_crd(&tenant.fixture.client, crd).await;
     let resource = ApiResource::from_gvk_with_plural(
         &GroupVersionKind::gvk(names::STRATEGY_GROUP, "v1alpha1", kind),
         plural,
     );
-    let tapes: Api<DynamicObject> = Api::all_with(tenant.lab.client.clone(), &resource);
+    let tapes: Api<DynamicObject> = Api::all_with(tenant.fixture.client.clone(), &resource);
     let tape = json!({
         "apiVersion": format!("{}/v1alpha1", names::STRATEGY_GROUP), "kind": kind,
         "metadata": { "name": "vault", "annotations": { names::CAPABILITIES: r#"{"deletion":"recordOnly","size":"driver"}"# } },
@@ -180,7 +180,7 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
         .create(&PostParams::default(), &tape)
         .await
         .expect("created");
-    let account = tenant.office.account();
+    let ctx = tenant.operator.ctx();
     let known = holdfast_operator::quota::cache::views::StrategyRef {
         kind: holdfast_core::quota::StrategyKind {
             group: names::STRATEGY_GROUP.to_owned(),
@@ -189,9 +189,9 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
         name: "vault".to_owned(),
     };
     tenant
-        .lab
+        .fixture
         .until("the strategy to be cached", async || {
-            account.cache.strategy(&known).is_some()
+            ctx.cache.strategy(&known).is_some()
         })
         .await;
     let spec = json!({
@@ -206,18 +206,17 @@ async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
         )
         .await;
     tenant.until_used("3Mi", "1").await;
-    let definitions: Api<
+    let crds: Api<
         k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition,
-    > = Api::all(tenant.lab.client.clone());
+    > = Api::all(tenant.fixture.client.clone());
     let name = format!("{plural}.{}", names::STRATEGY_GROUP);
-    definitions
-        .delete(&name, &DeleteParams::default())
+    crds.delete(&name, &DeleteParams::default())
         .await
         .expect("deleted");
     tenant
-        .lab
+        .fixture
         .until("the strategy to leave the cache", async || {
-            account.cache.strategy(&known).is_none()
+            ctx.cache.strategy(&known).is_none()
         })
         .await;
     tenant.delete_backup("one").await;

@@ -4,8 +4,8 @@
 //! Skipped unless `HOLDFAST_E2E_TENANT_QUOTA_CONTROLLER` is a command that runs that controller in the
 //! foreground against `$KUBECONFIG`.
 
-use super::lab::SIZE;
-use super::office::{ETCD, Tenant};
+use super::fixture::SIZE;
+use super::operator::{ETCD, Tenant};
 use holdfast_api::backups::Backup;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
@@ -37,11 +37,11 @@ async fn size(quotas: &Api<ResourceQuota>, name: &str) -> (Option<String>, Optio
     };
     let hard = quota.spec.and_then(|spec| spec.hard).unwrap_or_default();
     let used = quota.status.and_then(|status| status.used).unwrap_or_default();
-    let of = |all: std::collections::BTreeMap<
+    let size_in = |all: std::collections::BTreeMap<
         String,
         k8s_openapi::apimachinery::pkg::api::resource::Quantity,
     >| { all.get(SIZE).map(|quantity| quantity.0.clone()) };
-    (of(hard), of(used))
+    (size_in(hard), size_in(used))
 }
 
 /// Case real 28.
@@ -61,23 +61,24 @@ async fn child_usage_reduces_parent_allocation_within_a_minute() {
         .kill_on_drop(true)
         .spawn()
         .expect("a shell");
-    let client = &tenant.lab.client;
+    let client = &tenant.fixture.client;
     let namespaces: Api<Namespace> = Api::all(client.clone());
     let parent = format!("tenant-{}", tenant.namespace().replace('-', ""));
     let child = format!("{parent}-dev");
     for name in [&parent, &child] {
         create(&namespaces, json!({ "metadata": { "name": name } })).await;
     }
-    let of_parent: Api<ResourceQuota> = Api::namespaced(client.clone(), &parent);
-    let of_child: Api<ResourceQuota> = Api::namespaced(client.clone(), &child);
+    let parent_quotas: Api<ResourceQuota> = Api::namespaced(client.clone(), &parent);
+    let child_quotas: Api<ResourceQuota> = Api::namespaced(client.clone(), &child);
     let budget = json!({ "metadata": { "name": BUDGET }, "spec": { "hard": { SIZE: "10Gi" } } });
-    create(&of_parent, budget).await;
+    create(&parent_quotas, budget).await;
     tenant
-        .lab
+        .fixture
         .until("the controller to allocate the quota", async || {
             assert_eq!(controller.try_wait().expect("asked"), None, "{command} ended");
             let whole = Some("10Gi".to_owned());
-            size(&of_parent, ALLOCATED).await.0 == whole && size(&of_child, ALLOCATED).await.0 == whole
+            size(&parent_quotas, ALLOCATED).await.0 == whole
+                && size(&child_quotas, ALLOCATED).await.0 == whole
         })
         .await;
 
@@ -93,16 +94,16 @@ async fn child_usage_reduces_parent_allocation_within_a_minute() {
     });
     create(&backups, backup).await;
     tenant
-        .lab
+        .fixture
         .until("the child's usage", async || {
-            size(&of_child, ALLOCATED).await.1.as_deref() == Some("4Gi")
+            size(&child_quotas, ALLOCATED).await.1.as_deref() == Some("4Gi")
         })
         .await;
     let published = Instant::now();
     tenant
-        .lab
+        .fixture
         .until("the parent's allocation to shrink", async || {
-            size(&of_parent, ALLOCATED).await.0.as_deref() == Some("6Gi")
+            size(&parent_quotas, ALLOCATED).await.0.as_deref() == Some("6Gi")
         })
         .await;
     let after = published.elapsed();

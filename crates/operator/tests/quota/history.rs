@@ -1,8 +1,8 @@
 //! Tests that published backup usage matches an independent count after random operations and operator
 //! restarts.
 
-use super::lab::{COUNT, SIZE};
-use super::office::Tenant;
+use super::fixture::{COUNT, SIZE};
+use super::operator::Tenant;
 use holdfast_core::quota::amount;
 use kube::api::DeleteParams;
 use serde_json::json;
@@ -10,14 +10,14 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
 /// A xorshift generator; the test prints its seed.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
-    fn roll(&mut self, sides: usize) -> usize {
+impl Rng {
+    fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
         self.0 ^= self.0 << 17;
-        usize::try_from(self.0 % u64::try_from(sides).expect("few")).expect("fits")
+        usize::try_from(self.0 % u64::try_from(bound).expect("few")).expect("fits")
     }
 }
 
@@ -25,26 +25,26 @@ impl Dice {
 #[tokio::test]
 async fn usage_matches_recount_after_random_history() {
     use std::hash::{BuildHasher, Hasher, RandomState};
-    let Some(tenant) = Tenant::alone("history").await else {
+    let Some(tenant) = Tenant::exclusive("history").await else {
         return;
     };
     tenant.quota().await;
     let seed = RandomState::new().build_hasher().finish() | 1;
     println!("seed {seed}");
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     let mut live: BTreeMap<String, usize> = BTreeMap::new();
     let mut charged: BTreeMap<usize, i64> = BTreeMap::new();
     let mut jobs = 0;
     let (mut stopped, mut restarts) = (false, 0);
     for step in 0..150 {
-        match dice.roll(12) {
+        match rng.below(12) {
             0..=4 => {
-                let name = format!("backup-{}", dice.roll(12));
+                let name = format!("backup-{}", rng.below(12));
                 if let Entry::Vacant(free) = live.entry(name.clone()) {
-                    let (address, size) = (dice.roll(8), i64::try_from(dice.roll(50)).expect("small") + 1);
+                    let (address, size) = (rng.below(8), i64::try_from(rng.below(50)).expect("small") + 1);
                     let uri = tenant.uri(&format!("address-{address}"));
                     tenant
-                        .backup(&name, super::office::ETCD, Some(&uri), Some(size << 20))
+                        .backup(&name, super::operator::ETCD, Some(&uri), Some(size << 20))
                         .await;
                     free.insert(address);
                     let largest = charged.entry(address).or_insert(size);
@@ -54,7 +54,7 @@ async fn usage_matches_recount_after_random_history() {
             5..=7 => {
                 let names: Vec<String> = live.keys().cloned().collect();
                 if !names.is_empty() {
-                    let name = &names[dice.roll(names.len())];
+                    let name = &names[rng.below(names.len())];
                     // A Backup created and deleted while the operator is down cannot be counted.
                     if !stopped {
                         settle(&tenant).await;
@@ -67,7 +67,7 @@ async fn usage_matches_recount_after_random_history() {
                 jobs += 1;
                 let name = format!("job-{jobs}");
                 tenant.job(&name).await;
-                match dice.roll(3) {
+                match rng.below(3) {
                     0 => tenant.job_status(&name, json!({ "phase": "Failed" })).await,
                     1 => drop(
                         tenant
@@ -81,9 +81,9 @@ async fn usage_matches_recount_after_random_history() {
             }
             _ => {
                 if stopped {
-                    tenant.office.start();
+                    tenant.operator.start();
                 } else {
-                    tenant.office.stop();
+                    tenant.operator.stop();
                     restarts += 1;
                 }
                 stopped = !stopped;
@@ -94,7 +94,7 @@ async fn usage_matches_recount_after_random_history() {
         }
     }
     if stopped {
-        tenant.office.start();
+        tenant.operator.start();
     }
     check(&tenant, &charged).await;
     println!(
@@ -105,11 +105,11 @@ async fn usage_matches_recount_after_random_history() {
 }
 
 async fn settle(tenant: &Tenant) {
-    let account = tenant.office.account();
+    let ctx = tenant.operator.ctx();
     tenant
-        .lab
+        .fixture
         .until("everything to be recorded", async || {
-            account.cache.is_complete() && account.arrears.has_looked() && account.arrears.is_empty()
+            ctx.cache.is_complete() && ctx.backlog.has_resynced() && ctx.backlog.is_empty()
         })
         .await;
 }
@@ -117,7 +117,7 @@ async fn settle(tenant: &Tenant) {
 async fn check(tenant: &Tenant, charged: &BTreeMap<usize, i64>) {
     let size = amount::bytes(charged.values().sum::<i64>() << 20);
     let expected = [(SIZE, size.as_str()), (COUNT, &charged.len().to_string())];
-    tenant.lab.until_used("cap", &expected).await;
+    tenant.fixture.until_used("cap", &expected).await;
     settle(tenant).await;
     tenant.assert_recount().await;
 }

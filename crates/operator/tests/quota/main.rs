@@ -4,16 +4,15 @@
 //! `xtask/src/checks/quota_cases.rs`. Run after `quota_keys`; skipped unless `HOLDFAST_E2E_CONTROL_PLANE`
 //! names a kubeconfig.
 
+mod admission;
 mod driver;
-mod figures;
-mod gate;
+#[allow(dead_code, reason = "the target quota_keys uses the rest")]
+#[path = "../quota_keys/fixture.rs"]
+mod fixture;
 mod hierarchy;
 mod history;
-#[allow(dead_code, reason = "the target quota_keys uses the rest")]
-#[path = "../quota_keys/lab.rs"]
-mod lab;
 mod manifests;
-mod office;
+mod operator;
 mod plans;
 mod records;
 mod restarts;
@@ -21,4 +20,5 @@ mod restarts;
 #[path = "../stores/scripted.rs"]
 mod scripted;
 mod stores;
+mod usage;
 mod webhook;

@@ -1,7 +1,7 @@
 //! Applies sample Cozystack manifests unchanged and checks their validation and the resulting backup usage.
 
-use super::lab::{COUNT, SIZE};
-use super::office::{Tenant, define, permissive};
+use super::fixture::{COUNT, SIZE};
+use super::operator::{Tenant, install_crd, permissive};
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
 use kube::api::{Api, DeleteParams, DynamicObject, Patch, PatchParams, PostParams};
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 fn documents() -> Vec<(String, Value)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../api/tests/fixtures/cozystack");
-    let mut files: Vec<_> = std::fs::read_dir(folder)
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../api/tests/fixtures/cozystack");
+    let mut files: Vec<_> = std::fs::read_dir(directory)
         .expect("the fixtures")
         .map(|entry| entry.expect("an entry").path())
         .collect();
@@ -52,8 +52,8 @@ fn api(tenant: &Tenant, value: &Value) -> Api<DynamicObject> {
     };
     let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), &plural);
     match value["metadata"]["namespace"].as_str() {
-        Some(namespace) => Api::namespaced_with(tenant.lab.client.clone(), namespace, &resource),
-        None => Api::all_with(tenant.lab.client.clone(), &resource),
+        Some(namespace) => Api::namespaced_with(tenant.fixture.client.clone(), namespace, &resource),
+        None => Api::all_with(tenant.fixture.client.clone(), &resource),
     }
 }
 
@@ -62,7 +62,7 @@ async fn cozystack_manifests_are_applied_and_counted() {
     let Some(tenant) = Tenant::new("manifests").await else {
         return;
     };
-    let client = tenant.lab.client.clone();
+    let client = tenant.fixture.client.clone();
     let namespaces: Api<Namespace> = Api::all(client.clone());
     let of_manifests = ["tenant-root", "tenant-acme", "tenant-acme-dev", "tenant-beta"];
     for name in of_manifests {
@@ -75,43 +75,43 @@ async fn cozystack_manifests_are_applied_and_counted() {
     }
     for kind in ["Bucket", "MariaDB", "MongoDB", "Postgres", "Tenant"] {
         let plural = format!("{}s", kind.to_lowercase());
-        define(
+        install_crd(
             &client,
             permissive("apps.cozystack.io", "v1alpha1", kind, &plural, "Namespaced"),
         )
         .await;
     }
-    let (mut applied, mut refused) = (0, 0);
+    let (mut applied, mut rejected) = (0, 0);
     for (file, value) in documents() {
         let object: DynamicObject = serde_json::from_value(value.clone()).expect("an object");
-        let answer = api(&tenant, &value).create(&PostParams::default(), &object).await;
+        let response = api(&tenant, &value).create(&PostParams::default(), &object).await;
         if file.starts_with("30-") {
-            let Err(kube::Error::Api(status)) = answer else {
+            let Err(kube::Error::Api(status)) = response else {
                 panic!("{file}: {} was not rejected", value["metadata"]["name"]);
             };
             assert_eq!(status.code, 422, "{file}: {}", status.message);
-            refused += 1;
+            rejected += 1;
             continue;
         }
-        let created = answer.unwrap_or_else(|error| panic!("{file}: {error}"));
+        let created = response.unwrap_or_else(|error| panic!("{file}: {error}"));
         applied += 1;
         // Apply the status that Cozystack's controller would write.
         if value["kind"] == "BackupJob" && !value["status"].is_null() {
             let patch = Patch::Merge(json!({ "status": value["status"] }));
             let name = value["metadata"]["name"].as_str().expect("a name");
             let uid = created.metadata.uid.expect("a UID");
-            let account = tenant.office.account();
+            let ctx = tenant.operator.ctx();
             // Wait until the run is recorded before finishing it.
-            let recorded = async || account.book.read(|ledger| ledger.get(&uid).is_some());
-            tenant.lab.until("the run to be recorded", recorded).await;
+            let recorded = async || ctx.ledger.read(|ledger| ledger.get(&uid).is_some());
+            tenant.fixture.until("the run to be recorded", recorded).await;
             let jobs = api(&tenant, &value);
             jobs.patch_status(name, &PatchParams::default(), &patch)
                 .await
                 .expect("patched");
         }
     }
-    println!("{applied} manifests applied, {refused} rejected");
-    assert_eq!(refused, 5);
+    println!("{applied} manifests applied, {rejected} rejected");
+    assert_eq!(rejected, 5);
 
     let used = async |namespace: &str, name: &str| -> BTreeMap<String, String> {
         let quotas: Api<ResourceQuota> = Api::namespaced(client.clone(), namespace);
@@ -125,7 +125,7 @@ async fn cozystack_manifests_are_applied_and_counted() {
     };
     // Two Etcd Backups (48 and 49 Mi), five of unknown size, and one succeeded job without a Backup.
     tenant
-        .lab
+        .fixture
         .until("tenant-acme to be counted", async || {
             let used = used("tenant-acme", "tenant-quota").await;
             used.get(SIZE).map(String::as_str) == Some("97Mi")
@@ -133,7 +133,7 @@ async fn cozystack_manifests_are_applied_and_counted() {
         })
         .await;
     tenant
-        .lab
+        .fixture
         .until("tenant-acme-dev to be counted", async || {
             let used = used("tenant-acme-dev", "tenant-quota-allocated").await;
             used.get(SIZE).map(String::as_str) == Some("0")
@@ -141,13 +141,13 @@ async fn cozystack_manifests_are_applied_and_counted() {
         })
         .await;
     assert!(!used("tenant-beta", "besteffort-only").await.contains_key(SIZE));
-    let misspelt = used("tenant-beta", "tenant-quota").await;
+    let misconfigured = used("tenant-beta", "tenant-quota").await;
     assert!(
-        !misspelt.contains_key("limits.backups.cozystack.io/size"),
-        "{misspelt:?}"
+        !misconfigured.contains_key("limits.backups.cozystack.io/size"),
+        "{misconfigured:?}"
     );
     let unreported = "cozystack_backup_quota_unreported_artifacts{namespace=\"tenant-acme\"}";
-    assert_eq!(tenant.office.metric(unreported), Some(6.0));
+    assert_eq!(tenant.operator.metric(unreported), Some(6.0));
 
     for name in of_manifests {
         namespaces

@@ -1,11 +1,11 @@
 //! Tests the event and the retry annotation that a Plan gets when the quota rejects its BackupJob.
 
-use super::lab::COUNT;
-use super::office::{ETCD, Tenant};
+use super::fixture::COUNT;
+use super::operator::{ETCD, Tenant};
 use axum::http::Request;
 use holdfast_api::backups::Plan;
 use holdfast_api::names;
-use holdfast_operator::quota::gate::{self, Gate, KubeNames, Plans};
+use holdfast_operator::quota::admission::{self, AdmissionWebhook, KubeJobLookup, PlanNotifier};
 use holdfast_operator::runtime::leader::Leadership;
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{ListParams, PostParams};
@@ -16,36 +16,40 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 /// Several times the polling interval for available quota.
-const A_WHILE: Duration = Duration::from_secs(7);
+const QUIET_PERIOD: Duration = Duration::from_secs(7);
 
 /// The webhook served over plain HTTP; stops when dropped.
-struct Door {
+struct HttpWebhook {
     client: Client,
     end: CancellationToken,
 }
 
-impl Drop for Door {
+impl Drop for HttpWebhook {
     fn drop(&mut self) {
         self.end.cancel();
     }
 }
 
-impl Door {
+impl HttpWebhook {
     async fn open(tenant: &Tenant, touch: bool) -> Self {
-        let account = tenant.office.account();
-        let (client, events) = (account.client.clone(), account.events.clone());
-        let (plans, refusals) = Plans::new();
-        let gate = Gate::new(
-            account.clone(),
-            Arc::new(KubeNames(client.clone())),
+        let ctx = tenant.operator.ctx();
+        let (client, events) = (ctx.client.clone(), ctx.events.clone());
+        let (plans, refusals) = PlanNotifier::new();
+        let admission = AdmissionWebhook::new(
+            ctx.clone(),
+            Arc::new(KubeJobLookup(client.clone())),
             Leadership::always(),
-            account.metrics.clone(),
+            ctx.metrics.clone(),
             plans,
         );
         let end = CancellationToken::new();
-        tokio::spawn(gate::take_over(Arc::clone(&gate), client.clone(), end.clone()));
-        tokio::spawn(gate::tell_plans(
-            Arc::clone(&gate),
+        tokio::spawn(admission::take_over(
+            Arc::clone(&admission),
+            client.clone(),
+            end.clone(),
+        ));
+        tokio::spawn(admission::notify_plans(
+            Arc::clone(&admission),
             refusals,
             client,
             events,
@@ -56,36 +60,36 @@ impl Door {
             .await
             .expect("a port");
         let address = listener.local_addr().expect("an address");
-        let (router, until) = (gate.router(), end.clone());
+        let (router, until) = (admission.router(), end.clone());
         tokio::spawn(async move {
             let served = axum::serve(listener, router);
             served.with_graceful_shutdown(until.cancelled_owned()).await
         });
         let config = Config::new(format!("http://{address}").parse().expect("an address"));
-        let door = Self {
+        let server = Self {
             client: Client::try_from(config).expect("a client"),
             end,
         };
         // Every request is rejected until the leader takeover completes.
         tenant
-            .lab
+            .fixture
             .until("the leader takeover to complete", async || {
-                let (_, sentence) = door.ask(tenant, "none", "first", true).await;
-                !sentence.contains("just taken over")
+                let (_, message) = server.submit(tenant, "none", "first", true).await;
+                !message.contains("just taken over")
             })
             .await;
-        door
+        server
     }
 
     /// Sends an AdmissionReview. Returns whether it was allowed, and the message.
-    async fn ask(&self, tenant: &Tenant, plan: &str, job: &str, dry_run: bool) -> (bool, String) {
+    async fn submit(&self, tenant: &Tenant, plan: &str, job: &str, dry_run: bool) -> (bool, String) {
         let application = json!({ "apiGroup": "apps.cozystack.io", "kind": ETCD, "name": "control" });
         let object = json!({
             "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "BackupJob",
             "metadata": { "name": job, "namespace": tenant.namespace(), "uid": format!("uid-of-{job}") },
             "spec": { "planRef": { "name": plan }, "applicationRef": application, "backupClassName": "any" },
         });
-        let version = |key: &str, what: &str| json!({ "group": "backups.cozystack.io", "version": "v1alpha1", key: what });
+        let version = |key: &str, text: &str| json!({ "group": "backups.cozystack.io", "version": "v1alpha1", key: text });
         let review = json!({
             "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
             "request": {
@@ -94,23 +98,23 @@ impl Door {
                 "object": object, "dryRun": dry_run,
             },
         });
-        let request = Request::post(gate::PATH)
+        let request = Request::post(admission::PATH)
             .header("content-type", "application/json")
             .body(serde_json::to_vec(&review).expect("JSON"))
             .expect("a request");
-        let answer: Value = self.client.request(request).await.expect("an answer");
-        let response = &answer["response"];
-        let sentence = response["status"]["message"].as_str().unwrap_or_default();
-        (response["allowed"] == true, sentence.to_owned())
+        let reply: Value = self.client.request(request).await.expect("an answer");
+        let response = &reply["response"];
+        let message = response["status"]["message"].as_str().unwrap_or_default();
+        (response["allowed"] == true, message.to_owned())
     }
 
     /// Polls until the decision matches, because limit changes take a moment to reach the cache.
     async fn until(&self, tenant: &Tenant, job: &str, allowed: bool) {
-        let what = format!("a dry run with allowed={allowed}");
+        let text = format!("a dry run with allowed={allowed}");
         tenant
-            .lab
-            .until(&what, async || {
-                self.ask(tenant, "none", job, true).await.0 == allowed
+            .fixture
+            .until(&text, async || {
+                self.submit(tenant, "none", job, true).await.0 == allowed
             })
             .await;
     }
@@ -119,9 +123,9 @@ impl Door {
 /// A namespace at its count limit, with a Plan.
 async fn full(test: &str) -> Option<Tenant> {
     let tenant = Tenant::new(test).await?;
-    tenant.lab.quota("cap", json!({ COUNT: "1" })).await;
+    tenant.fixture.quota("cap", json!({ COUNT: "1" })).await;
     tenant.backup("one", ETCD, Some("s3://b/one"), Some(1)).await;
-    tenant.lab.until_used("cap", &[(COUNT, "1")]).await;
+    tenant.fixture.until_used("cap", &[(COUNT, "1")]).await;
     let plan = json!({
         "metadata": { "name": "shop" },
         "spec": {
@@ -130,7 +134,7 @@ async fn full(test: &str) -> Option<Tenant> {
         },
     });
     let plan: Plan = serde_json::from_value(plan).expect("a Plan");
-    let plans: Api<Plan> = tenant.lab.api();
+    let plans: Api<Plan> = tenant.fixture.api();
     plans
         .create(&PostParams::default(), &plan)
         .await
@@ -143,21 +147,21 @@ fn run_of(minutes_ago: i64) -> String {
     format!("shop-{}", jiff::Timestamp::now().as_second() / 60 - minutes_ago)
 }
 
-async fn touched(tenant: &Tenant) -> Option<String> {
-    let plans: Api<Plan> = tenant.lab.api();
+async fn retry_annotation(tenant: &Tenant) -> Option<String> {
+    let plans: Api<Plan> = tenant.fixture.api();
     let plan = plans.get("shop").await.expect("read");
     plan.metadata.annotations?.remove(names::ROOM_APPEARED_AT)
 }
 
 /// The number of events on the Plan, including repeats in an event series.
-async fn times(tenant: &Tenant) -> i32 {
+async fn event_count(tenant: &Tenant) -> i32 {
     let once = |event: Event| event.series.map_or(1, |series| series.count);
-    told(tenant).await.into_iter().map(once).sum()
+    plan_events(tenant).await.into_iter().map(once).sum()
 }
 
 /// All events on the Plan.
-async fn told(tenant: &Tenant) -> Vec<Event> {
-    let events: Api<Event> = tenant.lab.api();
+async fn plan_events(tenant: &Tenant) -> Vec<Event> {
+    let events: Api<Event> = tenant.fixture.api();
     let all = events.list(&ListParams::default()).await.expect("listed");
     let on_plan = |event: &Event| {
         event
@@ -174,24 +178,29 @@ async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
     let Some(tenant) = full("plan-touched").await else {
         return;
     };
-    let door = Door::open(&tenant, true).await;
+    let server = HttpWebhook::open(&tenant, true).await;
     let run = run_of(0);
-    door.until(&tenant, &run, false).await;
-    let (allowed, sentence) = door.ask(&tenant, "shop", &run, true).await;
-    assert!(!allowed && sentence.contains("exceeded quota: cap"), "{sentence}");
-    tokio::time::sleep(A_WHILE).await;
-    assert!(told(&tenant).await.is_empty(), "a dry run emitted an event");
+    server.until(&tenant, &run, false).await;
+    let (allowed, message) = server.submit(&tenant, "shop", &run, true).await;
+    assert!(!allowed && message.contains("exceeded quota: cap"), "{message}");
+    tokio::time::sleep(QUIET_PERIOD).await;
+    assert!(
+        plan_events(&tenant).await.is_empty(),
+        "a dry run emitted an event"
+    );
 
     // Mimic the Plan controller's retries.
     for _ in 0..5 {
-        assert!(!door.ask(&tenant, "shop", &run, false).await.0);
+        assert!(!server.submit(&tenant, "shop", &run, false).await.0);
     }
     tenant
-        .lab
-        .until("an event on the Plan", async || !told(&tenant).await.is_empty())
+        .fixture
+        .until("an event on the Plan", async || {
+            !plan_events(&tenant).await.is_empty()
+        })
         .await;
-    tokio::time::sleep(A_WHILE).await;
-    let events = told(&tenant).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
+    let events = plan_events(&tenant).await;
     let [event] = events.as_slice() else {
         panic!("{events:?}");
     };
@@ -203,32 +212,38 @@ async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
         note.contains(&run) && note.contains("exceeded quota: cap"),
         "{note}"
     );
-    assert_eq!(touched(&tenant).await, None, "no quota is available");
+    assert_eq!(retry_annotation(&tenant).await, None, "no quota is available");
 
-    tenant.lab.merge_hard("cap", json!({ COUNT: "2" })).await;
+    tenant.fixture.merge_hard("cap", json!({ COUNT: "2" })).await;
     tenant
-        .lab
+        .fixture
         .until("the Plan to be annotated", async || {
-            touched(&tenant).await.is_some()
+            retry_annotation(&tenant).await.is_some()
         })
         .await;
-    let first = touched(&tenant).await;
-    tokio::time::sleep(A_WHILE).await;
-    assert_eq!(touched(&tenant).await, first, "the Plan was annotated twice");
+    let first = retry_annotation(&tenant).await;
+    tokio::time::sleep(QUIET_PERIOD).await;
+    assert_eq!(
+        retry_annotation(&tenant).await,
+        first,
+        "the Plan was annotated twice"
+    );
     assert!(
-        door.ask(&tenant, "shop", &run, false).await.0,
+        server.submit(&tenant, "shop", &run, false).await.0,
         "quota is available"
     );
 
     // The next scheduled run gets its own event.
     let next = run_of(-1);
     assert!(
-        !door.ask(&tenant, "shop", &next, false).await.0,
+        !server.submit(&tenant, "shop", &next, false).await.0,
         "the quota is used up again"
     );
     tenant
-        .lab
-        .until("a second event on the Plan", async || times(&tenant).await == 2)
+        .fixture
+        .until("a second event on the Plan", async || {
+            event_count(&tenant).await == 2
+        })
         .await;
     tenant.end().await;
 }
@@ -239,21 +254,21 @@ async fn plan_is_not_annotated_if_disabled_or_past_retry_window() {
         return;
     };
     for (touch, minutes_ago) in [(false, 0), (true, 10)] {
-        tenant.lab.merge_hard("cap", json!({ COUNT: "1" })).await;
-        let door = Door::open(&tenant, touch).await;
+        tenant.fixture.merge_hard("cap", json!({ COUNT: "1" })).await;
+        let server = HttpWebhook::open(&tenant, touch).await;
         let run = run_of(minutes_ago);
-        door.until(&tenant, &run, false).await;
-        let before = times(&tenant).await;
-        assert!(!door.ask(&tenant, "shop", &run, false).await.0);
+        server.until(&tenant, &run, false).await;
+        let before = event_count(&tenant).await;
+        assert!(!server.submit(&tenant, "shop", &run, false).await.0);
         tenant
-            .lab
-            .until("the event", async || times(&tenant).await == before + 1)
+            .fixture
+            .until("the event", async || event_count(&tenant).await == before + 1)
             .await;
-        tenant.lab.merge_hard("cap", json!({ COUNT: "2" })).await;
-        door.until(&tenant, &run, true).await;
-        tokio::time::sleep(A_WHILE).await;
+        tenant.fixture.merge_hard("cap", json!({ COUNT: "2" })).await;
+        server.until(&tenant, &run, true).await;
+        tokio::time::sleep(QUIET_PERIOD).await;
         assert_eq!(
-            touched(&tenant).await,
+            retry_annotation(&tenant).await,
             None,
             "touch {touch}, {minutes_ago} minutes after its tick"
         );

@@ -1,7 +1,7 @@
 //! Tests how creating and deleting Backups, BackupJobs and namespaces changes Artifact objects and usage.
 
-use super::lab::SIZE;
-use super::office::{ETCD, Tenant};
+use super::fixture::SIZE;
+use super::operator::{ETCD, Tenant};
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
@@ -19,7 +19,7 @@ async fn deleting_backups_frees_no_quota_but_write_off_does() {
     tenant.until_used("48Mi", "1").await;
     tenant.delete_backup("nightly").await;
     tenant.until_states(&[("Retained NotPurged", 1)]).await;
-    assert_eq!(tenant.lab.used("cap").await[SIZE], "48Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "48Mi");
     // Reuse the name with another URI.
     tenant
         .backup("nightly", ETCD, Some(&tenant.uri("another")), Some(50 << 20))
@@ -28,7 +28,7 @@ async fn deleting_backups_frees_no_quota_but_write_off_does() {
     tenant.delete_backup("nightly").await;
     tenant.until_states(&[("Retained NotPurged", 2)]).await;
 
-    let records: Api<holdfast_api::Artifact> = Api::all(tenant.lab.client.clone());
+    let records: Api<holdfast_api::Artifact> = Api::all(tenant.fixture.client.clone());
     for record in tenant.records().await {
         let name = record.metadata.name.expect("a name");
         let off =
@@ -80,7 +80,7 @@ async fn reported_size_only_grows_and_negative_size_is_unknown() {
         .await;
     tenant.until_used("4098Mi", "4").await;
     tenant
-        .lab
+        .fixture
         .until("the warning", async || {
             !tenant.events("SizeIsNonsense").await.is_empty()
         })
@@ -111,7 +111,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
         &GroupVersionKind::gvk(names::STRATEGY_GROUP, "v1alpha1", "Etcd"),
         "etcds",
     );
-    let strategies: Api<DynamicObject> = Api::all_with(tenant.lab.client.clone(), &resource);
+    let strategies: Api<DynamicObject> = Api::all_with(tenant.fixture.client.clone(), &resource);
     let object = json!({
         "apiVersion": "strategy.backups.cozystack.io/v1alpha1", "kind": "Etcd", "metadata": { "name": strategy }, "spec": {},
     });
@@ -142,7 +142,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
             .expect("patched");
     };
     declare(r#"{"deletion":"requested"}"#).await;
-    let account = tenant.office.account();
+    let ctx = tenant.operator.ctx();
     let known = holdfast_operator::quota::cache::views::StrategyRef {
         kind: holdfast_core::quota::StrategyKind {
             group: names::STRATEGY_GROUP.to_owned(),
@@ -151,9 +151,9 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
         name: strategy.clone(),
     };
     tenant
-        .lab
+        .fixture
         .until("the annotation to take effect", async || {
-            account.cache.in_force(&known).0.from == holdfast_core::quota::DeclaredBy::Annotation
+            ctx.cache.effective(&known).0.from == holdfast_core::quota::DeclaredBy::Annotation
         })
         .await;
     let (name, spec, status) = of_strategy("after");
@@ -171,20 +171,20 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     // An invalid annotation is ignored.
     declare(r#"{"deletoin":"none"}"#).await;
     tenant
-        .lab
+        .fixture
         .until("the annotation to be rejected", async || {
-            account.cache.in_force(&known).1.is_some()
+            ctx.cache.effective(&known).1.is_some()
         })
         .await;
     assert_eq!(
-        account.cache.in_force(&known).0.from,
+        ctx.cache.effective(&known).0.from,
         holdfast_core::quota::DeclaredBy::BuiltIn
     );
     strategies
         .delete(&strategy, &DeleteParams::default())
         .await
         .expect("deleted");
-    assert_eq!(tenant.lab.used("cap").await[SIZE], "2Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "2Mi");
     tenant.end().await;
 }
 
@@ -206,7 +206,7 @@ async fn shared_uri_is_charged_once_and_retained_after_last_backup() {
         tenant.delete_backup(name).await;
     }
     tenant
-        .lab
+        .fixture
         .until("one Backup to be left", async || {
             tenant
                 .records()
@@ -293,7 +293,7 @@ async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
     tenant.job_status("fails", json!({ "phase": "Failed" })).await;
     tenant.job("succeeds-with-nothing").await;
     tenant
-        .lab
+        .fixture
         .until("the run to be recorded", async || {
             tenant.states().await.get("InFlight Admitted") == Some(&1)
         })
@@ -319,20 +319,20 @@ async fn externally_deleted_artifact_is_recreated() {
     tenant.delete_backup("one").await;
     tenant.until_states(&[("Retained NotPurged", 1)]).await;
     let before = tenant.records().await.remove(0);
-    let records: Api<holdfast_api::Artifact> = Api::all(tenant.lab.client.clone());
+    let records: Api<holdfast_api::Artifact> = Api::all(tenant.fixture.client.clone());
     let name = before.metadata.name.clone().expect("a name");
     records
         .delete(&name, &DeleteParams::default())
         .await
         .expect("deleted");
     tenant
-        .lab
+        .fixture
         .until("the Artifact to be recreated", async || {
             let now = records.get_opt(&name).await.expect("read");
             now.is_some_and(|now| now.metadata.uid != before.metadata.uid && now.status == before.status)
         })
         .await;
-    assert_eq!(tenant.lab.used("cap").await[SIZE], "6Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "6Mi");
     tenant.end().await;
 }
 
@@ -345,7 +345,7 @@ async fn records_outlive_namespace_and_are_inherited_on_recreation() {
     tenant.quota().await;
     tenant.etcd("one", 9).await;
     tenant.until_used("9Mi", "1").await;
-    let namespaces: Api<Namespace> = Api::all(tenant.lab.client.clone());
+    let namespaces: Api<Namespace> = Api::all(tenant.fixture.client.clone());
     namespaces
         .delete(tenant.namespace(), &DeleteParams::default())
         .await
@@ -355,9 +355,9 @@ async fn records_outlive_namespace_and_are_inherited_on_recreation() {
         tenant.namespace()
     );
     tenant
-        .lab
+        .fixture
         .until("the stranded-bytes metric", async || {
-            tenant.office.metric(&stranded) == Some(f64::from(9 << 20))
+            tenant.operator.metric(&stranded) == Some(f64::from(9 << 20))
         })
         .await;
     tenant.until_states(&[("Retained NotPurged", 1)]).await;
@@ -366,7 +366,7 @@ async fn records_outlive_namespace_and_are_inherited_on_recreation() {
         tenant.namespace()
     );
     assert_eq!(
-        tenant.office.metric(&used),
+        tenant.operator.metric(&used),
         None,
         "the namespace's gauges are removed"
     );
@@ -382,7 +382,7 @@ async fn records_outlive_namespace_and_are_inherited_on_recreation() {
     tenant.quota().await;
     tenant.until_used("9Mi", "1").await;
     tenant
-        .lab
+        .fixture
         .until("the record to get the new namespace UID", async || {
             let records = tenant.records().await;
             records
@@ -390,6 +390,6 @@ async fn records_outlive_namespace_and_are_inherited_on_recreation() {
                 .all(|r| r.status.as_ref().is_some_and(|s| s.namespace_uid == uid))
         })
         .await;
-    assert_eq!(tenant.office.metric(&stranded), None);
+    assert_eq!(tenant.operator.metric(&stranded), None);
     tenant.end().await;
 }

@@ -1,7 +1,7 @@
 //! Tests that quota accounting recovers from operator downtime, partial writes and lost Artifact objects.
 
-use super::lab::SIZE;
-use super::office::Tenant;
+use super::fixture::SIZE;
+use super::operator::Tenant;
 use holdfast_api::ledger::CapabilitiesFrom;
 use holdfast_api::{Artifact, names};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Case ledger 7.
 #[tokio::test]
 async fn changes_during_downtime_are_reconciled() {
-    let Some(tenant) = Tenant::alone("down").await else {
+    let Some(tenant) = Tenant::exclusive("down").await else {
         return;
     };
     tenant.quota().await;
@@ -23,7 +23,7 @@ async fn changes_during_downtime_are_reconciled() {
         .until_states(&[("Attributed BackupSeen", 2), ("InFlight Admitted", 1)])
         .await;
     tenant.until_used("3Mi", "2").await;
-    tenant.office.stop();
+    tenant.operator.stop();
     tenant.delete_backup("goes").await;
     tenant.etcd("comes", 4).await;
     tenant
@@ -32,8 +32,8 @@ async fn changes_during_downtime_are_reconciled() {
         .await
         .expect("deleted");
     tokio::time::sleep(Duration::from_secs(2)).await;
-    assert_eq!(tenant.lab.used("cap").await[SIZE], "3Mi");
-    tenant.office.start();
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "3Mi");
+    tenant.operator.start();
     tenant
         .until_states(&[
             ("Attributed BackupSeen", 2),
@@ -48,14 +48,14 @@ async fn changes_during_downtime_are_reconciled() {
 /// Simulates a crash between creating an Artifact and writing its status.
 #[tokio::test]
 async fn missing_artifact_status_is_rebuilt_from_backup() {
-    let Some(tenant) = Tenant::alone("halfway").await else {
+    let Some(tenant) = Tenant::exclusive("halfway").await else {
         return;
     };
     tenant.quota().await;
     tenant.etcd("one", 3).await;
     tenant.until_used("3Mi", "1").await;
-    tenant.office.stop();
-    let records: Api<Artifact> = Api::all(tenant.lab.client.clone());
+    tenant.operator.stop();
+    let records: Api<Artifact> = Api::all(tenant.fixture.client.clone());
     let mut record = tenant.records().await.remove(0);
     let name = record.metadata.name.clone().expect("a name");
     records
@@ -72,9 +72,9 @@ async fn missing_artifact_status_is_rebuilt_from_backup() {
         .create(&PostParams::default(), &record)
         .await
         .expect("created");
-    tenant.office.start();
+    tenant.operator.start();
     tenant
-        .lab
+        .fixture
         .until("its status to be written", async || {
             tenant.records().await.iter().any(|record| {
                 record.status.as_ref().is_some_and(|status| {
@@ -92,7 +92,7 @@ async fn missing_artifact_status_is_rebuilt_from_backup() {
 /// Case ledger 8: existing Backups are recorded again, but retained usage is lost.
 #[tokio::test]
 async fn lost_ledger_is_rebuilt_and_reported() {
-    let Some(tenant) = Tenant::alone("lost").await else {
+    let Some(tenant) = Tenant::exclusive("lost").await else {
         return;
     };
     tenant.quota().await;
@@ -103,9 +103,9 @@ async fn lost_ledger_is_rebuilt_and_reported() {
     tenant
         .until_states(&[("Attributed BackupSeen", 1), ("Retained NotPurged", 1)])
         .await;
-    let markers: Api<ConfigMap> = Api::namespaced(tenant.lab.client.clone(), names::OPERATOR_NAMESPACE);
+    let markers: Api<ConfigMap> = Api::namespaced(tenant.fixture.client.clone(), names::OPERATOR_NAMESPACE);
     tenant
-        .lab
+        .fixture
         .until("the marker to count the records", async || {
             let marker = markers.get_opt(names::LEDGER_MARKER).await.expect("read");
             marker
@@ -113,24 +113,24 @@ async fn lost_ledger_is_rebuilt_and_reported() {
                 .is_some_and(|data| data["records"] != "0")
         })
         .await;
-    tenant.office.stop();
-    let records: Api<Artifact> = Api::all(tenant.lab.client.clone());
+    tenant.operator.stop();
+    let records: Api<Artifact> = Api::all(tenant.fixture.client.clone());
     records
         .delete_collection(&DeleteParams::default(), &ListParams::default())
         .await
         .expect("deleted");
     tenant
-        .lab
+        .fixture
         .until("the Artifacts to be deleted", async || {
             tenant.records().await.is_empty()
         })
         .await;
-    tenant.office.start();
+    tenant.operator.start();
     tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
     tenant.until_used("1Mi", "1").await;
     assert_eq!(
         tenant
-            .office
+            .operator
             .metric("cozystack_backup_quota_ledger_rebuilt_total"),
         Some(1.0)
     );
@@ -142,10 +142,11 @@ async fn lost_ledger_is_rebuilt_and_reported() {
         .unwrap_or_default();
     assert!(marker.contains_key("ledgerRebuiltAt"), "{marker:?}");
     let events: Api<k8s_openapi::api::events::v1::Event> =
-        Api::namespaced(tenant.lab.client.clone(), names::OPERATOR_NAMESPACE);
-    let told = events.list(&ListParams::default()).await.expect("listed");
+        Api::namespaced(tenant.fixture.client.clone(), names::OPERATOR_NAMESPACE);
+    let listed = events.list(&ListParams::default()).await.expect("listed");
     assert!(
-        told.items
+        listed
+            .items
             .iter()
             .any(|event| event.reason.as_deref() == Some("LedgerRebuilt"))
     );

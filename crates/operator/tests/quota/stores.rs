@@ -1,7 +1,7 @@
 //! Tests the BackupStore controller against a real API server and an in-process S3 server.
 
-use super::lab::SIZE;
-use super::office::Tenant;
+use super::fixture::SIZE;
+use super::operator::Tenant;
 use super::scripted::Scripted;
 use holdfast_api::ledger::BackupStore;
 use holdfast_api::ledger::BackupStoreStatus;
@@ -17,37 +17,37 @@ use tokio::task::JoinHandle;
 const MONGO: &str = "MongoDB";
 
 /// The bucket, its server, and the BackupStore that describes the tenant's part of it.
-struct Archive<'a> {
+struct TestStore<'a> {
     tenant: &'a Tenant,
-    folder: PathBuf,
+    directory: PathBuf,
     server: JoinHandle<()>,
     api: Api<BackupStore>,
 }
 
-impl<'a> Archive<'a> {
+impl<'a> TestStore<'a> {
     async fn open(tenant: &'a Tenant) -> Self {
         let namespace = tenant.namespace();
-        let folder = std::env::temp_dir().join(format!("holdfast-{namespace}"));
-        std::fs::create_dir_all(folder.join("shared-archive")).expect("a bucket");
+        let directory = std::env::temp_dir().join(format!("holdfast-{namespace}"));
+        std::fs::create_dir_all(directory.join("shared-archive")).expect("a bucket");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-        let served = folder.clone();
+        let served = directory.clone();
         let server = tokio::spawn(async move {
             let ended = holdfast_testkit::s3::serve(listener, &served, "id", "secret").await;
             panic!("the server ended: {ended:?}");
         });
-        let api = describe(tenant, &endpoint).await;
+        let api = create_store(tenant, &endpoint).await;
         Self {
             tenant,
-            folder,
+            directory,
             server,
             api,
         }
     }
 
     fn path(tenant: &Tenant, name: &str) -> PathBuf {
-        let folder = std::env::temp_dir().join(format!("holdfast-{}", tenant.namespace()));
-        folder
+        let directory = std::env::temp_dir().join(format!("holdfast-{}", tenant.namespace()));
+        directory
             .join("shared-archive")
             .join(tenant.namespace())
             .join("control")
@@ -69,10 +69,14 @@ impl<'a> Archive<'a> {
         store.status.unwrap_or_default()
     }
 
-    async fn until(&self, what: &str, is: impl Fn(&BackupStoreStatus) -> bool) -> BackupStoreStatus {
+    async fn until(
+        &self,
+        description: &str,
+        predicate: impl Fn(&BackupStoreStatus) -> bool,
+    ) -> BackupStoreStatus {
         self.tenant
-            .lab
-            .until(what, async || is(&self.status().await))
+            .fixture
+            .until(description, async || predicate(&self.status().await))
             .await;
         self.status().await
     }
@@ -86,18 +90,19 @@ impl<'a> Archive<'a> {
         annotated.expect("annotated");
     }
 
-    async fn ask(&self) -> Timestamp {
-        let asked = Timestamp::now();
-        self.annotate(names::LIST_REQUESTED_AT, &asked.to_string()).await;
-        asked
+    async fn request_listing(&self) -> Timestamp {
+        let requested = Timestamp::now();
+        self.annotate(names::LIST_REQUESTED_AT, &requested.to_string())
+            .await;
+        requested
     }
 
     /// Requests a listing and waits until it completes.
     async fn list(&self) -> BackupStoreStatus {
-        let asked = self.ask().await;
+        let requested = self.request_listing().await;
         self.until("the requested listing", |status| {
             let last = status.last_complete_listing.as_ref();
-            last.is_some_and(|last| last.started_at >= asked)
+            last.is_some_and(|last| last.started_at >= requested)
         })
         .await
     }
@@ -109,22 +114,22 @@ impl<'a> Archive<'a> {
             .await;
         gone.expect("deleted");
         self.server.abort();
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 
 /// Creates a BackupStore and its credentials for the tenant's prefix.
-async fn describe(tenant: &Tenant, endpoint: &str) -> Api<BackupStore> {
+async fn create_store(tenant: &Tenant, endpoint: &str) -> Api<BackupStore> {
     let namespace = tenant.namespace();
-    let secrets: Api<Secret> = tenant.lab.api();
+    let secrets: Api<Secret> = tenant.fixture.api();
     let secret = json!({
         "metadata": { "name": "keys" },
         "stringData": { "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret" },
     });
     let secret: Secret = serde_json::from_value(secret).expect("a Secret");
-    let made = secrets.create(&PostParams::default(), &secret).await;
-    made.expect("created");
-    let api: Api<BackupStore> = Api::all(tenant.lab.client.clone());
+    let created = secrets.create(&PostParams::default(), &secret).await;
+    created.expect("created");
+    let api: Api<BackupStore> = Api::all(tenant.fixture.client.clone());
     let store = json!({
         "metadata": { "name": namespace },
         "spec": {
@@ -138,9 +143,9 @@ async fn describe(tenant: &Tenant, endpoint: &str) -> Api<BackupStore> {
     api
 }
 
-fn is_ready(status: &BackupStoreStatus, yes: &str, reason: &str) -> bool {
+fn is_ready(status: &BackupStoreStatus, expected: &str, reason: &str) -> bool {
     conditions::get(&status.conditions, conditions::READY)
-        .is_some_and(|ready| ready.status == yes && ready.reason == reason)
+        .is_some_and(|ready| ready.status == expected && ready.reason == reason)
 }
 
 #[tokio::test]
@@ -149,14 +154,14 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
         return;
     };
     tenant.quota().await;
-    Archive::put(&tenant, "one.db", 1 << 20);
-    Archive::put(&tenant, "two.db", 3 << 20);
-    Archive::put(&tenant, "left-behind", 5);
+    TestStore::put(&tenant, "one.db", 1 << 20);
+    TestStore::put(&tenant, "two.db", 3 << 20);
+    TestStore::put(&tenant, "left-behind", 5);
     for name in ["one", "two"] {
         tenant.backup(name, MONGO, Some(&tenant.uri(name)), None).await;
     }
     tenant.until_used("0", "2").await;
-    let archive = Archive::open(&tenant).await;
+    let archive = TestStore::open(&tenant).await;
     tenant.until_used("4Mi", "2").await;
     let status = archive
         .until("the store to be listed", |status| {
@@ -176,7 +181,7 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     tenant.delete_backup("one").await;
     archive.prune("one.db");
     archive.list().await;
-    assert_eq!(tenant.lab.used("cap").await[SIZE], "4Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "4Mi");
     archive.list().await;
     tenant.until_used("3Mi", "1").await;
 
@@ -197,13 +202,14 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     );
     archive.annotate(names::APPROVE_RELEASE, "another").await;
     archive.list().await;
-    assert_eq!(tenant.lab.used("cap").await[SIZE], "3Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "3Mi");
     archive.annotate(names::APPROVE_RELEASE, &pending.token).await;
     tenant.until_used("0", "0").await;
     archive
         .until("the approval to be recorded", |status| {
-            let noted = status.approved_release.as_ref();
-            status.pending_release.is_none() && noted.is_some_and(|noted| noted.token == pending.token)
+            let approval = status.approved_release.as_ref();
+            status.pending_release.is_none()
+                && approval.is_some_and(|approval| approval.token == pending.token)
         })
         .await;
     archive.close().await;
@@ -216,21 +222,21 @@ async fn failed_listing_keeps_usage_and_reports_error() {
         return;
     };
     tenant.quota().await;
-    Archive::put(&tenant, "one.db", 1 << 20);
+    TestStore::put(&tenant, "one.db", 1 << 20);
     tenant.backup("one", MONGO, Some(&tenant.uri("one")), None).await;
     tenant.until_used("0", "1").await;
-    let archive = Archive::open(&tenant).await;
+    let archive = TestStore::open(&tenant).await;
     tenant.until_used("1Mi", "1").await;
     let before = archive
         .until("the store to be listed", |status| {
             is_ready(status, "True", "Listed")
         })
         .await;
-    let secrets: Api<Secret> = tenant.lab.api();
+    let secrets: Api<Secret> = tenant.fixture.api();
     let wrong = Patch::Merge(json!({ "stringData": { "AWS_SECRET_ACCESS_KEY": "hunter2" } }));
     let patched = secrets.patch("keys", &PatchParams::default(), &wrong).await;
     patched.expect("patched");
-    archive.ask().await;
+    archive.request_listing().await;
     let status = archive
         .until("the listing to fail", |status| {
             is_ready(status, "False", "ListingFailed")
@@ -244,14 +250,14 @@ async fn failed_listing_keeps_usage_and_reports_error() {
         .delete("keys", &DeleteParams::default())
         .await
         .expect("deleted");
-    archive.ask().await;
+    archive.request_listing().await;
     let status = archive
         .until("the missing Secret to be reported", |status| {
             is_ready(status, "False", "SecretUnusable")
         })
         .await;
     assert!(status.last_error.expect("why").contains("/keys not found"));
-    assert_eq!(tenant.lab.used("cap").await[SIZE], "1Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "1Mi");
     archive.close().await;
     tenant.end().await;
 }
@@ -263,30 +269,33 @@ async fn versioned_condition_follows_bucket_setting() {
     };
     let server = Scripted::start(0, |_| String::new()).await;
     server.with(|script| script.versions(Some("Enabled")));
-    let api = describe(&tenant, &server.endpoint).await;
+    let api = create_store(&tenant, &server.endpoint).await;
     let name = tenant.namespace();
-    for (versioned, reason, word) in [
+    for (versioned, reason, expected) in [
         (Some(true), Some("VersionsKept"), "listings do not see"),
         (Some(false), Some("NoVersions"), "no old versions"),
         (None, None, ""),
     ] {
         tenant
-            .lab
+            .fixture
             .until(&format!("status.versioned to be {versioned:?}"), async || {
                 let status = api.get(name).await.expect("there").status.unwrap_or_default();
                 status.last_complete_listing.is_some() && status.versioned == versioned
             })
             .await;
         let status = api.get(name).await.expect("there").status.expect("a status");
-        let told = conditions::get(&status.conditions, "Versioned");
-        assert_eq!(told.map(|told| told.reason.as_str()), reason);
+        let condition = conditions::get(&status.conditions, "Versioned");
+        assert_eq!(condition.map(|condition| condition.reason.as_str()), reason);
         assert_eq!(
-            told.map(|told| told.status == "True"),
+            condition.map(|condition| condition.status == "True"),
             versioned,
             "{:?}",
             status.conditions
         );
-        assert!(told.is_none_or(|told| told.message.contains(word)), "{told:?}");
+        assert!(
+            condition.is_none_or(|condition| condition.message.contains(expected)),
+            "{condition:?}"
+        );
         // Set the response for the next iteration.
         server.with(|script| match versioned {
             Some(true) => script.versions(None),
@@ -295,8 +304,8 @@ async fn versioned_condition_follows_bucket_setting() {
         let again = Timestamp::now().to_string();
         let patch =
             Patch::Merge(json!({ "metadata": { "annotations": { names::LIST_REQUESTED_AT: again } } }));
-        let asked = api.patch(name, &PatchParams::default(), &patch).await;
-        asked.expect("asked");
+        let requested = api.patch(name, &PatchParams::default(), &patch).await;
+        requested.expect("asked");
     }
     api.delete(name, &DeleteParams::default()).await.expect("deleted");
     tenant.end().await;

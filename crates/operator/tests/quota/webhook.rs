@@ -1,9 +1,11 @@
 //! A fixture that serves the quota admission webhook over TLS and registers it with the test API server.
 
-use super::lab::Lab;
-use super::office::Tenant;
+use super::fixture::Fixture;
+use super::operator::Tenant;
 use holdfast_api::backups::BackupJob;
-use holdfast_operator::quota::gate::{self, Count, Gate, KubeNames, Plans};
+use holdfast_operator::quota::admission::{
+    self, AdmissionMetrics, AdmissionWebhook, KubeJobLookup, PlanNotifier,
+};
 use holdfast_operator::runtime::certs::Certs;
 use holdfast_operator::runtime::leader::Leadership;
 use holdfast_operator::runtime::server;
@@ -25,10 +27,10 @@ use tokio_util::sync::CancellationToken;
 
 /// The number of admission decisions so far.
 #[derive(Default)]
-struct Answers(AtomicUsize);
+struct DecisionCount(AtomicUsize);
 
-impl Count for Answers {
-    fn answered(&self, _: &'static str, _: Duration) {
+impl AdmissionMetrics for DecisionCount {
+    fn record_decision(&self, _: &'static str, _: Duration) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 
@@ -36,25 +38,25 @@ impl Count for Answers {
 }
 
 /// Whether the proxy forwards connections. Any update closes the open ones.
-type Through = watch::Sender<bool>;
+type ProxySwitch = watch::Sender<bool>;
 
 /// A running, registered webhook.
 pub struct Webhook {
     /// The admission logic under test.
-    pub gate: Arc<Gate>,
+    pub admission: Arc<AdmissionWebhook>,
     /// The serving certificates.
     pub certs: Certs,
-    lab: Lab,
+    fixture: Fixture,
     configuration: String,
-    answers: Arc<Answers>,
-    through: Arc<Through>,
+    decisions: Arc<DecisionCount>,
+    reachable: Arc<ProxySwitch>,
     end: CancellationToken,
 }
 
 /// Generates fresh certificates.
 pub fn material() -> Material {
-    let (made, _) = settle(None, &server_names(), Timestamp::now()).expect("made");
-    made.expect("new")
+    let (generated, _) = settle(None, &server_names(), Timestamp::now()).expect("made");
+    generated.expect("new")
 }
 
 /// The local address that the API server can reach from its network namespace.
@@ -86,21 +88,26 @@ impl Webhook {
     }
 
     /// Like `open`, with a given configuration name and certificates.
-    pub async fn open_as(tenant: &Tenant, configuration: &str, of: &[&str], served: &Material) -> Self {
-        let account = tenant.office.account();
-        let answers = Arc::<Answers>::default();
-        let (plans, _) = Plans::new();
-        let gate = Gate::new(
-            account.clone(),
-            Arc::new(KubeNames(account.client.clone())),
+    pub async fn open_as(
+        tenant: &Tenant,
+        configuration: &str,
+        namespaces: &[&str],
+        served: &Material,
+    ) -> Self {
+        let ctx = tenant.operator.ctx();
+        let decisions = Arc::<DecisionCount>::default();
+        let (plans, _) = PlanNotifier::new();
+        let admission = AdmissionWebhook::new(
+            ctx.clone(),
+            Arc::new(KubeJobLookup(ctx.client.clone())),
             Leadership::always(),
-            answers.clone(),
+            decisions.clone(),
             plans,
         );
         let end = CancellationToken::new();
-        tokio::spawn(gate::take_over(
-            Arc::clone(&gate),
-            account.client.clone(),
+        tokio::spawn(admission::take_over(
+            Arc::clone(&admission),
+            ctx.client.clone(),
             end.clone(),
         ));
         let certs = Certs::default();
@@ -110,26 +117,26 @@ impl Webhook {
         tokio::spawn(server::serve_https(
             listener,
             certs.ready().await,
-            gate.router(),
+            admission.router(),
             Leadership::always(),
             end.clone(),
         ));
-        let (port, through) = front(address).await;
+        let (port, reachable) = start_proxy(address).await;
         let webhook = Self {
-            gate,
+            admission,
             certs,
-            lab: tenant.lab.clone(),
+            fixture: tenant.fixture.clone(),
             configuration: configuration.to_owned(),
-            answers,
-            through: Arc::new(through),
+            decisions,
+            reachable: Arc::new(reachable),
             end,
         };
-        webhook.configure(port, of, served).await;
+        webhook.configure(port, namespaces, served).await;
         webhook
     }
 
     /// The chart's configuration, with an address that the API server of the tests can reach.
-    async fn configure(&self, port: u16, of: &[&str], served: &Material) {
+    async fn configure(&self, port: u16, namespaces: &[&str], served: &Material) {
         let chart = include_str!("../../../../charts/holdfast/templates/gate.yaml");
         let chart = chart.replace("{{ .Values.quota.failurePolicy }}", "Fail");
         let plain: Vec<&str> = chart.lines().filter(|line| !line.contains("{{")).collect();
@@ -137,11 +144,11 @@ impl Webhook {
         value["metadata"] = json!({ "name": self.configuration });
         let webhook = &mut value["webhooks"][0];
         webhook["clientConfig"] = json!({
-            "url": format!("https://{}:{port}{}", our_address(), gate::PATH),
+            "url": format!("https://{}:{port}{}", our_address(), admission::PATH),
             "caBundle": ByteString(served.bundle().into_bytes()),
         });
         webhook["namespaceSelector"] = json!({ "matchExpressions": [
-            { "key": "kubernetes.io/metadata.name", "operator": "In", "values": of },
+            { "key": "kubernetes.io/metadata.name", "operator": "In", "values": namespaces },
         ] });
         let params = PatchParams::apply("tests").force();
         self.configurations()
@@ -149,33 +156,34 @@ impl Webhook {
             .await
             .expect("configured");
         // Both the registration and the leader takeover are asynchronous.
-        self.lab
+        self.fixture
             .until("the webhook to be registered and ready", async || {
-                let answer = self.ask("probe", true).await;
-                let is_new = answer.is_err_and(|error| error.to_string().contains("just taken over"));
-                self.answers() > 0 && !is_new
+                let response = self.submit("probe", true).await;
+                let is_new = response.is_err_and(|error| error.to_string().contains("just taken over"));
+                self.decisions() > 0 && !is_new
             })
             .await;
     }
 
     fn configurations(&self) -> Api<ValidatingWebhookConfiguration> {
-        Api::all(self.lab.client.clone())
+        Api::all(self.fixture.client.clone())
     }
 
     /// The number of admission decisions so far.
-    pub fn answers(&self) -> usize {
-        self.answers.0.load(Ordering::SeqCst)
+    pub fn decisions(&self) -> usize {
+        self.decisions.0.load(Ordering::SeqCst)
     }
 
     /// Creates a BackupJob in the tenant's namespace as cluster admin.
-    pub async fn ask(&self, name: &str, dry_run: bool) -> kube::Result<DynamicObject> {
-        self.ask_for(&self.lab.namespace, job(name), dry_run).await
+    pub async fn submit(&self, name: &str, dry_run: bool) -> kube::Result<DynamicObject> {
+        self.submit_in(&self.fixture.namespace, job(name), dry_run).await
     }
 
     /// Creates the given BackupJob in `namespace`.
-    pub async fn ask_for(&self, namespace: &str, job: Value, dry_run: bool) -> kube::Result<DynamicObject> {
+    pub async fn submit_in(&self, namespace: &str, job: Value, dry_run: bool) -> kube::Result<DynamicObject> {
         let resource = ApiResource::erase::<BackupJob>(&());
-        let jobs: Api<DynamicObject> = Api::namespaced_with(self.lab.client.clone(), namespace, &resource);
+        let jobs: Api<DynamicObject> =
+            Api::namespaced_with(self.fixture.client.clone(), namespace, &resource);
         let params = PostParams {
             dry_run,
             ..PostParams::default()
@@ -186,23 +194,23 @@ impl Webhook {
 
     /// Polls with dry runs until the decision matches.
     pub async fn until(&self, allowed: bool) {
-        self.lab
+        self.fixture
             .until(&format!("a dry run with allowed={allowed}"), async || {
-                self.ask("probe", true).await.is_ok() == allowed
+                self.submit("probe", true).await.is_ok() == allowed
             })
             .await;
     }
 
     /// Closes all connections, forcing a new TLS handshake.
     pub async fn cut(&self) {
-        self.through.send_replace(true);
+        self.reachable.send_replace(true);
         // Give the API server time to notice.
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 
     /// Starts or ends a simulated outage.
-    pub fn let_through(&self, through: bool) {
-        self.through.send_replace(through);
+    pub fn set_reachable(&self, reachable: bool) {
+        self.reachable.send_replace(reachable);
     }
 
     /// Unregisters and stops the webhook.
@@ -227,10 +235,10 @@ pub fn job(name: &str) -> Value {
 }
 
 /// Starts a TCP proxy in front of the webhook and returns its port and switch.
-async fn front(gate: SocketAddr) -> (u16, Through) {
+async fn start_proxy(admission: SocketAddr) -> (u16, ProxySwitch) {
     let listener = TcpListener::bind((our_address(), 0)).await.expect("a port");
     let port = listener.local_addr().expect("an address").port();
-    let (through, state) = watch::channel(true);
+    let (reachable, state) = watch::channel(true);
     tokio::spawn(async move {
         while let Ok((mut from, _)) = listener.accept().await {
             let mut state = state.clone();
@@ -238,7 +246,7 @@ async fn front(gate: SocketAddr) -> (u16, Through) {
                 if !*state.borrow_and_update() {
                     return;
                 }
-                if let Ok(mut to) = TcpStream::connect(gate).await {
+                if let Ok(mut to) = TcpStream::connect(admission).await {
                     tokio::select! {
                         _ = tokio::io::copy_bidirectional(&mut from, &mut to) => {}
                         _ = state.changed() => {}
@@ -247,5 +255,5 @@ async fn front(gate: SocketAddr) -> (u16, Through) {
             });
         }
     });
-    (port, through)
+    (port, reachable)
 }

@@ -7,7 +7,7 @@
 //! pauses, resumes and restarts control plane components.
 
 mod admission;
-mod lab;
+mod fixture;
 mod resync;
 mod values;
 mod writers;

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::ResourceQuota;
 use kube::api::DeleteParams;
 use serde_json::json;
 
-use super::lab::{CONTROLLER_MANAGER, COUNT, Lab, MANAGER, SIZE};
+use super::fixture::{CONTROLLER_MANAGER, COUNT, Fixture, MANAGER, SIZE};
 
 /// The field managers that own the size key in `status.used`.
 fn owners(quota: &ResourceQuota) -> Vec<String> {
@@ -28,144 +28,166 @@ fn owners(quota: &ResourceQuota) -> Vec<String> {
 /// Cases real 1 and 2.
 #[tokio::test]
 async fn published_usage_and_its_ownership_survive_resyncs() {
-    let Some(lab) = Lab::new("resync").await else {
+    let Some(fixture) = Fixture::new("resync").await else {
         return;
     };
-    lab.quota("cap", json!({ SIZE: "10Gi", "configmaps": "100" }))
+    fixture
+        .quota("cap", json!({ SIZE: "10Gi", "configmaps": "100" }))
         .await;
     assert!(
-        !lab.used("cap").await.contains_key(SIZE),
+        !fixture.used("cap").await.contains_key(SIZE),
         "a new quota has no backup usage"
     );
-    lab.publish("cap", json!({ SIZE: "3Gi" }))
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
     for _ in 0..3 {
-        lab.resync("cap").await;
-        assert_eq!(lab.used("cap").await.get(SIZE).map(String::as_str), Some("3Gi"));
+        fixture.resync("cap").await;
+        assert_eq!(
+            fixture.used("cap").await.get(SIZE).map(String::as_str),
+            Some("3Gi")
+        );
     }
-    let quota = lab.quotas().get("cap").await.expect("read");
+    let quota = fixture.quotas().get("cap").await.expect("read");
     assert_eq!(owners(&quota), [MANAGER]);
-    lab.end().await;
+    fixture.end().await;
 }
 
 /// Cases real 3 and 4.
 #[tokio::test]
 async fn usage_survives_pod_admission_and_resync() {
-    let Some(lab) = Lab::new("pods").await else { return };
-    lab.quota("cap", json!({ SIZE: "10Gi", "configmaps": "100", "pods": "10" }))
+    let Some(fixture) = Fixture::new("pods").await else {
+        return;
+    };
+    fixture
+        .quota("cap", json!({ SIZE: "10Gi", "configmaps": "100", "pods": "10" }))
         .await;
-    lab.publish("cap", json!({ SIZE: "3Gi" }))
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
-    lab.pod("one").await.expect("admitted");
-    lab.pod("two").await.expect("admitted");
-    lab.resync("cap").await;
-    let used = lab.used("cap").await;
+    fixture.pod("one").await.expect("admitted");
+    fixture.pod("two").await.expect("admitted");
+    fixture.resync("cap").await;
+    let used = fixture.used("cap").await;
     assert_eq!((used["pods"].as_str(), used[SIZE].as_str()), ("2", "3Gi"));
-    lab.pod("three").await.expect("admitted");
-    let used = lab.used("cap").await;
+    fixture.pod("three").await.expect("admitted");
+    let used = fixture.used("cap").await;
     assert_eq!((used["pods"].as_str(), used[SIZE].as_str()), ("3", "3Gi"));
-    lab.end().await;
+    fixture.end().await;
 }
 
 /// Cases real 8 and 9.
 #[tokio::test]
 async fn removed_key_loses_usage_until_published_again() {
-    let Some(lab) = Lab::new("key").await else { return };
-    lab.quota("cap", json!({ SIZE: "10Gi", COUNT: "5", "configmaps": "100" }))
+    let Some(fixture) = Fixture::new("key").await else {
+        return;
+    };
+    fixture
+        .quota("cap", json!({ SIZE: "10Gi", COUNT: "5", "configmaps": "100" }))
         .await;
-    lab.publish("cap", json!({ SIZE: "3Gi", COUNT: "2" }))
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi", COUNT: "2" }))
         .await
         .expect("published");
-    lab.merge_hard("cap", json!({ SIZE: null })).await;
-    lab.until("the key to be removed from status.used", async || {
-        !lab.used("cap").await.contains_key(SIZE)
-    })
-    .await;
-    assert_eq!(lab.used("cap").await[COUNT], "2");
+    fixture.merge_hard("cap", json!({ SIZE: null })).await;
+    fixture
+        .until("the key to be removed from status.used", async || {
+            !fixture.used("cap").await.contains_key(SIZE)
+        })
+        .await;
+    assert_eq!(fixture.used("cap").await[COUNT], "2");
     // Each resync removes usage without a limit, so Holdfast publishes only the keys in `spec.hard`.
-    lab.publish("cap", json!({ SIZE: "3Gi", COUNT: "2" }))
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi", COUNT: "2" }))
         .await
         .expect("published");
-    lab.resync("cap").await;
-    assert!(!lab.used("cap").await.contains_key(SIZE));
+    fixture.resync("cap").await;
+    assert!(!fixture.used("cap").await.contains_key(SIZE));
 
-    lab.merge_hard("cap", json!({ SIZE: "10Gi" })).await;
-    lab.resync("cap").await;
+    fixture.merge_hard("cap", json!({ SIZE: "10Gi" })).await;
+    fixture.resync("cap").await;
     assert!(
-        !lab.used("cap").await.contains_key(SIZE),
+        !fixture.used("cap").await.contains_key(SIZE),
         "usage has not been published again"
     );
-    lab.publish("cap", json!({ SIZE: "4Gi", COUNT: "2" }))
+    fixture
+        .publish("cap", json!({ SIZE: "4Gi", COUNT: "2" }))
         .await
         .expect("published");
-    lab.resync("cap").await;
-    assert_eq!(lab.used("cap").await[SIZE], "4Gi");
-    lab.end().await;
+    fixture.resync("cap").await;
+    assert_eq!(fixture.used("cap").await[SIZE], "4Gi");
+    fixture.end().await;
 }
 
 /// Case real 10: this is why the ledger cannot be stored in the quota.
 #[tokio::test]
 async fn recreated_quota_loses_usage() {
-    let Some(lab) = Lab::new("anew").await else { return };
+    let Some(fixture) = Fixture::new("anew").await else {
+        return;
+    };
     let hard = json!({ SIZE: "10Gi" });
-    lab.quota("cap", hard.clone()).await;
-    lab.publish("cap", json!({ SIZE: "3Gi" }))
+    fixture.quota("cap", hard.clone()).await;
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
-    lab.quotas()
+    fixture
+        .quotas()
         .delete("cap", &DeleteParams::default())
         .await
         .expect("deleted");
-    lab.quota("cap", hard).await;
-    assert!(!lab.used("cap").await.contains_key(SIZE));
-    lab.end().await;
+    fixture.quota("cap", hard).await;
+    assert!(!fixture.used("cap").await.contains_key(SIZE));
+    fixture.end().await;
 }
 
 /// Case real 12.
 #[tokio::test]
 async fn scoped_quota_accepts_key_and_has_no_usage() {
-    let Some(lab) = Lab::new("scoped").await else {
+    let Some(fixture) = Fixture::new("scoped").await else {
         return;
     };
     let spec = json!({ "hard": { SIZE: "1Gi", "pods": "5" }, "scopes": ["BestEffort"] });
-    lab.try_quota("scoped", spec).await.expect("created");
-    lab.until_used("scoped", &[("pods", "0")]).await;
-    lab.end().await;
+    fixture.try_quota("scoped", spec).await.expect("created");
+    fixture.until_used("scoped", &[("pods", "0")]).await;
+    fixture.end().await;
 }
 
 /// Case real 23.
 #[tokio::test]
 async fn usage_survives_controller_manager_restart() {
-    let Some(lab) = Lab::new("restart").await else {
+    let Some(fixture) = Fixture::new("restart").await else {
         return;
     };
-    let _mine = lab.controller_manager().await;
-    lab.quota("cap", json!({ SIZE: "10Gi", "configmaps": "100" }))
+    let _guard = fixture.controller_manager().await;
+    fixture
+        .quota("cap", json!({ SIZE: "10Gi", "configmaps": "100" }))
         .await;
-    lab.publish("cap", json!({ SIZE: "3Gi" }))
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
-    lab.program("restart", CONTROLLER_MANAGER).await;
+    fixture.program("restart", CONTROLLER_MANAGER).await;
     // The restarted process recomputes every quota from a fresh list.
-    lab.resync("cap").await;
-    lab.resync("cap").await;
-    assert_eq!(lab.used("cap").await[SIZE], "3Gi");
-    lab.end().await;
+    fixture.resync("cap").await;
+    fixture.resync("cap").await;
+    assert_eq!(fixture.used("cap").await[SIZE], "3Gi");
+    fixture.end().await;
 }
 
 /// Case real 25.
 #[tokio::test]
 async fn quota_with_only_backup_keys_is_not_rewritten() {
-    let Some(lab) = Lab::new("quiet").await else {
+    let Some(fixture) = Fixture::new("quiet").await else {
         return;
     };
-    lab.quota("cap", json!({ SIZE: "10Gi", COUNT: "5" })).await;
+    fixture.quota("cap", json!({ SIZE: "10Gi", COUNT: "5" })).await;
     // All quotas resync together, so a second quota shows when a resync has happened.
-    lab.quota("clock", json!({ "configmaps": "100" })).await;
-    lab.resync("clock").await;
-    let before = lab
+    fixture.quota("clock", json!({ "configmaps": "100" })).await;
+    fixture.resync("clock").await;
+    let before = fixture
         .quotas()
         .get("cap")
         .await
@@ -173,9 +195,9 @@ async fn quota_with_only_backup_keys_is_not_rewritten() {
         .metadata
         .resource_version;
     for _ in 0..2 {
-        lab.resync("clock").await;
+        fixture.resync("clock").await;
     }
-    let after = lab
+    let after = fixture
         .quotas()
         .get("cap")
         .await
@@ -183,34 +205,36 @@ async fn quota_with_only_backup_keys_is_not_rewritten() {
         .metadata
         .resource_version;
     assert_eq!(before, after, "the controller manager rewrote an unchanged quota");
-    lab.end().await;
+    fixture.end().await;
 }
 
 /// Case real 18, Kubernetes behaviour: only `spec.hard` changes immediately.
 #[tokio::test]
 async fn status_hard_lags_while_controller_manager_is_paused() {
-    let Some(lab) = Lab::new("raised").await else {
+    let Some(fixture) = Fixture::new("raised").await else {
         return;
     };
-    let _mine = lab.controller_manager().await;
-    lab.quota("cap", json!({ SIZE: "1Gi" })).await;
-    lab.publish("cap", json!({ SIZE: "1Gi" }))
+    let _guard = fixture.controller_manager().await;
+    fixture.quota("cap", json!({ SIZE: "1Gi" })).await;
+    fixture
+        .publish("cap", json!({ SIZE: "1Gi" }))
         .await
         .expect("published");
-    lab.program("pause", CONTROLLER_MANAGER).await;
-    lab.merge_hard("cap", json!({ SIZE: "2Gi" })).await;
-    lab.publish("cap", json!({ SIZE: "1536Mi" }))
+    fixture.program("pause", CONTROLLER_MANAGER).await;
+    fixture.merge_hard("cap", json!({ SIZE: "2Gi" })).await;
+    fixture
+        .publish("cap", json!({ SIZE: "1536Mi" }))
         .await
         .expect("publishing needs no controller manager");
-    let quota = lab.quotas().get("cap").await.expect("read");
+    let quota = fixture.quotas().get("cap").await.expect("read");
     let hard = |map: Option<std::collections::BTreeMap<String, _>>| {
         map.and_then(|map| map.get(SIZE).cloned())
             .map(|q: k8s_openapi::apimachinery::pkg::api::resource::Quantity| q.0)
     };
     let (spec, status) = (quota.spec.expect("a spec"), quota.status.expect("a status"));
-    lab.program("resume", CONTROLLER_MANAGER).await;
+    fixture.program("resume", CONTROLLER_MANAGER).await;
     assert_eq!(hard(spec.hard).as_deref(), Some("2Gi"));
     assert_eq!(hard(status.hard).as_deref(), Some("1Gi"));
     assert_eq!(status.used.expect("used")[SIZE].0, "1536Mi");
-    lab.end().await;
+    fixture.end().await;
 }

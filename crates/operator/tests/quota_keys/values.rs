@@ -2,16 +2,16 @@
 
 use serde_json::json;
 
-use super::lab::{COUNT, Lab, SIZE, refusal};
+use super::fixture::{COUNT, Fixture, SIZE, rejection};
 
 /// Cases real 14 and 15, and the maximum value.
 #[tokio::test]
 async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
-    let Some(lab) = Lab::new("values").await else {
+    let Some(fixture) = Fixture::new("values").await else {
         return;
     };
     let quota = async |name: &str, key: &str, value: &str| {
-        lab.try_quota(name, json!({ "hard": { key: value } })).await
+        fixture.try_quota(name, json!({ "hard": { key: value } })).await
     };
     for (name, key, value) in [
         ("a", SIZE, "10Gi"),
@@ -27,11 +27,11 @@ async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
         }
     }
     for value in ["0.1Gi", "1500m", "-1Gi", "3.5", "9Pi", "1Ei"] {
-        let (code, message) = refusal(quota("refused", SIZE, value).await);
+        let (code, message) = rejection(quota("refused", SIZE, value).await);
         assert_eq!(code, 422, "{value}: {message}");
     }
-    assert_eq!(refusal(quota("refused", COUNT, "2.5").await).0, 422);
-    let two = lab
+    assert_eq!(rejection(quota("refused", COUNT, "2.5").await).0, 422);
+    let two = fixture
         .quotas()
         .get("g")
         .await
@@ -39,27 +39,28 @@ async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
         .spec
         .and_then(|spec| spec.hard);
     assert_eq!(two.expect("hard")[COUNT].0, "2", "2.0 is stored as 2");
-    lab.end().await;
+    fixture.end().await;
 }
 
 /// This is why Holdfast clamps the published usage.
 #[tokio::test]
 async fn oversized_usage_rejects_whole_status_write() {
-    let Some(lab) = Lab::new("clamp").await else {
+    let Some(fixture) = Fixture::new("clamp").await else {
         return;
     };
-    lab.quota("cap", json!({ SIZE: "8Pi", COUNT: "9" })).await;
-    let answer = lab.publish("cap", json!({ SIZE: "9Pi", COUNT: "1" })).await;
-    let (code, message) = refusal(answer);
+    fixture.quota("cap", json!({ SIZE: "8Pi", COUNT: "9" })).await;
+    let response = fixture.publish("cap", json!({ SIZE: "9Pi", COUNT: "1" })).await;
+    let (code, message) = rejection(response);
     assert_eq!(code, 422, "{message}");
     assert!(
-        !lab.used("cap").await.contains_key(COUNT),
+        !fixture.used("cap").await.contains_key(COUNT),
         "the other key is not written either"
     );
-    lab.publish("cap", json!({ SIZE: "8Pi", COUNT: "1" }))
+    fixture
+        .publish("cap", json!({ SIZE: "8Pi", COUNT: "1" }))
         .await
         .expect("stored");
-    let used = lab.used("cap").await;
+    let used = fixture.used("cap").await;
     assert_eq!((used[SIZE].as_str(), used[COUNT].as_str()), ("8Pi", "1"));
-    lab.end().await;
+    fixture.end().await;
 }

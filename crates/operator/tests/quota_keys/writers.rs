@@ -12,70 +12,80 @@ use kube::api::{Api, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::lab::{COUNT, Lab, MANAGER, SIZE, refusal};
+use super::fixture::{COUNT, Fixture, MANAGER, SIZE, rejection};
 
 /// Case real 16.
 #[tokio::test]
 async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
-    let Some(lab) = Lab::new("writers").await else {
+    let Some(fixture) = Fixture::new("writers").await else {
         return;
     };
-    lab.quota("cap", json!({ SIZE: "10Gi", COUNT: "5", "configmaps": "100" }))
+    fixture
+        .quota("cap", json!({ SIZE: "10Gi", COUNT: "5", "configmaps": "100" }))
         .await;
-    let mut stale = lab.quotas().get("cap").await.expect("read");
-    lab.publish("cap", json!({ SIZE: "3Gi" }))
+    let mut stale = fixture.quotas().get("cap").await.expect("read");
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
     let second = PatchParams::apply("another-accountant");
-    lab.apply(&second, "cap", json!({ COUNT: "4" }))
+    fixture
+        .apply(&second, "cap", json!({ COUNT: "4" }))
         .await
         .expect("applied");
     let used = stale.status.get_or_insert_default().used.get_or_insert_default();
     used.insert(SIZE.to_owned(), Quantity("9Gi".to_owned()));
-    let answer = lab
+    let response = fixture
         .quotas()
         .replace_status("cap", &PostParams::default(), &stale)
         .await;
-    assert_eq!(refusal(answer).0, 409);
+    assert_eq!(rejection(response).0, 409);
 
-    lab.publish("cap", json!({ SIZE: "4Gi" }))
+    fixture
+        .publish("cap", json!({ SIZE: "4Gi" }))
         .await
         .expect("published");
-    lab.config_map("one").await.expect("admitted");
-    lab.resync("cap").await;
-    let used = lab.used("cap").await;
+    fixture.config_map("one").await.expect("admitted");
+    fixture.resync("cap").await;
+    let used = fixture.used("cap").await;
     assert_eq!((used[SIZE].as_str(), used[COUNT].as_str()), ("4Gi", "4"));
-    lab.end().await;
+    fixture.end().await;
 }
 
 /// Case real 27, Kubernetes behaviour.
 #[tokio::test]
 async fn manual_edit_conflicts_unless_apply_is_forced() {
-    let Some(lab) = Lab::new("edit").await else { return };
-    lab.quota("cap", json!({ SIZE: "10Gi" })).await;
-    lab.publish("cap", json!({ SIZE: "3Gi" }))
+    let Some(fixture) = Fixture::new("edit").await else {
+        return;
+    };
+    fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
-    lab.merge_status("cap", json!({ "used": { SIZE: "1Gi" } })).await;
-    let polite = PatchParams::apply(MANAGER);
+    fixture
+        .merge_status("cap", json!({ "used": { SIZE: "1Gi" } }))
+        .await;
+    let unforced = PatchParams::apply(MANAGER);
     assert_eq!(
-        refusal(lab.apply(&polite, "cap", json!({ SIZE: "3Gi" })).await).0,
+        rejection(fixture.apply(&unforced, "cap", json!({ SIZE: "3Gi" })).await).0,
         409
     );
-    lab.publish("cap", json!({ SIZE: "3Gi" }))
+    fixture
+        .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
-    assert_eq!(lab.used("cap").await[SIZE], "3Gi");
-    lab.end().await;
+    assert_eq!(fixture.used("cap").await[SIZE], "3Gi");
+    fixture.end().await;
 }
 
 /// Case real 19.
 #[tokio::test]
 async fn breakdown_annotation_needs_only_status_permission() {
-    let Some(lab) = Lab::new("annotation").await else {
+    let Some(fixture) = Fixture::new("annotation").await else {
         return;
     };
-    lab.quota("cap", json!({ SIZE: "10Gi" })).await;
+    fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
     let user = "holdfast-test-publisher";
     let role = json!({
         "metadata": { "name": "publisher" },
@@ -87,49 +97,59 @@ async fn breakdown_annotation_needs_only_status_permission() {
         "subjects": [{ "apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": user }],
     });
     let role: Role = serde_json::from_value(role).expect("a Role");
-    lab.api()
+    fixture
+        .api()
         .create(&PostParams::default(), &role)
         .await
         .expect("created");
     let binding: RoleBinding = serde_json::from_value(binding).expect("a RoleBinding");
-    lab.api()
+    fixture
+        .api()
         .create(&PostParams::default(), &binding)
         .await
         .expect("created");
-    let quotas: Api<ResourceQuota> = Api::namespaced(lab.as_user(user).await, &lab.namespace);
+    let quotas: Api<ResourceQuota> = Api::namespaced(fixture.as_user(user).await, &fixture.namespace);
     let patch = Patch::Merge(json!({
         "metadata": { "annotations": { "ledger.backups.cozystack.io/breakdown": "{}" } },
     }));
-    lab.until("RBAC to propagate", async || {
-        quotas
-            .patch_status("cap", &PatchParams::default(), &patch)
-            .await
-            .is_ok()
-    })
-    .await;
-    let quota = lab.quotas().get("cap").await.expect("read");
+    fixture
+        .until("RBAC to propagate", async || {
+            quotas
+                .patch_status("cap", &PatchParams::default(), &patch)
+                .await
+                .is_ok()
+        })
+        .await;
+    let quota = fixture.quotas().get("cap").await.expect("read");
     let annotations = quota.metadata.annotations.expect("annotations");
     assert_eq!(annotations["ledger.backups.cozystack.io/breakdown"], "{}");
     let hard = Patch::Merge(json!({ "spec": { "hard": { SIZE: "99Gi" } } }));
-    let answer = quotas.patch("cap", &PatchParams::default(), &hard).await;
-    assert_eq!(refusal(answer).0, 403);
+    let response = quotas.patch("cap", &PatchParams::default(), &hard).await;
+    assert_eq!(rejection(response).0, 403);
     // The status subresource ignores spec changes.
     quotas
         .patch_status("cap", &PatchParams::default(), &hard)
         .await
         .expect("stored");
-    let spec = lab.quotas().get("cap").await.expect("read").spec.expect("a spec");
+    let spec = fixture
+        .quotas()
+        .get("cap")
+        .await
+        .expect("read")
+        .spec
+        .expect("a spec");
     assert_eq!(spec.hard.expect("hard")[SIZE].0, "10Gi");
-    lab.end().await;
+    fixture.end().await;
 }
 
 /// Publishes usage until cancelled and returns the number of writes.
-async fn keep_writing(lab: &Lab, pause: Duration, end: &CancellationToken) -> u64 {
+async fn keep_writing(fixture: &Fixture, pause: Duration, end: &CancellationToken) -> u64 {
     let mut written = 0;
     while !end.is_cancelled() {
         written += 1;
-        let figure = format!("{written}Mi");
-        lab.publish("cap", json!({ SIZE: figure }))
+        let value = format!("{written}Mi");
+        fixture
+            .publish("cap", json!({ SIZE: value }))
             .await
             .expect("published");
         tokio::time::sleep(pause).await;
@@ -138,8 +158,8 @@ async fn keep_writing(lab: &Lab, pause: Duration, end: &CancellationToken) -> u6
 }
 
 /// Creates 600 Secrets from 50 clients and returns the number of 409 responses.
-async fn conflicts(lab: &Lab, prefix: &str) -> usize {
-    let secrets: Api<Secret> = lab.api();
+async fn conflicts(fixture: &Fixture, prefix: &str) -> usize {
+    let secrets: Api<Secret> = fixture.api();
     let clients: FuturesUnordered<_> = (0..50)
         .map(|client| {
             let secrets = secrets.clone();
@@ -159,34 +179,38 @@ async fn conflicts(lab: &Lab, prefix: &str) -> usize {
             }
         })
         .collect();
-    clients.fold(0, async |sum, one| sum + one).await
+    clients.fold(0, async |sum, count| sum + count).await
 }
 
 /// Case real 17: Holdfast's maximum rate of one write per second causes no conflicts. The result for an
 /// unthrottled writer is printed for comparison.
 #[tokio::test]
 async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
-    let Some(lab) = Lab::new("busy").await else { return };
-    lab.quota("cap", json!({ SIZE: "10Gi", "secrets": "100000" }))
+    let Some(fixture) = Fixture::new("busy").await else {
+        return;
+    };
+    fixture
+        .quota("cap", json!({ SIZE: "10Gi", "secrets": "100000" }))
         .await;
-    lab.until("secrets to be counted", async || {
-        lab.used("cap").await.contains_key("secrets")
-    })
-    .await;
-    for (pace, prefix, pause) in [
+    fixture
+        .until("secrets to be counted", async || {
+            fixture.used("cap").await.contains_key("secrets")
+        })
+        .await;
+    for (rate, prefix, pause) in [
         ("one write per second", "calm", Duration::from_secs(1)),
         ("unthrottled", "rash", Duration::ZERO),
     ] {
         let end = CancellationToken::new();
         let started = Instant::now();
         let work = async {
-            let conflicts = conflicts(&lab, prefix).await;
+            let conflicts = conflicts(&fixture, prefix).await;
             end.cancel();
             conflicts
         };
-        let (conflicts, written) = tokio::join!(work, keep_writing(&lab, pause, &end));
+        let (conflicts, written) = tokio::join!(work, keep_writing(&fixture, pause, &end));
         println!(
-            "{pace}: {written} status writes during 600 creates by 50 clients in {:.1} s: {conflicts} \
+            "{rate}: {written} status writes during 600 creates by 50 clients in {:.1} s: {conflicts} \
              conflicts",
             started.elapsed().as_secs_f64()
         );
@@ -194,30 +218,33 @@ async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
             assert_eq!(conflicts, 0, "unrelated creates failed with 409");
         }
     }
-    lab.end().await;
+    fixture.end().await;
 }
 
 /// Case real 24, Kubernetes behaviour.
 #[tokio::test]
 async fn publishing_in_deleted_namespace_fails_permanently() {
-    let Some(lab) = Lab::new("goes").await else { return };
-    lab.quota("cap", json!({ SIZE: "10Gi" })).await;
-    let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(lab.client.clone());
+    let Some(fixture) = Fixture::new("goes").await else {
+        return;
+    };
+    fixture.quota("cap", json!({ SIZE: "10Gi" })).await;
+    let namespaces: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(fixture.client.clone());
     namespaces
-        .delete(&lab.namespace, &Default::default())
+        .delete(&fixture.namespace, &Default::default())
         .await
         .expect("deleted");
     let mut last = None;
-    lab.until("the quota to be gone", async || {
-        match lab.publish("cap", json!({ SIZE: "1Gi" })).await {
-            Ok(_) => false,
-            Err(kube::Error::Api(status)) => {
-                last = Some(status.code);
-                true
+    fixture
+        .until("the quota to be gone", async || {
+            match fixture.publish("cap", json!({ SIZE: "1Gi" })).await {
+                Ok(_) => false,
+                Err(kube::Error::Api(status)) => {
+                    last = Some(status.code);
+                    true
+                }
+                Err(error) => panic!("{error}"),
             }
-            Err(error) => panic!("{error}"),
-        }
-    })
-    .await;
+        })
+        .await;
     assert!(matches!(last, Some(403 | 404)), "{last:?}");
 }

@@ -5,13 +5,13 @@ mod scripted;
 
 use holdfast_api::ledger::scope::{place, scope};
 use holdfast_api::ledger::{BackupStore, BackupStoreSpec};
-use holdfast_core::quota::capability::{CAREFUL, DeclaredBy, InForce};
-use holdfast_core::quota::enumerate::{HeldReason, Outcome, judge, waiting};
+use holdfast_core::quota::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
+use holdfast_core::quota::inventory::{HeldReason, Outcome, evaluate, pending_release};
 use holdfast_core::quota::record::{Application, BackupEntry, Reason, Record, Size, Subject, Times};
-use holdfast_core::quota::{Change, Identity, Ledger, Location, State, StrategyKind, Thing};
-use holdfast_operator::quota::enumerate::bucket::{Bucket, Keys, Page, Pages};
-use holdfast_operator::quota::enumerate::reason::{StoreReason, Trouble};
-use holdfast_operator::quota::enumerate::walk::{Step, Walk};
+use holdfast_core::quota::{ArtifactId, Change, Identity, Ledger, Location, State, StrategyKind};
+use holdfast_operator::quota::inventory::bucket::{Bucket, Credentials, Page, Pages};
+use holdfast_operator::quota::inventory::listing::{Listing, Step};
+use holdfast_operator::quota::inventory::reason::{ListingError, StoreReason};
 use jiff::Timestamp;
 use scripted::{PAGE, Scripted};
 use serde_json::json;
@@ -25,14 +25,14 @@ const TENANT: &str = "tenant-a";
 
 /// An S3 server with one bucket in a temporary directory.
 struct Server {
-    folder: PathBuf,
+    directory: PathBuf,
     endpoint: String,
     _thread: tokio::task::JoinHandle<()>,
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -41,30 +41,30 @@ impl Server {
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let folder = std::env::temp_dir().join(format!("holdfast-stores-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(folder.join(BUCKET)).expect("a directory");
+        let directory = std::env::temp_dir().join(format!("holdfast-stores-{}-{number}", std::process::id()));
+        std::fs::create_dir_all(directory.join(BUCKET)).expect("a directory");
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-        let served = folder.clone();
+        let served = directory.clone();
         let thread = tokio::spawn(async move {
             let ended = holdfast_testkit::s3::serve(listener, &served, "id", "secret").await;
             panic!("the server ended: {ended:?}");
         });
         Self {
-            folder,
+            directory,
             endpoint,
             _thread: thread,
         }
     }
 
     fn put(&self, key: &str, bytes: usize) {
-        let path = self.folder.join(BUCKET).join(key);
+        let path = self.directory.join(BUCKET).join(key);
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
         std::fs::write(path, vec![7_u8; bytes]).expect("written");
     }
 
     fn prune(&self, key: &str) {
-        std::fs::remove_file(self.folder.join(BUCKET).join(key)).expect("the object exists");
+        std::fs::remove_file(self.directory.join(BUCKET).join(key)).expect("the object exists");
     }
 
     fn store(&self) -> BackupStore {
@@ -72,11 +72,11 @@ impl Server {
     }
 
     fn bucket(&self) -> Bucket {
-        self.signed_in_with("secret")
+        self.bucket_with_secret("secret")
     }
 
-    fn signed_in_with(&self, secret: &str) -> Bucket {
-        signed_in_with(&self.store(), secret)
+    fn bucket_with_secret(&self, secret: &str) -> Bucket {
+        bucket_with_secret(&self.store(), secret)
     }
 }
 
@@ -89,8 +89,8 @@ fn store_at(endpoint: &str) -> BackupStore {
     BackupStore::new("shared", spec)
 }
 
-fn signed_in_with(store: &BackupStore, secret: &str) -> Bucket {
-    let keys = Keys {
+fn bucket_with_secret(store: &BackupStore, secret: &str) -> Bucket {
+    let keys = Credentials {
         id: "id".to_owned(),
         secret: secret.to_owned(),
     };
@@ -111,7 +111,7 @@ fn record(name: &str, key: &str) -> Record {
                 group: "strategy.backups.cozystack.io".to_owned(),
                 kind: "MongoDB".to_owned(),
             },
-            thing: Thing::At(Location {
+            artifact_id: ArtifactId::At(Location {
                 place: place(BUCKET),
                 key: key.to_owned(),
             }),
@@ -119,8 +119,8 @@ fn record(name: &str, key: &str) -> Record {
         state: State::Attributed,
         reason: Reason::BackupSeen,
         size: Size::UNKNOWN,
-        in_force: InForce {
-            capabilities: CAREFUL,
+        effective: EffectiveCapabilities {
+            capabilities: CONSERVATIVE,
             from: DeclaredBy::Unknown,
         },
         backups: BTreeMap::from([(
@@ -128,7 +128,7 @@ fn record(name: &str, key: &str) -> Record {
             BackupEntry {
                 name: name.to_owned(),
                 created_at: Some(at(1)),
-                claimed: None,
+                reported: None,
             },
         )]),
         application: Application::default(),
@@ -146,9 +146,9 @@ fn record(name: &str, key: &str) -> Record {
     }
 }
 
-fn begin(server: &Server, ledger: &Ledger, second: i64) -> Walk {
+fn begin(server: &Server, ledger: &Ledger, second: i64) -> Listing {
     let scope = scope(&server.store()).expect("a scope");
-    Walk::begin(ledger, scope, at(second))
+    Listing::begin(ledger, scope, at(second))
 }
 
 /// Runs a complete listing and applies its changes.
@@ -157,7 +157,7 @@ async fn listing(server: &Server, ledger: &mut Ledger, second: i64) -> (Outcome,
     let mut walk = begin(server, ledger, second);
     while walk.step(&bucket).await.expect("a page") == Step::More {}
     let complete = walk.finish(at(second + 1));
-    let outcome = judge(ledger, &complete, at(second + 2));
+    let outcome = evaluate(ledger, &complete, at(second + 2));
     for change in &outcome.changes {
         ledger.apply(change);
     }
@@ -187,7 +187,7 @@ async fn unsized_artifacts_are_measured_and_other_data_is_unaccounted() {
     assert_eq!(outcome.held, None);
     assert_eq!(ledger.get("one").expect("there").size, Size::measured(100));
     assert_eq!(ledger.get("two").expect("there").size, Size::measured(42));
-    assert_eq!(ledger.figures(TENANT).used_size(), 142);
+    assert_eq!(ledger.usage(TENANT).used_size(), 142);
     let expected = [("", 1), (TENANT, 5), ("tenant-b", 6)].map(|(name, bytes)| (name.to_owned(), bytes));
     assert_eq!(unaccounted, BTreeMap::from(expected));
     let (again, _) = listing(&server, &mut ledger, 200).await;
@@ -204,11 +204,11 @@ async fn pruned_artifact_is_released_after_two_listings() {
     server.prune("tenant-a/one.db");
     listing(&server, &mut ledger, 200).await;
     assert_eq!(ledger.get("one").expect("there").state, State::Attributed);
-    assert_eq!(ledger.figures(TENANT).used_size(), 110);
+    assert_eq!(ledger.usage(TENANT).used_size(), 110);
     listing(&server, &mut ledger, 300).await;
     let one = ledger.get("one").expect("there");
     assert_eq!((one.state, one.reason), (State::Released, Reason::NoLongerListed));
-    assert_eq!(ledger.figures(TENANT).used_size(), 100);
+    assert_eq!(ledger.usage(TENANT).used_size(), 100);
 }
 
 #[tokio::test]
@@ -235,29 +235,29 @@ async fn large_releases_require_approval() {
         let held = outcome.held.map(|held| (held.reason, held.names.len()));
         assert_eq!(held, (second == 300).then_some((HeldReason::ManyRecords, 12)));
     }
-    assert_eq!(many.figures(TENANT).used_count(), 13);
+    assert_eq!(many.usage(TENANT).used_count(), 13);
     server.prune("tenant-a/large");
     for second in [200, 300] {
         let (outcome, _) = listing(&server, &mut half, second).await;
         let held = outcome.held.map(|held| held.reason);
         assert_eq!(held, (second == 300).then_some(HeldReason::HalfTheBytes));
     }
-    assert_eq!(half.figures(TENANT).used_size(), 1010);
+    assert_eq!(half.usage(TENANT).used_size(), 1010);
     // Approval and the CLI derive the pending release from the records alone.
     let scope = scope(&server.store()).expect("a scope");
     assert_eq!(
-        waiting(&half, &scope).expect("a pending release").names,
+        pending_release(&half, &scope).expect("a pending release").names,
         ["large"]
     );
 }
 
 /// A bucket that fails after a number of pages.
-struct Breaking<'a> {
+struct FailingBucket<'a> {
     bucket: &'a Bucket,
     good: AtomicUsize,
 }
 
-impl Pages for Breaking<'_> {
+impl Pages for FailingBucket<'_> {
     async fn page(&self, prefix: &str, token: Option<String>) -> Result<Page, String> {
         let before = self
             .good
@@ -279,17 +279,17 @@ async fn interrupted_listing_resumes_after_last_page() {
     server.put("tenant-a/last", 9);
     let before = ledger([record("first", "tenant-a/00000"), record("last", "tenant-a/last")]);
     let bucket = server.bucket();
-    let breaking = Breaking {
+    let failing = FailingBucket {
         bucket: &bucket,
         good: AtomicUsize::new(1),
     };
     let mut walk = begin(&server, &before, 100);
-    assert_eq!(walk.step(&breaking).await, Ok(Step::More));
+    assert_eq!(walk.step(&failing).await, Ok(Step::More));
     let halfway = walk.progress();
     assert_eq!(halfway.objects, 1_000);
-    let trouble = walk.step(&breaking).await.expect_err("the page fails");
-    assert_eq!(trouble.reason, StoreReason::ListingFailed);
-    assert!(trouble.message.contains("connection reset"), "{trouble}");
+    let error = walk.step(&failing).await.expect_err("the page fails");
+    assert_eq!(error.reason, StoreReason::ListingFailed);
+    assert!(error.message.contains("connection reset"), "{error}");
     assert_eq!(walk.progress(), halfway, "a failed page is not counted");
     assert_eq!(walk.last_key.as_deref(), Some("tenant-a/00999"));
     // Resuming counts no object twice.
@@ -304,22 +304,22 @@ async fn wrong_credentials_are_an_error_not_an_empty_bucket() {
     let server = Server::start().await;
     server.put("tenant-a/one.db", 10);
     let mut walk = begin(&server, &Ledger::default(), 100);
-    let trouble = walk
-        .step(&server.signed_in_with("hunter2"))
+    let error = walk
+        .step(&server.bucket_with_secret("hunter2"))
         .await
         .expect_err("wrong credentials");
-    assert_eq!(trouble.reason, StoreReason::ListingFailed);
-    assert!(!trouble.message.contains("hunter2"), "{trouble}");
+    assert_eq!(error.reason, StoreReason::ListingFailed);
+    assert!(!error.message.contains("hunter2"), "{error}");
     assert_eq!(walk.progress().objects, 0);
 }
 
 #[tokio::test]
 async fn missing_bucket_is_an_error() {
     let server = Server::start().await;
-    std::fs::remove_dir_all(server.folder.join(BUCKET)).expect("removed");
+    std::fs::remove_dir_all(server.directory.join(BUCKET)).expect("removed");
     let mut walk = begin(&server, &Ledger::default(), 100);
-    let trouble = walk.step(&server.bucket()).await.expect_err("nothing to list");
-    assert_eq!(trouble.reason, StoreReason::ListingFailed);
+    let error = walk.step(&server.bucket()).await.expect_err("nothing to list");
+    assert_eq!(error.reason, StoreReason::ListingFailed);
 }
 
 #[tokio::test]
@@ -331,7 +331,7 @@ async fn unsupported_versioning_request_is_unknown() {
 #[tokio::test]
 async fn versioning_is_detected_and_denied_request_is_unknown() {
     let server = Scripted::start(0, |_| String::new()).await;
-    let bucket = signed_in_with(&store_at(&server.endpoint), "secret");
+    let bucket = bucket_with_secret(&store_at(&server.endpoint), "secret");
     assert_eq!(bucket.is_versioned().await, Some(false));
     for (status, versioned) in [
         ("Enabled", Some(true)),
@@ -368,7 +368,7 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     let key = |number: usize| format!("tenant-{}/control/nightly-{number:06}.db", number % 10);
     let server = Scripted::start(KEYS, key).await;
     let store = store_at(&server.endpoint);
-    let bucket = signed_in_with(&store, "secret");
+    let bucket = bucket_with_secret(&store, "secret");
     let pages = Counting {
         bucket: &bucket,
         largest: AtomicUsize::new(0),
@@ -376,27 +376,27 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
     // Records all over the bucket: one in ten thousand keys.
     let records = (0..KEYS).step_by(10_000);
     let ledger = ledger(records.map(|number| record(&format!("r{number}"), &key(number))));
-    let mut walk = Walk::begin(&ledger, scope(&store).expect("a scope"), at(100));
+    let mut walk = Listing::begin(&ledger, scope(&store).expect("a scope"), at(100));
     // The length of the `Debug` output approximates memory use.
-    let held = |walk: &Walk| format!("{walk:?}").len();
-    let (mut asked, mut first, mut peak) = (0, 0, 0);
+    let held = |walk: &Listing| format!("{walk:?}").len();
+    let (mut steps, mut first, mut peak) = (0, 0, 0);
     loop {
         let step = walk.step(&pages).await.expect("a page");
-        asked += 1;
-        let asked_for = server.with(|script| script.pages);
+        steps += 1;
+        let requests = server.with(|script| script.pages);
         assert_eq!(
-            asked_for, asked,
+            requests, steps,
             "a page was requested before the previous page was processed"
         );
         peak = peak.max(held(&walk));
-        if asked == 1 {
+        if steps == 1 {
             first = peak;
         }
         if step == Step::End {
             break;
         }
     }
-    assert_eq!(asked, KEYS / PAGE);
+    assert_eq!(steps, KEYS / PAGE);
     assert_eq!(pages.largest.into_inner(), PAGE);
     let listed: usize = (0..KEYS).map(|number| key(number).len()).sum();
     assert!(
@@ -412,9 +412,9 @@ async fn two_hundred_thousand_keys_are_listed_in_bounded_memory() {
 }
 
 /// A misbehaving server that always returns the same page.
-struct Odd(Page);
+struct FixedPage(Page);
 
-impl Pages for Odd {
+impl Pages for FixedPage {
     async fn page(&self, _: &str, _: Option<String>) -> Result<Page, String> {
         Ok(self.0.clone())
     }
@@ -425,26 +425,23 @@ async fn invalid_responses_fail_the_listing() {
     let server = Server::start().await;
     let mut store = server.store();
     store.spec.prefix = "tenant-a/".to_owned();
-    let walk = || Walk::begin(&Ledger::default(), scope(&store).expect("a scope"), at(1));
+    let walk = || Listing::begin(&Ledger::default(), scope(&store).expect("a scope"), at(1));
     let page = |key: &str, next: Option<&str>| {
-        Odd(Page {
+        FixedPage(Page {
             objects: vec![(key.to_owned(), 1)],
             next: next.map(str::to_owned),
         })
     };
-    let mut circle = walk();
+    let mut looping = walk();
     let same = page("tenant-a/x", Some("t"));
-    assert_eq!(circle.step(&same).await, Ok(Step::More));
-    let trouble: Trouble = circle.step(&same).await.expect_err("a repeated token");
-    assert!(
-        trouble.message.contains("repeated a continuation token"),
-        "{trouble}"
-    );
-    let trouble = walk()
+    assert_eq!(looping.step(&same).await, Ok(Step::More));
+    let error: ListingError = looping.step(&same).await.expect_err("a repeated token");
+    assert!(error.message.contains("repeated a continuation token"), "{error}");
+    let error = walk()
         .step(&page("tenant-b/x", None))
         .await
         .expect_err("elsewhere");
-    assert!(trouble.message.contains("spec.prefix"), "{trouble}");
+    assert!(error.message.contains("spec.prefix"), "{error}");
     // The prefix's own directory marker is valid.
     assert_eq!(walk().step(&page("tenant-a", None)).await, Ok(Step::End));
 }
@@ -457,13 +454,13 @@ fn invalid_endpoint_error_names_field() {
             "layout": { "path": "{namespace}/{artifact...}" },
         }))
         .expect("a spec");
-        let keys = Keys {
+        let keys = Credentials {
             id: String::new(),
             secret: String::new(),
         };
-        let trouble = Bucket::open(&spec, keys, None).err().expect("refused");
-        assert_eq!(trouble.reason, StoreReason::BadSpec);
-        assert!(trouble.message.contains("spec.endpoint"), "{trouble}");
+        let error = Bucket::open(&spec, keys, None).err().expect("refused");
+        assert_eq!(error.reason, StoreReason::BadSpec);
+        assert!(error.message.contains("spec.endpoint"), "{error}");
     }
 }
 

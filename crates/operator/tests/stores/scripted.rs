@@ -25,7 +25,7 @@ impl Script {
     /// Sets the versioning status: `Enabled`, `Suspended` or none.
     pub fn versions(&mut self, status: Option<&str>) {
         let status = status
-            .map(|word| format!("<Status>{word}</Status>"))
+            .map(|value| format!("<Status>{value}</Status>"))
             .unwrap_or_default();
         let body = format!(
             "<VersioningConfiguration xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">{status}</VersioningConfiguration>"
@@ -98,7 +98,7 @@ impl Scripted {
             .await
             .expect("a port");
         let endpoint = format!("http://{}", listener.local_addr().expect("an address"));
-        let router = Router::new().fallback(answer).with_state(Arc::clone(&script));
+        let router = Router::new().fallback(respond).with_state(Arc::clone(&script));
         let task = tokio::spawn(async move { axum::serve(listener, router).await.expect("served") });
         Self {
             endpoint,
@@ -108,12 +108,12 @@ impl Scripted {
     }
 
     /// Reads or modifies the script.
-    pub fn with<T>(&self, look: impl FnOnce(&mut Script) -> T) -> T {
-        look(&mut self.script.lock().expect("no panic"))
+    pub fn with<T>(&self, access: impl FnOnce(&mut Script) -> T) -> T {
+        access(&mut self.script.lock().expect("no panic"))
     }
 }
 
-async fn answer(
+async fn respond(
     State(script): State<Arc<Mutex<Script>>>,
     headers: HeaderMap,
     uri: Uri,

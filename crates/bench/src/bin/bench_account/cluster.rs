@@ -62,7 +62,7 @@ impl Cluster {
     /// Installs every definition and waits until it is served.
     pub async fn install(&self) -> Result<()> {
         let api: Api<CustomResourceDefinition> = Api::all(self.client.clone());
-        let all: Vec<_> = holdfast_api::crd::platform()
+        let all: Vec<_> = holdfast_api::crd::cozystack()
             .into_iter()
             .chain(holdfast_api::crd::all())
             .collect();

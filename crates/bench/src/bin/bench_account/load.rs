@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// Where the gate listens.
-const PATH: &str = holdfast_operator::quota::gate::PATH;
+const PATH: &str = holdfast_operator::quota::admission::PATH;
 /// Upper bounds of the gate's histogram that tell something about a millisecond, in seconds.
 const BOUNDS: [f64; 8] = [0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.01, 0.1];
 /// Questions under way at once: more would measure how they wait for a processor.
@@ -56,15 +56,15 @@ pub async fn change_many_in_one(cluster: &Cluster, figures: &Figures) -> Result<
 
 /// Asks the gate while the ledger goes on; how long the answers took inside the operator.
 pub async fn ask(cluster: &Cluster, operator: &Operator, questions: usize) -> Result<Value> {
-    let gate = operator.gate(&cluster.client).await?;
+    let admission = operator.admission(&cluster.client).await?;
     let before = operator.metrics().await?;
     let end = AtomicBool::new(false);
     let began = Instant::now();
     let asking = async {
         let work = (0..questions).map(|n| {
-            let gate = gate.clone();
+            let admission = admission.clone();
             async move {
-                let allowed = ask_once(&gate, cluster, n).await?;
+                let allowed = ask_once(&admission, cluster, n).await?;
                 ensure!(allowed, "a BackupJob far from every limit was refused");
                 Ok(())
             }
@@ -135,7 +135,7 @@ fn bucket(text: &str, name: &str, bound: f64) -> Result<f64> {
     anyhow::bail!("{name} has no bucket for {bound} s")
 }
 
-async fn ask_once(gate: &Client, cluster: &Cluster, n: usize) -> Result<bool> {
+async fn ask_once(admission: &Client, cluster: &Cluster, n: usize) -> Result<bool> {
     let job = json!({
         "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "BackupJob",
         "metadata": { "name": format!("job-{n}"), "namespace": Cluster::namespace(n % cluster.namespaces), "uid": format!("job-{n}") },
@@ -160,7 +160,7 @@ async fn ask_once(gate: &Client, cluster: &Cluster, n: usize) -> Result<bool> {
     let request = Request::post(PATH)
         .header("content-type", "application/json")
         .body(serde_json::to_vec(&review)?)?;
-    let answer: Value = gate.request(request).await?;
+    let answer: Value = admission.request(request).await?;
     answer["response"]["allowed"]
         .as_bool()
         .with_context(|| format!("no answer: {answer}"))

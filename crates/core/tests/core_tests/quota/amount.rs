@@ -1,6 +1,6 @@
 //! Tests that quantities are parsed and validated as the API server does.
 
-use holdfast_core::quota::amount::{AmountError, LARGEST, bytes, clamp, limit, same, things, units};
+use holdfast_core::quota::amount::{AmountError, MAX_QUANTITY, bytes, clamp, count_text, limit, same, units};
 use proptest::prelude::*;
 
 #[test]
@@ -38,7 +38,7 @@ fn valid_limits_are_parsed() {
         ("500M", 500_000_000),
         ("1e9", 1_000_000_000),
         ("1P", 1_000_000_000_000_000),
-        ("8Pi", LARGEST),
+        ("8Pi", MAX_QUANTITY),
         ("+5", 5),
         (".5Ki", 512),
         ("5.", 5),
@@ -63,10 +63,10 @@ fn values_above_8_pebibytes_are_rejected_or_clamped() {
     }
     assert_eq!(limit("9223372036854775"), Ok(9_223_372_036_854_775));
     assert!(limit("9223372036854776").is_err());
-    assert_eq!(clamp(i64::MAX), LARGEST);
+    assert_eq!(clamp(i64::MAX), MAX_QUANTITY);
     assert_eq!(bytes(clamp(i64::MAX)), "8Pi");
     assert!(
-        limit(&bytes(LARGEST)).is_ok(),
+        limit(&bytes(MAX_QUANTITY)).is_ok(),
         "the largest published value is valid"
     );
     assert_eq!(clamp(-1), 0);
@@ -113,7 +113,7 @@ fn amounts_are_formatted_canonically() {
     ] {
         assert_eq!(bytes(value), text);
     }
-    assert_eq!(things(1000), "1000");
+    assert_eq!(count_text(1000), "1000");
 }
 
 proptest! {
@@ -122,8 +122,8 @@ proptest! {
     #[test]
     fn formatting_and_parsing_round_trip(value in any::<i64>()) {
         prop_assert_eq!(units(&bytes(value)), Ok(value));
-        prop_assert_eq!(units(&things(value)), Ok(value));
-        prop_assert!(same(&bytes(value), &things(value)));
+        prop_assert_eq!(units(&count_text(value)), Ok(value));
+        prop_assert!(same(&bytes(value), &count_text(value)));
         prop_assert!(limit(&bytes(clamp(value))).is_ok());
     }
 

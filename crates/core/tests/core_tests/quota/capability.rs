@@ -5,11 +5,11 @@ use holdfast_core::quota::capability::*;
 
 #[test]
 fn only_velero_and_rabbitmq_request_deletion_and_no_driver_confirms_it() {
-    for row in TABLE {
-        let asks = ["Velero", "RabbitMQ"].contains(&row.kind);
+    for row in KNOWN_DRIVERS {
+        let requests = ["Velero", "RabbitMQ"].contains(&row.kind);
         assert_eq!(
             row.capabilities.deletion == Deletion::Requested,
-            asks,
+            requests,
             "{}",
             row.kind
         );
@@ -36,7 +36,11 @@ fn each_cozystack_strategy_has_one_row() {
         "MongoDB",
         "Velero",
     ] {
-        assert_eq!(TABLE.iter().filter(|row| row.kind == kind).count(), 1, "{kind}");
+        assert_eq!(
+            KNOWN_DRIVERS.iter().filter(|row| row.kind == kind).count(),
+            1,
+            "{kind}"
+        );
     }
 }
 
@@ -47,8 +51,8 @@ fn case_ledger_10_unknown_kind_or_group_gets_conservative_defaults() {
         ("strategies.vendor.example", "Velero"),
         ("", "Velero"),
     ] {
-        let (known, error) = in_force(GROUP, group, kind, None);
-        assert_eq!(known.capabilities, CAREFUL);
+        let (known, error) = effective(GROUP, group, kind, None);
+        assert_eq!(known.capabilities, CONSERVATIVE);
         assert!(known.capabilities.grows_after_ready);
         assert_eq!(known.from, DeclaredBy::Unknown);
         assert_eq!(error, None);
@@ -57,7 +61,7 @@ fn case_ledger_10_unknown_kind_or_group_gets_conservative_defaults() {
 
 #[test]
 fn annotation_overrides_only_listed_fields() {
-    let (known, error) = in_force(
+    let (known, error) = effective(
         GROUP,
         GROUP,
         "MongoDB",
@@ -74,7 +78,7 @@ fn annotation_overrides_only_listed_fields() {
 fn annotation_describes_third_party_driver() {
     let all = r#"{"deletion":"requested","size":"measured","pruning":"driverOnNextRun","identity":"shared",
                   "growsAfterReady":true,"enumerable":"listing"}"#;
-    let (known, error) = in_force(GROUP, "strategies.vendor.example", "TapeLibrary", Some(all));
+    let (known, error) = effective(GROUP, "strategies.vendor.example", "TapeLibrary", Some(all));
     assert_eq!(error, None);
     assert_eq!(
         known.capabilities,
@@ -91,7 +95,7 @@ fn annotation_describes_third_party_driver() {
 
 #[test]
 fn invalid_annotation_is_ignored_and_error_names_field() {
-    for (text, word) in [
+    for (text, expected) in [
         ("", "JSON"),
         ("[]", "JSON"),
         ("\"confirmed\"", "JSON"),
@@ -105,15 +109,17 @@ fn invalid_annotation_is_ignored_and_error_names_field() {
         (r#"{"growsAfterReady":"no"}"#, "growsAfterReady cannot be"),
         (r#"{"deletion":"confirmed","size":"x"}"#, "size cannot be"),
     ] {
-        let (known, error) = in_force(GROUP, GROUP, "Etcd", Some(text));
+        let (known, error) = effective(GROUP, GROUP, "Etcd", Some(text));
         let error = error.unwrap().to_string();
-        assert!(error.contains(word), "{text}: {error}");
-        assert_eq!(known, in_force(GROUP, GROUP, "Etcd", None).0, "{text}");
+        assert!(error.contains(expected), "{text}: {error}");
+        assert_eq!(known, effective(GROUP, GROUP, "Etcd", None).0, "{text}");
     }
-    let error = declared(r#"{"deletion":"x"}"#, CAREFUL).unwrap_err().to_string();
-    for word in Deletion::ALL {
+    let error = declared(r#"{"deletion":"x"}"#, CONSERVATIVE)
+        .unwrap_err()
+        .to_string();
+    for expected in Deletion::ALL {
         assert!(
-            error.contains(word.as_str()),
+            error.contains(expected.as_str()),
             "the error lists the valid values: {error}"
         );
     }
@@ -121,11 +127,11 @@ fn invalid_annotation_is_ignored_and_error_names_field() {
 
 #[test]
 fn enum_strings_round_trip() {
-    for word in Deletion::ALL {
-        assert_eq!(Deletion::parse(word.as_str()), Some(*word));
+    for expected in Deletion::ALL {
+        assert_eq!(Deletion::parse(expected.as_str()), Some(*expected));
     }
-    for word in Pruning::ALL {
-        assert_eq!(Pruning::parse(word.as_str()), Some(*word));
+    for expected in Pruning::ALL {
+        assert_eq!(Pruning::parse(expected.as_str()), Some(*expected));
     }
     assert_eq!(Deletion::parse("purged"), None);
 }

@@ -1,10 +1,10 @@
 //! Tests how a Backup's storage location is derived from the fields that Cozystack's drivers write.
 
 use crate::quota::support::*;
-use holdfast_core::quota::identity::{Identity, Location, StrategyKind, Thing, locate, of_backup};
+use holdfast_core::quota::identity::{ArtifactId, Identity, Location, StrategyKind, locate, of_backup};
 use std::collections::{BTreeMap, BTreeSet};
 
-fn notes(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+fn metadata(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs
         .iter()
         .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
@@ -79,8 +79,12 @@ fn driver_metadata_gives_same_location_as_uri() {
         ),
     ] {
         let none = BTreeMap::new();
-        assert_eq!(locate(None, &notes(pairs)), locate(Some(uri), &none), "{uri}");
-        assert_eq!(locate(Some(""), &notes(pairs)), locate(Some(uri), &none), "{uri}");
+        assert_eq!(locate(None, &metadata(pairs)), locate(Some(uri), &none), "{uri}");
+        assert_eq!(
+            locate(Some(""), &metadata(pairs)),
+            locate(Some(uri), &none),
+            "{uri}"
+        );
     }
 }
 
@@ -102,25 +106,25 @@ fn backup_without_key_is_its_own_artifact() {
     }
     let one = of_backup(NS, &strategy("Altinity"), "u1", None, &none);
     let two = of_backup(NS, &strategy("Altinity"), "u2", None, &none);
-    assert_eq!(one.thing, Thing::OfBackup("u1".into()));
+    assert_eq!(one.artifact_id, ArtifactId::BackupUid("u1".into()));
     assert_ne!(one.record_name(), two.record_name());
 }
 
 #[test]
 fn every_identity_field_affects_record_name() {
-    let make = |namespace: &str, group: &str, kind: &str, thing: Thing| {
+    let make = |namespace: &str, group: &str, kind: &str, artifact_id: ArtifactId| {
         Identity {
             namespace: namespace.into(),
             strategy: StrategyKind {
                 group: group.into(),
                 kind: kind.into(),
             },
-            thing,
+            artifact_id,
         }
         .record_name()
     };
     let key = |place: &str, key: &str| {
-        Thing::At(Location {
+        ArtifactId::At(Location {
             place: place.into(),
             key: key.into(),
         })
@@ -133,7 +137,7 @@ fn every_identity_field_affects_record_name() {
         make("a", "g", "Etcd", key("q", "k")),
         make("a", "g", "Etcd", key("p", "l")),
         make("a", "g", "Etcd", key("pk", "")),
-        make("a", "g", "Etcd", Thing::OfBackup("k".into())),
+        make("a", "g", "Etcd", ArtifactId::BackupUid("k".into())),
     ];
     let distinct: BTreeSet<&String> = names.iter().collect();
     assert_eq!(distinct.len(), names.len(), "{names:?}");

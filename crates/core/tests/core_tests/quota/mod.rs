@@ -7,12 +7,12 @@
 //! is no single ledger object. Ledger 9 and 23: a smaller reported size does not lower the charge. Ledger 15
 //! and 25: records outlive their namespace. Webhook 2: exactly one job is admitted.
 
+mod admission;
 mod amount;
 mod capability;
-mod enumerate;
-mod gate;
 mod history;
 mod identity;
+mod inventory;
 mod ledger;
 mod publish;
 mod runs;

@@ -1,9 +1,9 @@
 //! Tests the backup usage written to ResourceQuota status and the warnings about misconfigured keys.
 
 use crate::quota::support::*;
-use holdfast_core::quota::gate::Quota;
+use holdfast_core::quota::admission::Quota;
 use holdfast_core::quota::publish::*;
-use holdfast_core::quota::{Figures, Ledger};
+use holdfast_core::quota::{Ledger, Usage};
 use std::collections::BTreeMap;
 
 fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
@@ -25,10 +25,10 @@ fn quota(hard: &[(&str, &str)], used: &[(&str, &str)]) -> Quota {
 
 fn published(size: i64) -> Published {
     let mut ledger = Ledger::default();
-    see(&mut ledger, &backup("a", size), 0);
+    observe(&mut ledger, &backup("a", size), 0);
     Published {
-        own: ledger.figures(NS),
-        stranded: Figures::default(),
+        own: ledger.usage(NS),
+        stranded: Usage::default(),
         unaccounted: Some(0),
     }
 }
@@ -86,26 +86,26 @@ fn case_real_12_scoped_quota_is_skipped() {
 
 #[test]
 fn case_real_21_equal_quantity_is_not_rewritten() {
-    let due = published(GI);
-    let mut there = quota(
+    let desired = published(GI);
+    let mut current = quota(
         BOTH,
         &[
             ("backups.cozystack.io/size", "1073741824"),
             ("backups.cozystack.io/count", "1.0"),
         ],
     );
-    there.breakdown = Some(due.breakdown());
-    assert!(writes(DIMENSIONS, std::slice::from_ref(&there), &due, None).is_empty());
-    there.breakdown = None;
+    current.breakdown = Some(desired.breakdown());
+    assert!(writes(DIMENSIONS, std::slice::from_ref(&current), &desired, None).is_empty());
+    current.breakdown = None;
     assert_eq!(
-        writes(DIMENSIONS, &[there], &due, None)[0].reason,
+        writes(DIMENSIONS, &[current], &desired, None)[0].reason,
         WriteReason::Breakdown
     );
 }
 
 #[test]
 fn case_real_27_external_edit_is_detected_as_drift() {
-    let there = |size: &str| {
+    let current = |size: &str| {
         quota(
             BOTH,
             &[
@@ -115,7 +115,7 @@ fn case_real_27_external_edit_is_detected_as_drift() {
         )
     };
     let reason = |size: &str, before: Option<&Published>| {
-        writes(DIMENSIONS, &[there(size)], &published(2 * GI), before)[0].reason
+        writes(DIMENSIONS, &[current(size)], &published(2 * GI), before)[0].reason
     };
     assert_eq!(reason("1Gi", Some(&published(GI))), WriteReason::Changed);
     assert_eq!(reason("7Gi", Some(&published(GI))), WriteReason::Drifted);
@@ -132,14 +132,14 @@ fn breakdown_lists_usage_components() {
     let mut ledger = Ledger::default();
     let (a, b) = (backup("a", 3 * GI), backup("b", 2 * GI));
     for fact in [&a, &b, &backup("c", 0)] {
-        see(&mut ledger, fact, 0);
+        observe(&mut ledger, fact, 0);
     }
     delete(&mut ledger, &b, 1);
     let mut elsewhere = Ledger::default();
-    see(&mut elsewhere, &backup("x", GI), 0);
+    observe(&mut elsewhere, &backup("x", GI), 0);
     let all = Published {
-        own: ledger.figures(NS),
-        stranded: elsewhere.figures(NS),
+        own: ledger.usage(NS),
+        stranded: elsewhere.usage(NS),
         unaccounted: Some(7),
     };
     let read: serde_json::Value = serde_json::from_str(&all.breakdown()).unwrap();
@@ -156,11 +156,11 @@ fn breakdown_lists_usage_components() {
         assert_eq!(read[field], value, "{field}");
     }
     assert_eq!(read["clamped"], false);
-    let not_told = Published {
+    let unknown = Published {
         unaccounted: None,
         ..all
     };
-    let read: serde_json::Value = serde_json::from_str(&not_told.breakdown()).unwrap();
+    let read: serde_json::Value = serde_json::from_str(&unknown.breakdown()).unwrap();
     assert!(
         read["unaccounted"].is_null(),
         "unknown must not be reported as zero: {read}"
@@ -172,10 +172,10 @@ fn breakdown_lists_usage_components() {
 fn oversized_usage_is_clamped_and_flagged() {
     let mut ledger = Ledger::default();
     for n in 0..3 {
-        see(&mut ledger, &backup(&format!("b{n}"), i64::MAX), 0);
+        observe(&mut ledger, &backup(&format!("b{n}"), i64::MAX), 0);
     }
     let all = Published {
-        own: ledger.figures(NS),
+        own: ledger.usage(NS),
         ..Published::default()
     };
     let write = &writes(DIMENSIONS, &[quota(BOTH, &[])], &all, None)[0];

@@ -4,10 +4,10 @@ use crate::quota::support::*;
 use holdfast_core::quota::ledger::{Change, Ledger};
 use holdfast_core::quota::record::{Reason, RemoveReason, State};
 use holdfast_core::quota::runs::*;
-use holdfast_core::quota::transitions::{Left, backup_gone, backup_seen, overdue};
+use holdfast_core::quota::transitions::{BackupRemoval, backup_deleted, backup_seen, overdue};
 
 fn seen(ledger: &mut Ledger, fact: &RunFact, at: i64) -> Vec<Change> {
-    let changes = run_seen(PLATFORM, ledger, fact, t(at));
+    let changes = run_seen(COZYSTACK_GROUP, ledger, fact, t(at));
     apply(ledger, changes)
 }
 
@@ -22,7 +22,7 @@ fn removed(changes: &[Change]) -> Vec<RemoveReason> {
 }
 
 fn in_flight(ledger: &Ledger) -> i64 {
-    ledger.figures(NS).in_flight()
+    ledger.usage(NS).in_flight()
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn run_is_recorded_by_job_uid_without_adding_usage() {
     let fact = run("r", "Etcd");
     seen(&mut ledger, &fact, 0);
     assert_eq!(ledger.get("job-r").unwrap().state, State::InFlight);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((0, 0, 0), 1));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 0), 1));
     assert!(
         seen(&mut ledger, &fact, 1).is_empty(),
         "observing the job again changes nothing"
@@ -46,7 +46,7 @@ fn backup_record_is_written_before_run_record_is_removed() {
     assert!(matches!(changes.first(), Some(Change::Write(_))));
     assert!(matches!(changes.last(), Some(Change::Remove { .. })));
     apply(&mut ledger, changes);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn backup_observed_before_job_succeeds_is_charged_once() {
     assert!(seen(&mut ledger, &fact, 1).is_empty(), "the job is still Running");
     fact.phase = Phase::Succeeded;
     assert!(seen(&mut ledger, &fact, 2).is_empty());
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn succeeded_job_counts_until_backup_is_observed() {
     assert_eq!(in_flight(&ledger), 1);
     let changes = backup_seen(&ledger, &backup("r", GI), t(2));
     apply(&mut ledger, changes);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
 }
 
 #[test]
@@ -89,16 +89,12 @@ fn succeeded_run_without_backup_is_retained() {
         "the new record is written before the run is removed"
     );
     assert_eq!(
-        (
-            figures(&ledger),
-            in_flight(&ledger),
-            ledger.figures(NS).unreported()
-        ),
+        (usage(&ledger), in_flight(&ledger), ledger.usage(NS).unreported()),
         ((0, 0, 1), 0, 1)
     );
-    let left = ledger.records().next().unwrap();
+    let remaining = ledger.records().next().unwrap();
     assert_eq!(
-        (left.state, left.reason),
+        (remaining.state, remaining.reason),
         (State::Retained, Reason::NoBackupRecorded)
     );
 }
@@ -115,11 +111,11 @@ fn recreated_job_is_counted_despite_older_backup_of_same_name() {
     again.job.created_at = Some(t(100));
     again.started_at = Some(t(100));
     seen(&mut ledger, &again, 101);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((GI, 0, 1), 1));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 1));
     again.phase = Phase::Succeeded;
     again.result = ResultLookup::Absent;
     seen(&mut ledger, &again, 102);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((GI, 0, 2), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 2), 0));
 }
 
 #[test]
@@ -133,7 +129,7 @@ fn runs_without_backup_on_shared_key_are_charged_once() {
         fact.result = ResultLookup::Absent;
         seen(&mut ledger, &fact, 1);
         assert_eq!(
-            (figures(&ledger), in_flight(&ledger)),
+            (usage(&ledger), in_flight(&ledger)),
             ((0, 0, charged), 0),
             "{uid}"
         );
@@ -153,22 +149,22 @@ fn job_that_predates_ledger_is_ignored() {
 fn case_webhook_3_deleted_job_counts_until_run_ends() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Velero"), 0);
-    ledger.apply(&run_gone(PLATFORM, &ledger, "job-r", None, t(1)).unwrap());
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
     assert_eq!(in_flight(&ledger), 1);
     assert_eq!(ledger.get("job-r").unwrap().reason, Reason::JobDeleted);
     assert_eq!(
-        run_gone(PLATFORM, &ledger, "job-r", None, t(2)),
+        job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(2)),
         None,
         "reported only once"
     );
-    assert!(overdue(PLATFORM, &ledger, ledger.get("job-r").unwrap(), t(86_399)).is_empty());
-    let changes = run_over(&ledger, "job-r", RunEnd::Failed, t(90));
+    assert!(overdue(COZYSTACK_GROUP, &ledger, ledger.get("job-r").unwrap(), t(86_399)).is_empty());
+    let changes = run_finished(&ledger, "job-r", RunEnd::Failed, t(90));
     assert_eq!(removed(&changes), [RemoveReason::RunOver]);
     apply(&mut ledger, changes);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((0, 0, 0), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 0), 0));
 }
 
-fn left(ledger: &Ledger) -> (State, Reason) {
+fn remaining(ledger: &Ledger) -> (State, Reason) {
     let record = ledger.records().next().unwrap();
     (record.state, record.reason)
 }
@@ -177,17 +173,17 @@ fn left(ledger: &Ledger) -> (State, Reason) {
 fn run_completed_after_job_deletion_is_retained() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Velero"), 0);
-    ledger.apply(&run_gone(PLATFORM, &ledger, "job-r", None, t(1)).unwrap());
-    let changes = run_over(&ledger, "job-r", RunEnd::Completed, t(90));
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
+    let changes = run_finished(&ledger, "job-r", RunEnd::Completed, t(90));
     assert!(
         matches!(changes[..], [Change::Write(_), Change::Remove { .. }]),
         "the new record is written before the run is removed"
     );
     apply(&mut ledger, changes);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
-    assert_eq!(left(&ledger), (State::Retained, Reason::NoBackupRecorded));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
+    assert_eq!(remaining(&ledger), (State::Retained, Reason::NoBackupRecorded));
     assert!(
-        run_over(&ledger, "job-r", RunEnd::Completed, t(91)).is_empty(),
+        run_finished(&ledger, "job-r", RunEnd::Completed, t(91)).is_empty(),
         "once"
     );
 }
@@ -196,14 +192,14 @@ fn run_completed_after_job_deletion_is_retained() {
 fn run_completed_after_job_deletion_with_backup_is_charged_once() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Etcd"), 0);
-    ledger.apply(&run_gone(PLATFORM, &ledger, "job-r", None, t(1)).unwrap());
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
     let changes = backup_seen(&ledger, &backup("r", GI), t(2));
     // Simulate a crash between the two writes.
     ledger.apply(&changes[0]);
-    let changes = run_over(&ledger, "job-r", RunEnd::Completed, t(90));
+    let changes = run_finished(&ledger, "job-r", RunEnd::Completed, t(90));
     assert_eq!(removed(&changes), [RemoveReason::Recorded]);
     apply(&mut ledger, changes);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
 }
 
 #[test]
@@ -215,8 +211,8 @@ fn failed_job_with_completed_driver_run_is_retained() {
     fact.driver = DriverRun::Completed;
     let changes = seen(&mut ledger, &fact, 1);
     assert_eq!(removed(&changes), [RemoveReason::Replaced]);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
-    assert_eq!(left(&ledger), (State::Retained, Reason::NoBackupRecorded));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
+    assert_eq!(remaining(&ledger), (State::Retained, Reason::NoBackupRecorded));
     assert!(
         seen(&mut ledger, &fact, 2).is_empty(),
         "observing the job again changes nothing"
@@ -225,21 +221,22 @@ fn failed_job_with_completed_driver_run_is_retained() {
 
 #[test]
 fn deleted_job_is_charged_at_deadline_only_if_started() {
-    for (started, begun, charged) in [(Some(t(5)), None, 1), (None, Some(t(5)), 1), (None, None, 0)] {
+    for (started, last_started_at, charged) in [(Some(t(5)), None, 1), (None, Some(t(5)), 1), (None, None, 0)]
+    {
         let mut ledger = Ledger::default();
         let mut fact = run("r", "Etcd");
         fact.started_at = started;
         seen(&mut ledger, &fact, 5);
-        ledger.apply(&run_gone(PLATFORM, &ledger, "job-r", begun, t(6)).unwrap());
+        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", last_started_at, t(6)).unwrap());
         let record = ledger.get("job-r").unwrap().clone();
-        assert!(overdue(PLATFORM, &ledger, &record, t(5 + 1199)).is_empty());
-        let changes = overdue(PLATFORM, &ledger, &record, t(6 + 1200));
+        assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(5 + 1199)).is_empty());
+        let changes = overdue(COZYSTACK_GROUP, &ledger, &record, t(6 + 1200));
         assert_eq!(removed(&changes), [RemoveReason::DeadlinePassed]);
         apply(&mut ledger, changes);
         assert_eq!(
-            (figures(&ledger), in_flight(&ledger)),
+            (usage(&ledger), in_flight(&ledger)),
             ((0, 0, charged), 0),
-            "started {started:?}, begun {begun:?}"
+            "started {started:?}, begun {last_started_at:?}"
         );
     }
 }
@@ -249,10 +246,10 @@ fn new_job_first_observed_as_succeeded_is_charged_without_backup() {
     let mut ledger = Ledger::default();
     let mut fact = run("r", "Etcd");
     fact.phase = Phase::Succeeded;
-    fact.result = ResultLookup::AbsentOfNewJob;
+    fact.result = ResultLookup::AbsentForNewJob;
     seen(&mut ledger, &fact, 1);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
-    assert_eq!(left(&ledger), (State::Retained, Reason::NoBackupRecorded));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
+    assert_eq!(remaining(&ledger), (State::Retained, Reason::NoBackupRecorded));
     assert!(
         seen(&mut ledger, &fact, 2).is_empty(),
         "observing the job again changes nothing"
@@ -265,17 +262,17 @@ fn run_is_not_charged_again_after_its_backup_is_deleted() {
     for phase in [Phase::Running, Phase::Succeeded] {
         let mut ledger = Ledger::default();
         seen(&mut ledger, &run("r", "Etcd"), 0);
-        let made = backup("r", GI);
-        let changes = backup_seen(&ledger, &made, t(1));
+        let created = backup("r", GI);
+        let changes = backup_seen(&ledger, &created, t(1));
         apply(&mut ledger, changes);
-        let changes = backup_gone(&ledger, &made.uid, Left::Deleted, t(2));
+        let changes = backup_deleted(&ledger, &created.uid, BackupRemoval::Deleted, t(2));
         apply(&mut ledger, changes);
-        assert_eq!((figures(&ledger), in_flight(&ledger)), ((0, GI, 1), 0));
+        assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, GI, 1), 0));
         let mut fact = run("r", "Etcd");
         fact.phase = phase;
-        fact.result = ResultLookup::AbsentOfNewJob;
+        fact.result = ResultLookup::AbsentForNewJob;
         assert!(seen(&mut ledger, &fact, 3).is_empty(), "{phase:?}");
-        assert_eq!((figures(&ledger), in_flight(&ledger)), ((0, GI, 1), 0));
+        assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, GI, 1), 0));
     }
 }
 
@@ -283,10 +280,10 @@ fn run_is_not_charged_again_after_its_backup_is_deleted() {
 fn backup_replaces_run_of_deleted_job() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Etcd"), 0);
-    ledger.apply(&run_gone(PLATFORM, &ledger, "job-r", None, t(1)).unwrap());
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
     let changes = backup_seen(&ledger, &backup("r", GI), t(2));
     apply(&mut ledger, changes);
-    assert_eq!((figures(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
 }
 
 #[test]
@@ -294,7 +291,7 @@ fn pod_based_run_ends_with_its_job() {
     for kind in ["Altinity", "Job"] {
         let mut ledger = Ledger::default();
         seen(&mut ledger, &run("r", kind), 0);
-        let change = run_gone(PLATFORM, &ledger, "job-r", None, t(1)).unwrap();
+        let change = job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap();
         assert_eq!(removed(&[change]), [RemoveReason::DiedWithJob], "{kind}");
     }
     let mut foreign = run("r", "Job");
@@ -303,7 +300,7 @@ fn pod_based_run_ends_with_its_job() {
     seen(&mut ledger, &foreign, 0);
     assert!(
         matches!(
-            run_gone(PLATFORM, &ledger, "job-r", None, t(1)),
+            job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)),
             Some(Change::Write(_))
         ),
         "the driver is unknown"
@@ -315,7 +312,7 @@ fn missed_job_deletion_is_found_by_comparison() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("a", "Etcd"), 0);
     seen(&mut ledger, &run("b", "Etcd"), 0);
-    assert_eq!(runs_gone_since(&ledger, |uid| uid == "job-a"), ["job-b"]);
+    assert_eq!(missing_jobs(&ledger, |uid| uid == "job-a"), ["job-b"]);
 }
 
 #[test]
@@ -327,8 +324,8 @@ fn case_webhook_4_unstarted_job_stops_counting_after_a_day() {
     fact.started_at = None;
     seen(&mut ledger, &fact, 0);
     let record = ledger.get("job-r").unwrap().clone();
-    assert!(overdue(PLATFORM, &ledger, &record, t(86_399)).is_empty());
-    let changes = overdue(PLATFORM, &ledger, &record, t(86_400));
+    assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(86_399)).is_empty());
+    let changes = overdue(COZYSTACK_GROUP, &ledger, &record, t(86_400));
     assert_eq!(removed(&changes), [RemoveReason::NeverTakenUp]);
     apply(&mut ledger, changes);
     assert!(
@@ -359,8 +356,8 @@ fn run_ends_at_driver_deadline_or_after_a_day() {
         fact.started_at = Some(t(10));
         seen(&mut ledger, &fact, 20);
         let record = ledger.get("job-r").unwrap();
-        assert!(overdue(PLATFORM, &ledger, record, t(10 + seconds - 1)).is_empty());
-        let changes = overdue(PLATFORM, &ledger, record, t(10 + seconds));
+        assert!(overdue(COZYSTACK_GROUP, &ledger, record, t(10 + seconds - 1)).is_empty());
+        let changes = overdue(COZYSTACK_GROUP, &ledger, record, t(10 + seconds));
         assert_eq!(removed(&changes), [RemoveReason::DeadlinePassed], "{kind}");
         assert_eq!(
             changes.len(),
@@ -372,10 +369,10 @@ fn run_ends_at_driver_deadline_or_after_a_day() {
 
 #[test]
 fn all_combinations_of_job_phase_and_driver_state() {
-    use DriverRun::{Completed, NotKnown};
+    use DriverRun::{Completed, Unobserved};
     use Phase::{Failed, None, Pending, Succeeded, Unknown};
     for phase in [None, Pending, Phase::Running, Succeeded, Failed, Unknown] {
-        for driver in [NotKnown, DriverRun::Running, Completed, DriverRun::Failed] {
+        for driver in [Unobserved, DriverRun::Running, Completed, DriverRun::Failed] {
             let mut ledger = Ledger::default();
             let mut fact = run("r", "Velero");
             seen(&mut ledger, &fact, 0);
@@ -386,13 +383,13 @@ fn all_combinations_of_job_phase_and_driver_state() {
                 (Succeeded, _) => &[],
                 (_, Completed) => &[RemoveReason::Replaced],
                 (_, DriverRun::Failed) => &[RemoveReason::RunOver],
-                (Failed, NotKnown) => &[RemoveReason::RunFailed],
+                (Failed, Unobserved) => &[RemoveReason::RunFailed],
                 (Failed, DriverRun::Running) => &[],
-                (None | Pending | Phase::Running | Unknown, NotKnown | DriverRun::Running) => &[],
+                (None | Pending | Phase::Running | Unknown, Unobserved | DriverRun::Running) => &[],
             };
             assert_eq!(ends, wanted, "{phase:?} {driver:?}");
             let charged = i64::from(phase != Succeeded && driver == Completed);
-            assert_eq!(figures(&ledger).2, charged, "{phase:?} {driver:?}");
+            assert_eq!(usage(&ledger).2, charged, "{phase:?} {driver:?}");
         }
     }
 }

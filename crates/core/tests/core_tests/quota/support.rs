@@ -1,16 +1,18 @@
 //! Builders for the Backups, BackupJobs and timestamps used in the quota tests.
 
-use holdfast_core::quota::capability::{self, CAREFUL};
+use holdfast_core::quota::capability::{self, CONSERVATIVE};
 use holdfast_core::quota::ledger::{Change, Ledger};
 use holdfast_core::quota::record::{Application, JobEntry, Record};
-use holdfast_core::quota::runs::{DriverRun, Phase, Platform, ResultLookup, RunFact};
-use holdfast_core::quota::transitions::{BackupFact, Left, backup_gone, backup_seen};
-use holdfast_core::quota::{Capabilities, DeclaredBy, Deletion, Dimensions, InForce, StrategyKind};
+use holdfast_core::quota::runs::{DriverRun, Phase, ResultLookup, RunFact, StrategyGroup};
+use holdfast_core::quota::transitions::{BackupFact, BackupRemoval, backup_deleted, backup_seen};
+use holdfast_core::quota::{
+    Capabilities, DeclaredBy, Deletion, Dimensions, EffectiveCapabilities, StrategyKind,
+};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
 pub const GROUP: &str = "strategy.backups.cozystack.io";
-pub const PLATFORM: Platform<'static> = Platform(GROUP);
+pub const COZYSTACK_GROUP: StrategyGroup<'static> = StrategyGroup(GROUP);
 pub const DIMENSIONS: Dimensions<'static> = Dimensions {
     size: "backups.cozystack.io/size",
     count: "backups.cozystack.io/count",
@@ -31,14 +33,17 @@ pub fn strategy(kind: &str) -> StrategyKind {
     }
 }
 
-pub fn in_force(kind: &str) -> InForce {
-    capability::in_force(GROUP, GROUP, kind, None).0
+pub fn effective(kind: &str) -> EffectiveCapabilities {
+    capability::effective(GROUP, GROUP, kind, None).0
 }
 
 /// A driver with the given deletion capability.
-pub fn deleting(deletion: Deletion) -> InForce {
-    InForce {
-        capabilities: Capabilities { deletion, ..CAREFUL },
+pub fn deleting(deletion: Deletion) -> EffectiveCapabilities {
+    EffectiveCapabilities {
+        capabilities: Capabilities {
+            deletion,
+            ..CONSERVATIVE
+        },
         from: DeclaredBy::Annotation,
     }
 }
@@ -60,7 +65,7 @@ pub fn backup(name: &str, size: i64) -> BackupFact {
         namespace_uid: Some("ns-1".into()),
         created_at: t(0),
         strategy: strategy("Etcd"),
-        in_force: in_force("Etcd"),
+        effective: effective("Etcd"),
         application: app("control"),
         uri: Some(format!("s3://shared-archive/{NS}/control/{name}.db")),
         driver_metadata: BTreeMap::new(),
@@ -78,12 +83,12 @@ pub fn run(name: &str, kind: &str) -> RunFact {
         namespace: NS.into(),
         namespace_uid: Some("ns-1".into()),
         strategy: Some(strategy(kind)),
-        in_force: in_force(kind),
+        effective: effective(kind),
         application: app("control"),
         phase: Phase::Running,
         started_at: Some(t(0)),
-        driver: DriverRun::NotKnown,
-        result: ResultLookup::NotLooked,
+        driver: DriverRun::Unobserved,
+        result: ResultLookup::NotChecked,
     }
 }
 
@@ -95,24 +100,24 @@ pub fn apply(ledger: &mut Ledger, changes: Vec<Change>) -> Vec<Change> {
     changes
 }
 
-pub fn see(ledger: &mut Ledger, fact: &BackupFact, at: i64) -> Record {
+pub fn observe(ledger: &mut Ledger, fact: &BackupFact, at: i64) -> Record {
     let changes = backup_seen(ledger, fact, t(at));
     apply(ledger, changes);
-    of(ledger, fact)
+    record_of(ledger, fact)
 }
 
 pub fn delete(ledger: &mut Ledger, fact: &BackupFact, at: i64) -> Record {
-    let changes = backup_gone(ledger, &fact.uid, Left::Deleted, t(at));
+    let changes = backup_deleted(ledger, &fact.uid, BackupRemoval::Deleted, t(at));
     apply(ledger, changes);
-    of(ledger, fact)
+    record_of(ledger, fact)
 }
 
 /// The record of a Backup's artifact.
-pub fn of(ledger: &Ledger, fact: &BackupFact) -> Record {
+pub fn record_of(ledger: &Ledger, fact: &BackupFact) -> Record {
     ledger.get(&fact.identity().record_name()).unwrap().clone()
 }
 
-pub fn figures(ledger: &Ledger) -> (i64, i64, i64) {
-    let figures = ledger.figures(NS);
-    (figures.attributed(), figures.retained(), figures.used_count())
+pub fn usage(ledger: &Ledger) -> (i64, i64, i64) {
+    let usage = ledger.usage(NS);
+    (usage.attributed(), usage.retained(), usage.used_count())
 }

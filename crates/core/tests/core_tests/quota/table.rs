@@ -5,42 +5,42 @@ use crate::quota::support::*;
 use holdfast_core::quota::Ledger;
 use holdfast_core::quota::record::{Reason, Record, State};
 use holdfast_core::quota::transitions::*;
-use holdfast_core::quota::{DeclaredBy, Deletion, InForce};
+use holdfast_core::quota::{DeclaredBy, Deletion, EffectiveCapabilities};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Happens {
+enum Event {
     BackupSeen,
     AnotherBackupSeen,
-    LastBackupGone(Left),
+    LastBackupGone(BackupRemoval),
     Evidence(Evidence),
     WriteOff,
-    NamespaceAgain,
-    AWeek,
+    NamespaceRecreated,
+    WeekPassed,
 }
 
-const HAPPENS: &[Happens] = &[
-    Happens::BackupSeen,
-    Happens::AnotherBackupSeen,
-    Happens::LastBackupGone(Left::Deleted),
-    Happens::LastBackupGone(Left::Kept),
-    Happens::LastBackupGone(Left::Moved),
-    Happens::Evidence(Evidence::Succeeded),
-    Happens::Evidence(Evidence::DriverRecordGone),
-    Happens::Evidence(Evidence::ReadBack),
-    Happens::Evidence(Evidence::Failed),
-    Happens::WriteOff,
-    Happens::NamespaceAgain,
-    Happens::AWeek,
+const EVENTS: &[Event] = &[
+    Event::BackupSeen,
+    Event::AnotherBackupSeen,
+    Event::LastBackupGone(BackupRemoval::Deleted),
+    Event::LastBackupGone(BackupRemoval::Kept),
+    Event::LastBackupGone(BackupRemoval::Moved),
+    Event::Evidence(Evidence::Succeeded),
+    Event::Evidence(Evidence::DriverRecordGone),
+    Event::Evidence(Evidence::ReadBack),
+    Event::Evidence(Evidence::Failed),
+    Event::WriteOff,
+    Event::NamespaceRecreated,
+    Event::WeekPassed,
 ];
 
 /// A record in the given state, optionally referenced by a Backup.
 fn record(state: State, reason: Reason, deletion: Deletion, referred: bool) -> (Record, BackupFact) {
     let mut fact = backup("a", GI);
-    fact.in_force = InForce {
+    fact.effective = EffectiveCapabilities {
         capabilities: deleting(deletion).capabilities,
         from: DeclaredBy::BuiltIn,
     };
-    let mut record = see(&mut Ledger::default(), &fact, 0);
+    let mut record = observe(&mut Ledger::default(), &fact, 0);
     record.state = state;
     record.reason = reason;
     record.times.released_at = Some(t(5));
@@ -51,17 +51,17 @@ fn record(state: State, reason: Reason, deletion: Deletion, referred: bool) -> (
     (record, fact)
 }
 
-fn after(record: &Record, fact: &BackupFact, happens: Happens) -> Option<Record> {
+fn after(record: &Record, fact: &BackupFact, event: Event) -> Option<Record> {
     let mut ledger = Ledger::of([record.clone()]);
-    let changes = match happens {
-        Happens::BackupSeen => backup_seen(&ledger, fact, t(10)),
-        Happens::AnotherBackupSeen => {
+    let changes = match event {
+        Event::BackupSeen => backup_seen(&ledger, fact, t(10)),
+        Event::AnotherBackupSeen => {
             let mut other = fact.clone();
             other.uid = "uid-other".into();
             other.created_at = t(9);
             backup_seen(&ledger, &other, t(10))
         }
-        Happens::LastBackupGone(Left::Moved) => {
+        Event::LastBackupGone(BackupRemoval::Moved) => {
             let mut moved = fact.clone();
             moved.uri = Some("s3://elsewhere/x".into());
             let changes = backup_seen(&ledger, &moved, t(10));
@@ -70,16 +70,16 @@ fn after(record: &Record, fact: &BackupFact, happens: Happens) -> Option<Record>
                 .filter(|change| change.name() == record.name)
                 .collect()
         }
-        Happens::LastBackupGone(left) => backup_gone(&ledger, &fact.uid, left, t(10)),
-        Happens::Evidence(evidence) => purge(&ledger, &record.name, evidence, t(10))
+        Event::LastBackupGone(removal) => backup_deleted(&ledger, &fact.uid, removal, t(10)),
+        Event::Evidence(evidence) => purge(&ledger, &record.name, evidence, t(10))
             .into_iter()
             .collect(),
-        Happens::WriteOff => match write_off(&ledger, &record.name, "jane", t(10)) {
+        Event::WriteOff => match write_off(&ledger, &record.name, "jane", t(10)) {
             WriteOff::Done(change) => vec![change],
-            WriteOff::Already(_) | WriteOff::Refused(_) => Vec::new(),
+            WriteOff::Already(_) | WriteOff::Rejected(_) => Vec::new(),
         },
-        Happens::NamespaceAgain => namespace_seen(&ledger, NS, "ns-2"),
-        Happens::AWeek => overdue(PLATFORM, &ledger, record, t(8 * 86_400)),
+        Event::NamespaceRecreated => namespace_seen(&ledger, NS, "ns-2"),
+        Event::WeekPassed => overdue(COZYSTACK_GROUP, &ledger, record, t(8 * 86_400)),
     };
     for change in &changes {
         ledger.apply(change);
@@ -88,39 +88,33 @@ fn after(record: &Record, fact: &BackupFact, happens: Happens) -> Option<Record>
 }
 
 /// An independent specification of the expected state.
-fn expected(
-    state: State,
-    reason: Reason,
-    deletion: Deletion,
-    referred: bool,
-    happens: Happens,
-) -> Option<State> {
+fn expected(state: State, reason: Reason, deletion: Deletion, referred: bool, event: Event) -> Option<State> {
     use State::*;
-    let asked = state == PendingPurge
+    let requested = state == PendingPurge
         || (state == Retained && [Reason::PurgeFailed, Reason::PurgeUnproven].contains(&reason));
-    Some(match happens {
+    Some(match event {
         _ if state == Unknown => Unknown,
-        Happens::BackupSeen if [Released, WrittenOff].contains(&state) && referred => state,
-        Happens::BackupSeen | Happens::AnotherBackupSeen => Attributed,
-        Happens::LastBackupGone(left) if state == Attributed && referred => match (left, deletion) {
-            (Left::Deleted, Deletion::Confirmed | Deletion::Requested) => PendingPurge,
+        Event::BackupSeen if [Released, WrittenOff].contains(&state) && referred => state,
+        Event::BackupSeen | Event::AnotherBackupSeen => Attributed,
+        Event::LastBackupGone(removal) if state == Attributed && referred => match (removal, deletion) {
+            (BackupRemoval::Deleted, Deletion::Confirmed | Deletion::Requested) => PendingPurge,
             _ => Retained,
         },
-        Happens::Evidence(Evidence::ReadBack) if asked => Released,
-        Happens::Evidence(Evidence::Succeeded | Evidence::DriverRecordGone)
-            if asked && deletion == Deletion::Requested =>
+        Event::Evidence(Evidence::ReadBack) if requested => Released,
+        Event::Evidence(Evidence::Succeeded | Evidence::DriverRecordGone)
+            if requested && deletion == Deletion::Requested =>
         {
             Released
         }
-        Happens::Evidence(Evidence::Failed) if asked => Retained,
-        Happens::WriteOff if [PendingPurge, Retained].contains(&state) => WrittenOff,
-        Happens::AWeek if state == PendingPurge => Retained,
-        Happens::AWeek if state == Released && !referred => return None,
-        Happens::LastBackupGone(_)
-        | Happens::Evidence(_)
-        | Happens::WriteOff
-        | Happens::NamespaceAgain
-        | Happens::AWeek => state,
+        Event::Evidence(Evidence::Failed) if requested => Retained,
+        Event::WriteOff if [PendingPurge, Retained].contains(&state) => WrittenOff,
+        Event::WeekPassed if state == PendingPurge => Retained,
+        Event::WeekPassed if state == Released && !referred => return None,
+        Event::LastBackupGone(_)
+        | Event::Evidence(_)
+        | Event::WriteOff
+        | Event::NamespaceRecreated
+        | Event::WeekPassed => state,
     })
 }
 
@@ -143,11 +137,11 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
     for (state, reason) in states {
         for deletion in Deletion::ALL {
             for referred in [true, false] {
-                for happens in HAPPENS {
+                for event in EVENTS {
                     let (before, fact) = record(state, reason, *deletion, referred);
-                    let now = after(&before, &fact, *happens);
-                    let row = format!("{state:?}/{reason:?} {deletion:?} referred={referred} {happens:?}");
-                    let wanted = expected(state, reason, *deletion, referred, *happens);
+                    let now = after(&before, &fact, *event);
+                    let row = format!("{state:?}/{reason:?} {deletion:?} referred={referred} {event:?}");
+                    let wanted = expected(state, reason, *deletion, referred, *event);
                     assert_eq!(now.as_ref().map(|record| record.state), wanted, "{row}");
                     let charged = |record: Option<&Record>| {
                         record
@@ -155,19 +149,14 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
                             .map_or(0, |record| record.size.bytes.unwrap())
                     };
                     if charged(now.as_ref()) < charged(Some(&before)) {
-                        let proof = matches!(happens, Happens::Evidence(_) | Happens::WriteOff);
+                        let proof = matches!(event, Event::Evidence(_) | Event::WriteOff);
                         assert!(proof, "{row}: lowered without proof");
                     }
                     if let Some(now) = now {
                         // Repeat the event.
-                        let again = after(&now, &fact, *happens).map(|record| record.state);
-                        let settled = expected(
-                            now.state,
-                            now.reason,
-                            *deletion,
-                            !now.backups.is_empty(),
-                            *happens,
-                        );
+                        let again = after(&now, &fact, *event).map(|record| record.state);
+                        let settled =
+                            expected(now.state, now.reason, *deletion, !now.backups.is_empty(), *event);
                         assert_eq!(again, settled, "{row}, twice");
                     }
                     rows += 1;
@@ -175,16 +164,16 @@ fn all_transitions_match_design_and_lower_usage_only_with_evidence() {
             }
         }
     }
-    assert_eq!(rows, states.len() * Deletion::ALL.len() * 2 * HAPPENS.len());
+    assert_eq!(rows, states.len() * Deletion::ALL.len() * 2 * EVENTS.len());
 }
 
 #[test]
 fn every_reason_has_unique_name_and_message() {
-    let mut words = std::collections::BTreeSet::new();
+    let mut names = std::collections::BTreeSet::new();
     for reason in Reason::ALL {
-        assert!(words.insert(reason.as_str()));
+        assert!(names.insert(reason.as_str()));
         assert!(reason.as_str().bytes().all(|b| b.is_ascii_alphanumeric()));
-        assert!(reason.sentence().len() > 10);
+        assert!(reason.message().len() > 10);
         assert_eq!(Reason::parse(reason.as_str()), Some(*reason));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::quota::support::*;
 use holdfast_core::quota::Ledger;
-use holdfast_core::quota::tenancy::{nearest_living_ancestor, stranded};
+use holdfast_core::quota::tenancy::{nearest_existing_ancestor, stranded};
 use std::collections::BTreeSet;
 
 fn live(names: &[&str]) -> BTreeSet<String> {
@@ -12,7 +12,7 @@ fn live(names: &[&str]) -> BTreeSet<String> {
 #[test]
 fn nearest_ancestor_is_derived_from_name() {
     let all = live(&["tenant-root", "tenant-acme", "tenant-acme-dev"]);
-    for (gone, heir) in [
+    for (gone, ancestor) in [
         ("tenant-acme-dev-x", Some("tenant-acme-dev")),
         ("tenant-acme-qa", Some("tenant-acme")),
         ("tenant-beta-qa-x", Some("tenant-root")),
@@ -22,10 +22,10 @@ fn nearest_ancestor_is_derived_from_name() {
         ("cozy-velero", None),
         ("acme", None),
     ] {
-        assert_eq!(nearest_living_ancestor(gone, &all), heir, "{gone}");
+        assert_eq!(nearest_existing_ancestor(gone, &all), ancestor, "{gone}");
     }
     assert_eq!(
-        nearest_living_ancestor("tenant-beta-qa", &live(&["tenant-acme"])),
+        nearest_existing_ancestor("tenant-beta-qa", &live(&["tenant-acme"])),
         None
     );
 }
@@ -41,21 +41,21 @@ fn case_ledger_15_deleted_namespace_is_charged_to_ancestor_or_stranded() {
     ] {
         let mut fact = backup(namespace, size);
         fact.namespace = namespace.into();
-        see(&mut ledger, &fact, 0);
+        observe(&mut ledger, &fact, 0);
         if namespace != "tenant-acme" {
             delete(&mut ledger, &fact, 1);
         }
     }
-    let told = stranded(&ledger, &live(&["tenant-acme"]));
+    let result = stranded(&ledger, &live(&["tenant-acme"]));
     assert_eq!(
-        told.by_heir["tenant-acme"].used_size(),
+        result.inherited["tenant-acme"].used_size(),
         7,
         "3 + 4 from the deleted children"
     );
-    assert_eq!(told.by_heir["tenant-acme"].used_count(), 2);
-    assert_eq!(told.without_heir["apart"].used_size(), 5);
+    assert_eq!(result.inherited["tenant-acme"].used_count(), 2);
+    assert_eq!(result.uninherited["apart"].used_size(), 5);
     assert_eq!(
-        told.by_heir.len() + told.without_heir.len(),
+        result.inherited.len() + result.uninherited.len(),
         2,
         "an existing namespace is not stranded"
     );

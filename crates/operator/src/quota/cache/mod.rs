@@ -12,10 +12,10 @@ pub mod views;
 pub mod wire;
 
 use holdfast_core::quota::driver::{self, DriverFacts};
-use holdfast_core::quota::{InForce, Location, StrategyKind, capability};
+use holdfast_core::quota::{EffectiveCapabilities, Location, StrategyKind, capability};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
-use state::{Stand, State};
+use state::{State, SyncState};
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
@@ -69,14 +69,14 @@ impl Cache {
 
     /// The kinds that have not synced yet, for logging.
     #[must_use]
-    pub fn waits_for(&self) -> Vec<String> {
-        self.read().waits_for()
+    pub fn unsynced_kinds(&self) -> Vec<String> {
+        self.read().unsynced_kinds()
     }
 
     /// Whether the kind's initial list has completed.
     #[must_use]
     pub fn is_synced(&self, kind: &Kind) -> bool {
-        self.read().stand(kind) == Stand::Synced
+        self.read().sync_state(kind) == SyncState::Synced
     }
 
     /// A Backup by its UID.
@@ -113,21 +113,21 @@ impl Cache {
 
     /// The last observed `status.startedAt` of a deleted BackupJob.
     #[must_use]
-    pub fn begun(&self, uid: &str) -> Option<jiff::Timestamp> {
-        self.read().begun.get(uid).copied()
+    pub fn last_started_at(&self, uid: &str) -> Option<jiff::Timestamp> {
+        self.read().last_started_at.get(uid).copied()
     }
 
     /// Drops a deleted job's start time once the ledger has it.
-    pub fn forget_begun(&self, uid: &str) {
+    pub fn forget_start_time(&self, uid: &str) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        state.begun.remove(uid);
+        state.last_started_at.remove(uid);
     }
 
     /// Drops all such start times, which a standby replica never persists.
-    pub fn forget_all_begun(&self) {
-        if !self.read().begun.is_empty() {
+    pub fn forget_start_times(&self) {
+        if !self.read().last_started_at.is_empty() {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-            state.begun.clear();
+            state.last_started_at.clear();
         }
     }
 
@@ -152,11 +152,14 @@ impl Cache {
 
     /// A strategy's effective capabilities, and the error if its annotation is invalid.
     #[must_use]
-    pub fn in_force(&self, strategy: &StrategyRef) -> (InForce, Option<capability::DeclarationError>) {
+    pub fn effective(
+        &self,
+        strategy: &StrategyRef,
+    ) -> (EffectiveCapabilities, Option<capability::DeclarationError>) {
         let state = self.read();
         let view = state.strategies.get(strategy);
         let declared = view.and_then(|view| view.capabilities.as_deref());
-        capability::in_force(
+        capability::effective(
             holdfast_api::names::STRATEGY_GROUP,
             &strategy.kind.group,
             &strategy.kind.kind,
@@ -166,18 +169,18 @@ impl Cache {
 
     /// Strategies with an invalid capabilities annotation.
     #[must_use]
-    pub fn bad_declarations(&self) -> BTreeSet<StrategyRef> {
+    pub fn invalid_capabilities(&self) -> BTreeSet<StrategyRef> {
         let declared: Vec<StrategyRef> = {
             let state = self.read();
-            let with = state
+            let annotated = state
                 .strategies
                 .values()
                 .filter(|view| view.capabilities.is_some());
-            with.map(|view| view.strategy.clone()).collect()
+            annotated.map(|view| view.strategy.clone()).collect()
         };
         declared
             .into_iter()
-            .filter(|strategy| self.in_force(strategy).1.is_some())
+            .filter(|strategy| self.effective(strategy).1.is_some())
             .collect()
     }
 

@@ -4,9 +4,9 @@ use super::views::{
     BackupView, ClassView, DriverPhase, DriverView, JobView, NamespaceView, QuotaView, RequestView,
     StrategyRef, StrategyView,
 };
-use crate::quota::definitions::Installed;
+use crate::quota::crds::Installed;
 use holdfast_api::backups::TypedRef;
-use holdfast_core::quota::driver::{DriverFacts, OwnRecord, Request, RunState};
+use holdfast_core::quota::driver::{DriverFacts, DriverObject, Request, RunState};
 use holdfast_core::quota::record::Application;
 use holdfast_core::quota::{Location, StrategyKind};
 use jiff::Timestamp;
@@ -70,7 +70,7 @@ impl Kind {
 
 /// The sync state of a kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Stand {
+pub(super) enum SyncState {
     /// CRD discovery has not finished.
     #[default]
     Unknown,
@@ -151,7 +151,7 @@ enum Key {
 
 #[derive(Default)]
 pub(super) struct State {
-    stands: HashMap<Kind, Stand>,
+    sync_states: HashMap<Kind, SyncState>,
     strategy_kinds: BTreeSet<StrategyKind>,
     installed_known: bool,
     listing: HashMap<Kind, HashSet<Key>>,
@@ -159,7 +159,7 @@ pub(super) struct State {
     pub(super) jobs: HashMap<Arc<str>, Arc<JobView>>,
     job_names: HashSet<(Arc<str>, Box<str>)>,
     /// Start times of deleted BackupJobs, by UID.
-    pub(super) begun: HashMap<Arc<str>, Timestamp>,
+    pub(super) last_started_at: HashMap<Arc<str>, Timestamp>,
     unreadable: HashMap<Kind, HashSet<Arc<str>>>,
     classes: HashMap<String, ClassView>,
     pub(super) strategies: HashMap<StrategyRef, StrategyView>,
@@ -175,12 +175,12 @@ pub(super) struct State {
     /// When each previously observed driver object was deleted.
     gone: HashMap<Location, Timestamp>,
     runs: HashMap<(String, String), BTreeMap<String, DriverPhase>>,
-    common: Common,
+    interner: Interner,
 }
 
 /// Interns values that many objects share.
 #[derive(Default)]
-struct Common {
+struct Interner {
     texts: HashSet<Arc<str>>,
     applications: HashSet<Arc<Application>>,
     strategies: HashSet<Arc<StrategyRef>>,
@@ -188,7 +188,7 @@ struct Common {
     sweep_at: usize,
 }
 
-fn one<T: ?Sized + Eq + Hash>(all: &mut HashSet<Arc<T>>, value: &Arc<T>) -> Arc<T> {
+fn intern<T: ?Sized + Eq + Hash>(all: &mut HashSet<Arc<T>>, value: &Arc<T>) -> Arc<T> {
     if let Some(known) = all.get(value) {
         return Arc::clone(known);
     }
@@ -196,15 +196,15 @@ fn one<T: ?Sized + Eq + Hash>(all: &mut HashSet<Arc<T>>, value: &Arc<T>) -> Arc<
     Arc::clone(value)
 }
 
-impl Common {
+impl Interner {
     fn sweep(&mut self) {
         let all = self.texts.len() + self.applications.len() + self.strategies.len();
         if all < self.sweep_at.max(1_024) {
             return;
         }
         self.texts.retain(|text| Arc::strong_count(text) > 1);
-        self.applications.retain(|one| Arc::strong_count(one) > 1);
-        self.strategies.retain(|one| Arc::strong_count(one) > 1);
+        self.applications.retain(|value| Arc::strong_count(value) > 1);
+        self.strategies.retain(|value| Arc::strong_count(value) > 1);
         self.sweep_at = 2 * (self.texts.len() + self.applications.len() + self.strategies.len());
     }
 }
@@ -220,8 +220,8 @@ fn location(scheme: &str, place: &str, key: &str) -> Location {
 const VELERO: &str = "velero";
 
 impl State {
-    pub(super) fn stand(&self, kind: &Kind) -> Stand {
-        self.stands.get(kind).copied().unwrap_or_default()
+    pub(super) fn sync_state(&self, kind: &Kind) -> SyncState {
+        self.sync_states.get(kind).copied().unwrap_or_default()
     }
 
     fn kinds(&self) -> impl Iterator<Item = Kind> {
@@ -234,14 +234,14 @@ impl State {
     }
 
     fn is_known(&self, kind: &Kind) -> bool {
-        match self.stand(kind) {
-            Stand::Synced => true,
-            Stand::Absent => !kind.is_needed(),
-            Stand::Unknown | Stand::Listing => false,
+        match self.sync_state(kind) {
+            SyncState::Synced => true,
+            SyncState::Absent => !kind.is_needed(),
+            SyncState::Unknown | SyncState::Listing => false,
         }
     }
 
-    pub(super) fn waits_for(&self) -> Vec<String> {
+    pub(super) fn unsynced_kinds(&self) -> Vec<String> {
         let mut all: Vec<String> = self
             .kinds()
             .filter(|kind| !self.is_known(kind))
@@ -275,15 +275,15 @@ impl State {
                 let (kind, key) = key_of(&observed);
                 if let Observed::Job(last) = &observed {
                     // The delete event may be the first to carry the start time.
-                    self.had_begun(last);
+                    self.remember_start(last);
                 }
                 self.gone(&kind, &key, now, &mut dirty);
             }
             Change::ListBegins(kind) => {
-                let stand = self.stands.entry(kind.clone()).or_default();
+                let sync_state = self.sync_states.entry(kind.clone()).or_default();
                 // A synced kind stays synced during a relist.
-                if *stand != Stand::Synced {
-                    *stand = Stand::Listing;
+                if *sync_state != SyncState::Synced {
+                    *sync_state = SyncState::Listing;
                 }
                 self.listing.insert(kind, HashSet::new());
             }
@@ -294,7 +294,7 @@ impl State {
                         self.gone(&kind, &key, now, &mut dirty);
                     }
                 }
-                self.stands.insert(kind, Stand::Synced);
+                self.sync_states.insert(kind, SyncState::Synced);
             }
             Change::Installed(installed) => self.installed(installed, &mut dirty),
         }
@@ -310,20 +310,20 @@ impl State {
             .cloned()
             .collect();
         for kind in gone {
-            self.stands.remove(&Kind::Strategy(kind.clone()));
+            self.sync_states.remove(&Kind::Strategy(kind.clone()));
             self.strategies.retain(|strategy, _| strategy.kind != kind);
         }
         self.strategy_kinds = installed.strategies;
         for kind in Kind::FIXED {
             let always = matches!(kind, Kind::Quota | Kind::Namespace);
-            let there = always || installed.kinds.contains(&kind);
-            let stand = self.stands.entry(kind.clone()).or_default();
-            match (there, *stand) {
-                (true, Stand::Unknown | Stand::Absent) => *stand = Stand::Listing,
-                (true, Stand::Listing | Stand::Synced) => {}
-                (false, Stand::Absent) => {}
-                (false, Stand::Unknown | Stand::Listing | Stand::Synced) => {
-                    *stand = Stand::Absent;
+            let is_installed = always || installed.kinds.contains(&kind);
+            let sync_state = self.sync_states.entry(kind.clone()).or_default();
+            match (is_installed, *sync_state) {
+                (true, SyncState::Unknown | SyncState::Absent) => *sync_state = SyncState::Listing,
+                (true, SyncState::Listing | SyncState::Synced) => {}
+                (false, SyncState::Absent) => {}
+                (false, SyncState::Unknown | SyncState::Listing | SyncState::Synced) => {
+                    *sync_state = SyncState::Absent;
                     self.listing.remove(&kind);
                     self.forget(&kind, dirty);
                 }
@@ -366,12 +366,12 @@ impl State {
             Kind::Backup => uids(self.backups.keys().collect()),
             Kind::Job => uids(self.jobs.keys().collect()),
             Kind::Quota => {
-                let of = |(namespace, all): (&String, &BTreeMap<String, _>)| -> Vec<Key> {
+                let keys_in = |(namespace, all): (&String, &BTreeMap<String, _>)| -> Vec<Key> {
                     all.keys()
                         .map(|name| Key::Named(namespace.clone(), name.clone()))
                         .collect()
                 };
-                self.quotas.iter().flat_map(of).collect()
+                self.quotas.iter().flat_map(keys_in).collect()
             }
             Kind::Namespace => named(self.namespaces.keys()),
             Kind::Class => named(self.classes.keys()),
@@ -444,10 +444,10 @@ impl State {
     }
 
     fn set_backup(&mut self, mut view: BackupView, dirty: &mut BTreeSet<Dirty>) {
-        self.common.sweep();
-        view.namespace = one(&mut self.common.texts, &view.namespace);
-        view.application = one(&mut self.common.applications, &view.application);
-        view.strategy = one(&mut self.common.strategies, &view.strategy);
+        self.interner.sweep();
+        view.namespace = intern(&mut self.interner.texts, &view.namespace);
+        view.application = intern(&mut self.interner.applications, &view.application);
+        view.strategy = intern(&mut self.interner.strategies, &view.strategy);
         self.readable(&Kind::Backup, &view.uid);
         let uid = Arc::clone(&view.uid);
         if self.backups.get(&uid).is_some_and(|known| **known == view) {
@@ -458,10 +458,10 @@ impl State {
     }
 
     fn set_job(&mut self, mut view: JobView, dirty: &mut BTreeSet<Dirty>) {
-        self.common.sweep();
-        view.namespace = one(&mut self.common.texts, &view.namespace);
-        view.class = one(&mut self.common.texts, &view.class);
-        view.application = one(&mut self.common.applications, &view.application);
+        self.interner.sweep();
+        view.namespace = intern(&mut self.interner.texts, &view.namespace);
+        view.class = intern(&mut self.interner.texts, &view.class);
+        view.application = intern(&mut self.interner.applications, &view.application);
         self.readable(&Kind::Job, &view.uid);
         let uid = Arc::clone(&view.uid);
         if self.jobs.get(&uid).is_some_and(|known| **known == view) {
@@ -473,9 +473,9 @@ impl State {
         dirty.insert(Dirty::Job(uid));
     }
 
-    fn had_begun(&mut self, job: &JobView) {
+    fn remember_start(&mut self, job: &JobView) {
         if let Some(at) = job.started_at {
-            self.begun.entry(Arc::clone(&job.uid)).or_insert(at);
+            self.last_started_at.entry(Arc::clone(&job.uid)).or_insert(at);
         }
     }
 
@@ -544,7 +544,7 @@ impl State {
                 let unreadable = self.unreadable.get_mut(kind).is_some_and(|all| all.remove(uid));
                 let known = self.jobs.remove(uid);
                 if let Some(job) = &known {
-                    self.had_begun(job);
+                    self.remember_start(job);
                     self.job_names
                         .remove(&(Arc::clone(&job.namespace), job.name.clone()));
                 }
@@ -636,16 +636,16 @@ impl State {
     pub(super) fn driver_facts(&self, at: &Location) -> Option<DriverFacts> {
         let namespace = at.place.strip_prefix("velero://")?;
         let key = Key::Named(namespace.to_owned(), at.key.clone());
-        let own_record = if self.velero_backups.contains_key(&key) {
-            OwnRecord::Exists
+        let driver_object = if self.velero_backups.contains_key(&key) {
+            DriverObject::Exists
         } else {
             self.gone
                 .get(at)
-                .map_or(OwnRecord::NeverSeen, |since| OwnRecord::Gone(*since))
+                .map_or(DriverObject::NeverSeen, |since| DriverObject::Gone(*since))
         };
         Some(DriverFacts {
             request: self.requests.get(at).copied().unwrap_or_default(),
-            own_record,
+            driver_object,
         })
     }
 
@@ -659,7 +659,7 @@ impl State {
         known
             .into_iter()
             .flat_map(BTreeMap::values)
-            .fold(RunState::NotKnown, |state, phase| {
+            .fold(RunState::Unobserved, |state, phase| {
                 state.with(match phase {
                     DriverPhase::Running => RunState::Running,
                     DriverPhase::Completed => RunState::Completed,

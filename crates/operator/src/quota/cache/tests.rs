@@ -4,8 +4,8 @@ use super::state::{Change, Dirty, Kind, Observed};
 use super::views::*;
 use super::wire::{self, WireBackup, WireQuota};
 use super::*;
-use crate::quota::definitions::Installed;
-use holdfast_core::quota::driver::{DriverFacts, OwnRecord, Request};
+use crate::quota::crds::Installed;
+use holdfast_core::quota::driver::{DriverFacts, DriverObject, Request};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -68,11 +68,11 @@ fn complete() -> Arc<Cache> {
 #[test]
 fn cache_is_complete_once_all_installed_kinds_sync() {
     let cache = complete();
-    assert!(cache.is_complete(), "{:?}", cache.waits_for());
+    assert!(cache.is_complete(), "{:?}", cache.unsynced_kinds());
     // A kind that is installed later has to be listed first.
     let late = kinds(&[Kind::Artifact, Kind::Backup, Kind::VeleroBackup]);
     cache.apply(Change::Installed(late));
-    assert_eq!(cache.waits_for(), ["VeleroBackup"]);
+    assert_eq!(cache.unsynced_kinds(), ["VeleroBackup"]);
     list(&cache, Kind::VeleroBackup, Vec::new());
     assert!(cache.is_complete());
     // A relist keeps the cache complete.
@@ -80,7 +80,7 @@ fn cache_is_complete_once_all_installed_kinds_sync() {
     assert!(cache.is_complete());
     // The Artifact CRD is required.
     cache.apply(Change::Installed(kinds(&[Kind::Backup])));
-    assert_eq!(cache.waits_for(), ["Artifact"]);
+    assert_eq!(cache.unsynced_kinds(), ["Artifact"]);
 }
 
 #[test]
@@ -93,10 +93,10 @@ fn backup_is_dirty_on_relevant_change_or_when_relist_omits_it() {
     assert_eq!(cache.apply(Change::Set(backup("u", json!(6)))), own);
     let view = cache.backup("u").unwrap();
     assert_eq!(
-        view.notes.len(),
+        view.location_metadata.len(),
         2,
         "only location metadata is cached: {:?}",
-        view.notes
+        view.location_metadata
     );
     assert_eq!(
         list(&cache, Kind::Backup, vec![backup("u", json!(6))]),
@@ -201,20 +201,20 @@ fn request_outcome_is_kept_until_backup_is_recreated() {
     cache.apply(Change::Set(velero("v", "1")));
     cache.apply(Change::Set(request("v", None)));
     assert_eq!(
-        (facts().request, facts().own_record),
-        (Request::Asked, OwnRecord::Exists)
+        (facts().request, facts().driver_object),
+        (Request::Pending, DriverObject::Exists)
     );
     cache.apply(Change::Set(request("v", Some(0))));
     cache.apply(Change::Gone(request("v", Some(0)), NOW));
     cache.apply(Change::Gone(velero("v", "1"), NOW));
     assert_eq!(
-        (facts().request, facts().own_record),
-        (Request::Succeeded, OwnRecord::Gone(NOW))
+        (facts().request, facts().driver_object),
+        (Request::Succeeded, DriverObject::Gone(NOW))
     );
     cache.apply(Change::Set(velero("v", "2")));
     assert_eq!(
-        (facts().request, facts().own_record),
-        (Request::None, OwnRecord::Exists)
+        (facts().request, facts().driver_object),
+        (Request::None, DriverObject::Exists)
     );
     cache.forget_location(&at);
     let other = Location {
@@ -254,7 +254,7 @@ fn run_finishes_when_all_driver_objects_finish() {
         }))
     };
     let run = || cache.driver_run("a", "j");
-    assert_eq!(run(), driver::RunState::NotKnown);
+    assert_eq!(run(), driver::RunState::Unobserved);
     let dirty = cache.apply(Change::Set(of_run("1", DriverPhase::Failed)));
     assert_eq!(
         dirty,
@@ -266,14 +266,15 @@ fn run_finishes_when_all_driver_objects_finish() {
     assert_eq!(run(), driver::RunState::Completed, "one object completed");
     cache.apply(Change::Gone(of_run("2", DriverPhase::Completed), NOW));
     cache.apply(Change::Gone(of_run("1", DriverPhase::Failed), NOW));
-    assert_eq!(run(), driver::RunState::NotKnown);
+    assert_eq!(run(), driver::RunState::Unobserved);
 }
 
 /// The unshared memory of a cached Backup, in bytes.
 fn kept(view: &BackupView) -> usize {
-    let notes: usize = view.notes.iter().map(|(_, value)| value.len()).sum();
-    let strings = view.uid.len() + view.name.len() + view.uri.as_ref().map_or(0, |uri| uri.len()) + notes;
-    size_of::<BackupView>() + size_of_val(&*view.notes) + strings
+    let location_metadata: usize = view.location_metadata.iter().map(|(_, value)| value.len()).sum();
+    let strings =
+        view.uid.len() + view.name.len() + view.uri.as_ref().map_or(0, |uri| uri.len()) + location_metadata;
+    size_of::<BackupView>() + size_of_val(&*view.location_metadata) + strings
 }
 
 /// Case ledger 16, memory: a cached Backup takes a few hundred bytes regardless of the object's size.
@@ -284,7 +285,7 @@ fn ten_thousand_large_backups_are_cached_compactly() {
     let cache = Cache::new();
     cache.apply(Change::Installed(kinds(&[Kind::Backup])));
     cache.apply(Change::ListBegins(Kind::Backup));
-    let mut shown = 0;
+    let mut received = 0;
     for n in 0..COUNT {
         let object = json!({
             "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "Backup",
@@ -303,7 +304,7 @@ fn ten_thousand_large_backups_are_cached_compactly() {
                 "underlyingResources": { "list": filler } },
         })
         .to_string();
-        shown += object.len();
+        received += object.len();
         let wire: WireBackup = serde_json::from_str(&object).unwrap();
         cache.apply(Change::Set(wire::backup(wire)));
     }
@@ -311,8 +312,8 @@ fn ten_thousand_large_backups_are_cached_compactly() {
     assert_eq!(all.len(), COUNT);
     let kept: usize = all.iter().map(|view| kept(view)).sum();
     assert!(
-        kept < COUNT * 400 && shown > COUNT * 32_000,
-        "{kept} bytes kept of {shown}"
+        kept < COUNT * 400 && received > COUNT * 32_000,
+        "{kept} bytes kept of {received}"
     );
     let first = &all[0];
     for view in &all {

@@ -5,7 +5,7 @@
 
 use holdfast_api::backups::{BackupClassSpec, JobPhase};
 use holdfast_core::quota::StrategyKind;
-use holdfast_core::quota::gate::Quota;
+use holdfast_core::quota::admission::Quota;
 use holdfast_core::quota::record::Application;
 use holdfast_core::quota::runs::Phase;
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The `spec.driverMetadata` keys that [`holdfast_core::quota::identity::locate`] reads.
-pub const NOTES: [&str; 7] = [
+pub const LOCATION_KEYS: [&str; 7] = [
     "cnpg.io/server-name",
     "cnpg.io/backup-name",
     "velero.io/backup-namespace",
@@ -49,8 +49,8 @@ pub struct BackupView {
     pub strategy: Arc<StrategyRef>,
     /// `status.artifact.uri`.
     pub uri: Option<Box<str>>,
-    /// The `spec.driverMetadata` entries listed in [`NOTES`].
-    pub notes: Box<[(&'static str, Box<str>)]>,
+    /// The `spec.driverMetadata` entries listed in [`LOCATION_KEYS`].
+    pub location_metadata: Box<[(&'static str, Box<str>)]>,
     /// `status.artifact.sizeBytes`, unvalidated.
     pub size_bytes: Option<i64>,
 }
@@ -58,8 +58,8 @@ pub struct BackupView {
 impl BackupView {
     /// Selects the driver metadata that identifies the storage location.
     #[must_use]
-    pub fn notes(all: &BTreeMap<String, String>) -> Box<[(&'static str, Box<str>)]> {
-        NOTES
+    pub fn location_metadata(all: &BTreeMap<String, String>) -> Box<[(&'static str, Box<str>)]> {
+        LOCATION_KEYS
             .iter()
             .filter_map(|key| Some((*key, all.get(*key)?.as_str().into())))
             .collect()
@@ -69,7 +69,7 @@ impl BackupView {
     #[must_use]
     pub fn driver_metadata(&self) -> BTreeMap<String, String> {
         let owned = |(key, value): &(&'static str, Box<str>)| ((*key).to_owned(), value.to_string());
-        self.notes.iter().map(owned).collect()
+        self.location_metadata.iter().map(owned).collect()
     }
 }
 

@@ -11,7 +11,7 @@ use super::views::{
 use holdfast_api::backups::{BackupClass, BackupJobStatus, NameRef, TypedRef};
 use holdfast_api::{Backup, BackupJob, names};
 use holdfast_core::quota::StrategyKind;
-use holdfast_core::quota::gate::Quota;
+use holdfast_core::quota::admission::Quota;
 use holdfast_core::quota::record::Application;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota, ScopeSelector};
@@ -92,7 +92,7 @@ pub fn backup(wire: WireBackup) -> Observed {
         application: application(wire.spec.application_ref),
         strategy: Arc::new(strategy(&wire.spec.strategy_ref)),
         uri: artifact.uri.filter(|uri| !uri.is_empty()).map(Into::into),
-        notes: BackupView::notes(&wire.spec.driver_metadata),
+        location_metadata: BackupView::location_metadata(&wire.spec.driver_metadata),
         size_bytes: artifact.size_bytes,
     }))
 }
@@ -175,7 +175,7 @@ struct WireQuotaStatus {
 /// Converts a ResourceQuota to its cached form, keeping only backup-related keys.
 #[must_use]
 pub fn quota(wire: WireQuota) -> Observed {
-    let ours = |amounts: BTreeMap<String, Quantity>| -> BTreeMap<String, String> {
+    let backup_keys = |amounts: BTreeMap<String, Quantity>| -> BTreeMap<String, String> {
         amounts
             .into_iter()
             .filter(|(key, _)| key.contains(names::BACKUPS_GROUP))
@@ -191,8 +191,8 @@ pub fn quota(wire: WireQuota) -> Observed {
             breakdown: wire.metadata.annotations.as_ref().and_then(breakdown),
             name: wire.metadata.name.unwrap_or_default(),
             scoped: !wire.spec.scopes.is_empty() || wire.spec.scope_selector.is_some(),
-            hard: ours(wire.spec.hard),
-            used: ours(wire.status.used),
+            hard: backup_keys(wire.spec.hard),
+            used: backup_keys(wire.status.used),
         },
     }))
 }
@@ -242,29 +242,29 @@ pub struct WirePhase {
 
 /// A spec whose fields are all ignored.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct WireNothing {}
+pub struct IgnoredSpec {}
 
 /// A driver's own backup object on the wire.
-pub type WireDriver = Object<WireNothing, WirePhase>;
+pub type WireDriver = Object<IgnoredSpec, WirePhase>;
 
 /// Maps Velero's phases. A partially failed backup has data in the bucket.
-fn velero_phase(word: &str) -> DriverPhase {
-    match word {
+fn velero_phase(raw_phase: &str) -> DriverPhase {
+    match raw_phase {
         "Completed" | "PartiallyFailed" => DriverPhase::Completed,
         "Failed" | "FailedValidation" => DriverPhase::Failed,
         _ => DriverPhase::Running,
     }
 }
 
-fn cnpg_phase(word: &str) -> DriverPhase {
-    match word {
+fn cnpg_phase(raw_phase: &str) -> DriverPhase {
+    match raw_phase {
         "completed" => DriverPhase::Completed,
         "failed" => DriverPhase::Failed,
         _ => DriverPhase::Running,
     }
 }
 
-fn driver(wire: WireDriver, of_word: fn(&str) -> DriverPhase) -> DriverView {
+fn driver(wire: WireDriver, parse_phase: fn(&str) -> DriverPhase) -> DriverView {
     let phase = wire
         .status
         .as_ref()
@@ -279,7 +279,7 @@ fn driver(wire: WireDriver, of_word: fn(&str) -> DriverPhase) -> DriverView {
         namespace: wire.metadata.namespace.clone().unwrap_or_default(),
         name: wire.name_any(),
         uid: wire.metadata.uid.clone().unwrap_or_default(),
-        phase: of_word(&phase),
+        phase: parse_phase(&phase),
         job,
     }
 }
@@ -351,7 +351,7 @@ mod tests {
     #[test]
     fn cnpg_phases_map_to_driver_phases() {
         let cnpg = |status| seen(cnpg_backup, "postgresql.cnpg.io/v1", status);
-        for (word, phase) in [
+        for (raw_phase, phase) in [
             ("completed", DriverPhase::Completed),
             ("failed", DriverPhase::Failed),
             ("pending", DriverPhase::Running),
@@ -361,19 +361,18 @@ mod tests {
             ("walArchivingFailing", DriverPhase::Running),
             ("futurePhase", DriverPhase::Running),
         ] {
-            let status =
-                json!({ "phase": word, "backupName": "b", "destinationPath": "s3://b", "stoppedAt": null });
-            assert_eq!(cnpg(status).phase, phase, "{word}");
+            let status = json!({ "phase": raw_phase, "backupName": "b", "destinationPath": "s3://b", "stoppedAt": null });
+            assert_eq!(cnpg(status).phase, phase, "{raw_phase}");
         }
         let view = cnpg(Value::Null);
         assert_eq!(view.phase, DriverPhase::Running, "no status yet");
-        let of = ("tenant-acme".to_owned(), "db-29790000".to_owned());
-        assert_eq!((view.job, view.uid.as_str()), (Some(of), "u-1"));
+        let owner = ("tenant-acme".to_owned(), "db-29790000".to_owned());
+        assert_eq!((view.job, view.uid.as_str()), (Some(owner), "u-1"));
     }
 
     #[test]
     fn velero_phases_map_to_driver_phases() {
-        for (word, phase) in [
+        for (raw_phase, phase) in [
             ("Completed", DriverPhase::Completed),
             ("PartiallyFailed", DriverPhase::Completed),
             ("Failed", DriverPhase::Failed),
@@ -387,9 +386,9 @@ mod tests {
             let view = seen(
                 velero_backup,
                 "velero.io/v1",
-                json!({ "phase": word, "errors": 1 }),
+                json!({ "phase": raw_phase, "errors": 1 }),
             );
-            assert_eq!(view.phase, phase, "{word}");
+            assert_eq!(view.phase, phase, "{raw_phase}");
         }
     }
 }

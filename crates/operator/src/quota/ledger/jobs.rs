@@ -3,39 +3,39 @@
 //! A succeeded job stays pending until its Backup is recorded or an uncached read finds none. Until then, its
 //! admission reservation may be the only thing that counts it.
 
-use super::{LISTS_AGAIN, PLATFORM, write};
+use super::{COZYSTACK_GROUP, SYNC_REQUEUE, write};
 use crate::context::Error;
-use crate::quota::Account;
+use crate::quota::QuotaContext;
 use crate::quota::cache::Kind;
 use crate::quota::cache::views::{JobView, StrategyRef};
 use crate::runtime::queue::Next;
 use holdfast_api::Backup;
 use holdfast_core::quota::driver::RunState;
 use holdfast_core::quota::runs::{self, DriverRun, Phase, ResultLookup, RunEnd, RunFact};
-use holdfast_core::quota::{InForce, JobEntry, State};
+use holdfast_core::quota::{EffectiveCapabilities, JobEntry, State};
 use jiff::{SignedDuration, Timestamp};
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
 use std::time::Duration;
 
 /// The requeue delay while an existing Backup has not reached the cache.
-const RESULT_AGAIN: Duration = Duration::from_secs(2);
+const BACKUP_REQUEUE: Duration = Duration::from_secs(2);
 /// Older unrecorded jobs are assumed to predate the ledger.
-const YOUNG: SignedDuration = SignedDuration::from_mins(10);
+const RECENT: SignedDuration = SignedDuration::from_mins(10);
 
 /// The observed state of a BackupJob and its run.
-pub(super) fn run_fact(account: &Account, view: &JobView, result: ResultLookup) -> RunFact {
-    let strategy = account.cache.strategy_of(view);
-    let nobody = StrategyRef {
+pub(super) fn run_fact(ctx: &QuotaContext, view: &JobView, result: ResultLookup) -> RunFact {
+    let strategy = ctx.cache.strategy_of(view);
+    let unresolved = StrategyRef {
         kind: holdfast_core::quota::StrategyKind {
             group: String::new(),
             kind: String::new(),
         },
         name: String::new(),
     };
-    let in_force: InForce = account.cache.in_force(strategy.as_ref().unwrap_or(&nobody)).0;
-    let driver = match (account.cache.driver_run(&view.namespace, &view.name), view.phase) {
-        (RunState::NotKnown, _) => DriverRun::NotKnown,
+    let effective: EffectiveCapabilities = ctx.cache.effective(strategy.as_ref().unwrap_or(&unresolved)).0;
+    let driver = match (ctx.cache.driver_run(&view.namespace, &view.name), view.phase) {
+        (RunState::Unobserved, _) => DriverRun::Unobserved,
         (RunState::Completed, Phase::Failed) => DriverRun::Completed,
         (RunState::Failed, Phase::Failed) => DriverRun::Failed,
         // Keep counting after the driver finishes, because Cozystack may still create the Backup.
@@ -52,12 +52,12 @@ pub(super) fn run_fact(account: &Account, view: &JobView, result: ResultLookup) 
             created_at: view.created_at,
         },
         namespace: view.namespace.to_string(),
-        namespace_uid: account
+        namespace_uid: ctx
             .cache
             .namespace(&view.namespace)
             .map(|namespace| namespace.uid),
         strategy: strategy.map(|strategy| strategy.kind),
-        in_force,
+        effective,
         application: (*view.application).clone(),
         phase: view.phase,
         started_at: view.started_at,
@@ -67,112 +67,109 @@ pub(super) fn run_fact(account: &Account, view: &JobView, result: ResultLookup) 
 }
 
 /// Reconciles one BackupJob by UID.
-pub(super) async fn job(account: &Account, uid: &str) -> Result<Next, Error> {
-    let now = account.clock.now();
-    let Some(view) = account.cache.job(uid) else {
-        if account.cache.has_job(uid) {
+pub(super) async fn job(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
+    let now = ctx.clock.now();
+    let Some(view) = ctx.cache.job(uid) else {
+        if ctx.cache.has_job(uid) {
             return Ok(Next::Settled);
         }
-        if !account.cache.is_synced(&Kind::Job) {
-            return Ok(Next::After(LISTS_AGAIN));
+        if !ctx.cache.is_synced(&Kind::Job) {
+            return Ok(Next::After(SYNC_REQUEUE));
         }
-        return job_gone(account, uid, now).await;
+        return deleted_job(ctx, uid, now).await;
     };
-    let fact = run_fact(account, &view, ResultLookup::NotLooked);
-    let steps = account
-        .book
-        .decide(|ledger| runs::run_seen(PLATFORM, ledger, &fact, now));
-    let looks_for_it = is_in_flight(account, uid) || is_unexplained(account, &view, now);
-    if !steps.is_empty() || fact.phase != Phase::Succeeded || !looks_for_it {
-        write::carry_out(account, steps).await?;
+    let fact = run_fact(ctx, &view, ResultLookup::NotChecked);
+    let steps = ctx
+        .ledger
+        .decide(|ledger| runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now));
+    let awaits_backup = is_in_flight(ctx, uid) || is_untracked(ctx, &view, now);
+    if !steps.is_empty() || fact.phase != Phase::Succeeded || !awaits_backup {
+        write::persist(ctx, steps).await?;
         return Ok(Next::Settled);
     }
     // The job succeeded but its Backup is not recorded; the watch may be lagging.
     let name = view.backup.as_deref().unwrap_or(&view.name);
-    if result_exists(account, &view.namespace, name, view.created_at).await? {
-        return Ok(Next::After(RESULT_AGAIN));
+    if result_exists(ctx, &view.namespace, name, view.created_at).await? {
+        return Ok(Next::After(BACKUP_REQUEUE));
     }
-    let lookup = if account.arrears.is_new(view.created_at) {
-        ResultLookup::AbsentOfNewJob
+    let lookup = if ctx.backlog.is_new(view.created_at) {
+        ResultLookup::AbsentForNewJob
     } else {
         ResultLookup::Absent
     };
-    let fact = run_fact(account, &view, lookup);
-    let steps = account
-        .book
-        .decide(|ledger| runs::run_seen(PLATFORM, ledger, &fact, now));
-    write::carry_out(account, steps).await?;
+    let fact = run_fact(ctx, &view, lookup);
+    let steps = ctx
+        .ledger
+        .decide(|ledger| runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now));
+    write::persist(ctx, steps).await?;
     Ok(Next::Settled)
 }
 
 /// Handles a deleted BackupJob, whose run counts until the driver reports an outcome.
-async fn job_gone(account: &Account, uid: &str, now: Timestamp) -> Result<Next, Error> {
-    let run = account.book.read(|ledger| {
+async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Next, Error> {
+    let run = ctx.ledger.read(|ledger| {
         let run = ledger.get(uid)?;
         Some((run.namespace().to_owned(), run.job.clone()?))
     });
-    let state = run.as_ref().map_or(RunState::NotKnown, |(namespace, job)| {
-        account.cache.driver_run(namespace, &job.name)
+    let state = run.as_ref().map_or(RunState::Unobserved, |(namespace, job)| {
+        ctx.cache.driver_run(namespace, &job.name)
     });
-    let begun = account.cache.begun(uid);
+    let last_started_at = ctx.cache.last_started_at(uid);
     let steps = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
             // The watch of Backups may be behind those of jobs and drivers.
-            if is_unrecorded(account, namespace, job)
-                && result_exists(account, namespace, &job.name, job.created_at).await?
+            if is_unrecorded(ctx, namespace, job)
+                && result_exists(ctx, namespace, &job.name, job.created_at).await?
             {
-                return Ok(Next::After(RESULT_AGAIN));
+                return Ok(Next::After(BACKUP_REQUEUE));
             }
-            account
-                .book
-                .decide(|ledger| runs::run_over(ledger, uid, RunEnd::Completed, now))
+            ctx.ledger
+                .decide(|ledger| runs::run_finished(ledger, uid, RunEnd::Completed, now))
         }
-        (RunState::Failed, _) => account
-            .book
-            .decide(|ledger| runs::run_over(ledger, uid, RunEnd::Failed, now)),
-        (RunState::Completed | RunState::NotKnown | RunState::Running, _) => account.book.decide(|ledger| {
-            let change = runs::run_gone(PLATFORM, ledger, uid, begun, now);
+        (RunState::Failed, _) => ctx
+            .ledger
+            .decide(|ledger| runs::run_finished(ledger, uid, RunEnd::Failed, now)),
+        (RunState::Completed | RunState::Unobserved | RunState::Running, _) => ctx.ledger.decide(|ledger| {
+            let change = runs::job_deleted(COZYSTACK_GROUP, ledger, uid, last_started_at, now);
             change.into_iter().collect()
         }),
     };
-    write::carry_out(account, steps).await?;
-    account.cache.forget_begun(uid);
+    write::persist(ctx, steps).await?;
+    ctx.cache.forget_start_time(uid);
     Ok(Next::Settled)
 }
 
-fn is_unrecorded(account: &Account, namespace: &str, job: &JobEntry) -> bool {
-    account
-        .book
-        .read(|ledger| !ledger.has_result_of(namespace, &job.name, job.created_at))
+fn is_unrecorded(ctx: &QuotaContext, namespace: &str, job: &JobEntry) -> bool {
+    ctx.ledger
+        .read(|ledger| !ledger.has_backup_for(namespace, &job.name, job.created_at))
 }
 
 /// Whether a recent job has neither a run record nor a recorded Backup, so that only its reservation counts
 /// it.
-pub(super) fn is_unexplained(account: &Account, view: &JobView, now: Timestamp) -> bool {
-    let is_young = view
+pub(super) fn is_untracked(ctx: &QuotaContext, view: &JobView, now: Timestamp) -> bool {
+    let is_recent = view
         .created_at
-        .is_none_or(|created| now.duration_since(created) < YOUNG);
-    is_young
-        && account.book.read(|ledger| {
+        .is_none_or(|created| now.duration_since(created) < RECENT);
+    is_recent
+        && ctx.ledger.read(|ledger| {
             ledger.get(&view.uid).is_none()
-                && !ledger.has_result_of(&view.namespace, &view.name, view.created_at)
+                && !ledger.has_backup_for(&view.namespace, &view.name, view.created_at)
         })
 }
 
-fn is_in_flight(account: &Account, uid: &str) -> bool {
-    account
-        .book
+fn is_in_flight(ctx: &QuotaContext, uid: &str) -> bool {
+    ctx.ledger
         .read(|ledger| ledger.get(uid).is_some_and(|run| run.state == State::InFlight))
 }
 
 /// Checks with an uncached read for a Backup of this name that is not older than the job.
 async fn result_exists(
-    account: &Account,
+    ctx: &QuotaContext,
     namespace: &str,
     name: &str,
     job_created_at: Option<Timestamp>,
 ) -> Result<bool, Error> {
-    let api: Api<PartialObjectMeta<Backup>> = Api::namespaced(account.client.clone(), namespace);
+    let api: Api<PartialObjectMeta<Backup>> = Api::namespaced(ctx.client.clone(), namespace);
     let found = match api.get_opt(name).await {
         Ok(found) => found,
         // The Backup CRD is not installed.

@@ -2,36 +2,37 @@
 //!
 //! Each reconcile reads the cache, decides with [`holdfast_core::quota`] and writes the changes in order. A
 //! write conflict causes a new decision. Nothing is reconciled until the cache has synced and
-//! [`first_look()`] has caught up on missed events.
+//! [`resync()`] has caught up on missed events.
 
-pub mod arrears;
-mod first_look;
+pub mod backlog;
+pub mod cache;
 mod jobs;
+mod resync;
 mod write;
 
-use super::Account;
+use super::QuotaContext;
 use super::cache::Kind;
 use super::cache::views::{BackupView, StrategyRef};
 use crate::context::Error;
 use crate::runtime::queue::Next;
-pub use first_look::{first_look, gone_backups};
 use holdfast_api::names;
 use holdfast_core::quota::driver;
-use holdfast_core::quota::runs::Platform;
-use holdfast_core::quota::transitions::{self, BackupFact, Left};
+use holdfast_core::quota::runs::StrategyGroup;
+use holdfast_core::quota::transitions::{self, BackupFact, BackupRemoval};
 use holdfast_core::quota::{Change, Ledger, Location, Record};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::EventType;
+pub use resync::{missing_backups, resync};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
-pub(super) use write::carry_out;
+pub(super) use write::persist;
 
 /// The API group to which the built-in driver table applies.
-const PLATFORM: Platform<'static> = Platform(names::STRATEGY_GROUP);
+const COZYSTACK_GROUP: StrategyGroup<'static> = StrategyGroup(names::STRATEGY_GROUP);
 
 /// The requeue delay while the cache is syncing.
-const LISTS_AGAIN: Duration = Duration::from_secs(1);
+const SYNC_REQUEUE: Duration = Duration::from_secs(1);
 
 /// A work queue key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,42 +62,42 @@ impl fmt::Display for Item {
 }
 
 /// Reconciles one work item.
-pub async fn reconcile(account: &Account, item: &Item) -> Result<Next, Error> {
-    if !account.cache.is_complete() || !account.arrears.has_looked() {
-        return Ok(Next::After(LISTS_AGAIN));
+pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
+    if !ctx.cache.is_complete() || !ctx.backlog.has_resynced() {
+        return Ok(Next::After(SYNC_REQUEUE));
     }
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let next = match item {
-        Item::Backup(uid) => backup(account, uid).await?,
-        Item::Job(uid) => jobs::job(account, uid).await?,
-        Item::Record(name) => record(account, name).await?,
-        Item::Namespace(name) => namespace(account, name).await?,
+        Item::Backup(uid) => backup(ctx, uid).await?,
+        Item::Job(uid) => jobs::job(ctx, uid).await?,
+        Item::Record(name) => record(ctx, name).await?,
+        Item::Namespace(name) => namespace(ctx, name).await?,
         Item::Strategy(strategy) => {
-            declaration(account, strategy).await;
+            validate_capabilities(ctx, strategy).await;
             Next::Settled
         }
     };
     if next == Next::Settled
-        && let Some(added_up) = account.arrears.settle(item, began)
+        && let Some(synced) = ctx.backlog.settle(item, started)
     {
-        account.touch(added_up);
+        ctx.queue_publish(synced);
     }
     Ok(next)
 }
 
 /// Builds the decision input for a cached Backup.
-fn backup_fact(account: &Account, view: &BackupView) -> BackupFact {
+fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
     BackupFact {
         uid: view.uid.to_string(),
         name: view.name.to_string(),
         namespace: view.namespace.to_string(),
-        namespace_uid: account
+        namespace_uid: ctx
             .cache
             .namespace(&view.namespace)
             .map(|namespace| namespace.uid),
         created_at: view.created_at,
         strategy: view.strategy.kind.clone(),
-        in_force: account.cache.in_force(&view.strategy).0,
+        effective: ctx.cache.effective(&view.strategy).0,
         application: (*view.application).clone(),
         uri: view.uri.as_deref().map(str::to_owned),
         driver_metadata: view.driver_metadata(),
@@ -104,76 +105,75 @@ fn backup_fact(account: &Account, view: &BackupView) -> BackupFact {
     }
 }
 
-async fn backup(account: &Account, uid: &str) -> Result<Next, Error> {
-    let now = account.clock.now();
-    let steps = match account.cache.backup(uid) {
+async fn backup(ctx: &QuotaContext, uid: &str) -> Result<Next, Error> {
+    let now = ctx.clock.now();
+    let steps = match ctx.cache.backup(uid) {
         Some(view) => {
-            let fact = backup_fact(account, &view);
-            if fact.size_is_nonsense() {
+            let fact = backup_fact(ctx, &view);
+            if fact.has_negative_size() {
                 let note = "status.artifact.sizeBytes is negative, so the backup quota treats the size as \
                  unknown; check the backup driver";
-                warn_backup(account, &view, "SizeIsNonsense", note).await;
+                warn_backup(ctx, &view, "SizeIsNonsense", note).await;
             }
-            account
-                .book
+            ctx.ledger
                 .decide(|ledger| transitions::backup_seen(ledger, &fact, now))
         }
-        None if account.cache.has_backup(uid) => return Ok(Next::Settled),
+        None if ctx.cache.has_backup(uid) => return Ok(Next::Settled),
         // Absence from an unsynced cache does not prove deletion.
-        None if !account.cache.is_synced(&Kind::Backup) => return Ok(Next::After(LISTS_AGAIN)),
-        None => account
-            .book
-            .decide(|ledger| transitions::backup_gone(ledger, uid, Left::Deleted, now)),
+        None if !ctx.cache.is_synced(&Kind::Backup) => return Ok(Next::After(SYNC_REQUEUE)),
+        None => ctx
+            .ledger
+            .decide(|ledger| transitions::backup_deleted(ledger, uid, BackupRemoval::Deleted, now)),
     };
-    let moved: Vec<String> = steps.iter().map(|step| step.change.name().to_owned()).collect();
-    write::carry_out(account, steps).await?;
+    let changed: Vec<String> = steps.iter().map(|step| step.change.name().to_owned()).collect();
+    write::persist(ctx, steps).await?;
     // The driver may have reported a deletion result before the Backup's delete event arrived.
-    moved
+    changed
         .into_iter()
-        .for_each(|name| account.items.add(Item::Record(name.into())));
+        .for_each(|name| ctx.items.add(Item::Record(name.into())));
     Ok(Next::Settled)
 }
 
-async fn record(account: &Account, name: &str) -> Result<Next, Error> {
-    if let Some(lost) = account.book.lost(name) {
-        write::restore(account, lost).await?;
+async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
+    if let Some(lost) = ctx.ledger.lost(name) {
+        write::restore(ctx, lost).await?;
         return Ok(Next::Settled);
     }
-    let now = account.clock.now();
-    let Some(record) = account.book.read(|ledger| ledger.get(name).cloned()) else {
+    let now = ctx.clock.now();
+    let Some(record) = ctx.ledger.read(|ledger| ledger.get(name).cloned()) else {
         return Ok(Next::Settled);
     };
-    let proof = proof(account, &record);
-    let steps = account.book.decide(|ledger| {
-        let proven = proof.and_then(|evidence| transitions::purge(ledger, name, evidence, now));
+    let deletion_evidence = deletion_evidence(ctx, &record);
+    let steps = ctx.ledger.decide(|ledger| {
+        let proven = deletion_evidence.and_then(|evidence| transitions::purge(ledger, name, evidence, now));
         match (proven, ledger.get(name)) {
             (Some(change), _) => vec![change],
-            (None, Some(record)) => transitions::overdue(PLATFORM, ledger, record, now),
+            (None, Some(record)) => transitions::overdue(COZYSTACK_GROUP, ledger, record, now),
             (None, None) => Vec::new(),
         }
     });
-    write::carry_out(account, steps).await?;
+    write::persist(ctx, steps).await?;
     Ok(Next::Settled)
 }
 
 /// Names of records that have timed out or have deletion evidence.
 #[must_use]
-pub fn due(account: &Account) -> Vec<Arc<str>> {
-    let now = account.clock.now();
-    account.book.read(|ledger| {
+pub fn due(ctx: &QuotaContext) -> Vec<Arc<str>> {
+    let now = ctx.clock.now();
+    ctx.ledger.read(|ledger| {
         let due = ledger.timed().filter(|record| {
-            !transitions::overdue(PLATFORM, ledger, record, now).is_empty()
-                || proof(account, record).is_some()
+            !transitions::overdue(COZYSTACK_GROUP, ledger, record, now).is_empty()
+                || deletion_evidence(ctx, record).is_some()
         });
         due.map(|record| record.name.as_str().into()).collect()
     })
 }
 
 /// The deletion evidence for a record from the driver's objects.
-fn proof(account: &Account, record: &Record) -> Option<transitions::Evidence> {
+fn deletion_evidence(ctx: &QuotaContext, record: &Record) -> Option<transitions::Evidence> {
     let location = record.subject.identity()?.location()?;
-    let facts = account.cache.driver_facts(location)?;
-    driver::evidence(record, facts, account.clock.now())
+    let facts = ctx.cache.driver_facts(location)?;
+    driver::evidence(record, facts, ctx.clock.now())
 }
 
 /// Names of the Velero records at a location.
@@ -189,24 +189,24 @@ pub fn at_location(ledger: &Ledger, at: &Location) -> Vec<Arc<str>> {
         .collect()
 }
 
-async fn namespace(account: &Account, name: &str) -> Result<Next, Error> {
-    let Some(view) = account.cache.namespace(name) else {
+async fn namespace(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
+    let Some(view) = ctx.cache.namespace(name) else {
         return Ok(Next::Settled);
     };
-    let steps = account
-        .book
+    let steps = ctx
+        .ledger
         .decide(|ledger| transitions::namespace_seen(ledger, name, &view.uid));
-    write::carry_out(account, steps).await?;
+    write::persist(ctx, steps).await?;
     Ok(Next::Settled)
 }
 
 /// Emits a Warning event if a strategy's capabilities annotation is invalid.
-async fn declaration(account: &Account, strategy: &StrategyRef) {
-    let (_, error) = account.cache.in_force(strategy);
-    let (Some(view), Some(error)) = (account.cache.strategy(strategy), error) else {
+async fn validate_capabilities(ctx: &QuotaContext, strategy: &StrategyRef) {
+    let (_, error) = ctx.cache.effective(strategy);
+    let (Some(view), Some(error)) = (ctx.cache.strategy(strategy), error) else {
         return;
     };
-    let about = ObjectReference {
+    let regarding = ObjectReference {
         api_version: Some(view.api_version),
         kind: Some(strategy.kind.kind.clone()),
         name: Some(strategy.name.clone()),
@@ -217,10 +217,10 @@ async fn declaration(account: &Account, strategy: &StrategyRef) {
         "Ignoring invalid annotation {}: {error}. The driver's default capabilities apply.",
         names::CAPABILITIES
     );
-    let _ = account
+    let _ = ctx
         .events
         .publish(
-            &about,
+            &regarding,
             EventType::Warning,
             "CapabilitiesUnreadable",
             &note,
@@ -229,8 +229,8 @@ async fn declaration(account: &Account, strategy: &StrategyRef) {
         .await;
 }
 
-async fn warn_backup(account: &Account, view: &BackupView, reason: &str, note: &str) {
-    let about = ObjectReference {
+async fn warn_backup(ctx: &QuotaContext, view: &BackupView, reason: &str, note: &str) {
+    let regarding = ObjectReference {
         api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
         kind: Some("Backup".to_owned()),
         name: Some(view.name.to_string()),
@@ -238,9 +238,9 @@ async fn warn_backup(account: &Account, view: &BackupView, reason: &str, note: &
         uid: Some(view.uid.to_string()),
         ..ObjectReference::default()
     };
-    let _ = account
+    let _ = ctx
         .events
-        .publish(&about, EventType::Warning, reason, note, "Account")
+        .publish(&regarding, EventType::Warning, reason, note, "Account")
         .await;
 }
 

@@ -6,8 +6,8 @@
 
 use super::is_transition;
 use crate::context::Error;
-use crate::quota::Account;
-use crate::quota::book::{Step, Version};
+use crate::quota::QuotaContext;
+use crate::quota::ledger::cache::{Step, Version};
 use crate::runtime::write::WriteError;
 use crate::runtime::{diff, write};
 use holdfast_api::ledger::{ArtifactStatus, convert};
@@ -17,23 +17,23 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, PostParams, PropagationPolicy};
 
 /// Persists changes in order, stopping at the first error without rolling back.
-pub async fn carry_out(account: &Account, steps: Vec<Step>) -> Result<(), Error> {
+pub async fn persist(ctx: &QuotaContext, steps: Vec<Step>) -> Result<(), Error> {
     for step in steps {
         let version = match &step.change {
-            Change::Write(record) => write(account, record, &step).await?,
+            Change::Write(record) => write(ctx, record, &step).await?,
             Change::Remove { name, reason } => {
-                remove(account, name, step.version.as_ref()).await?;
-                went(account, &step, *reason).await;
+                remove(ctx, name, step.version.as_ref()).await?;
+                report_removal(ctx, &step, *reason).await;
                 None
             }
         };
         if let Change::Write(record) = &step.change
             && is_transition(step.before.as_ref(), &step.change)
         {
-            account.metrics.quota.transition(record);
+            ctx.metrics.quota.transition(record);
         }
-        for namespace in account.book.wrote(&step.change, version) {
-            account.touch(namespace);
+        for namespace in ctx.ledger.wrote(&step.change, version) {
+            ctx.queue_publish(namespace);
         }
     }
     Ok(())
@@ -41,8 +41,8 @@ pub async fn carry_out(account: &Account, steps: Vec<Step>) -> Result<(), Error>
 
 /// Reports a removed record. A job that never started gets a Warning event, because its controller may be
 /// missing.
-async fn went(account: &Account, step: &Step, reason: RemoveReason) {
-    account.metrics.quota.removed(reason);
+async fn report_removal(ctx: &QuotaContext, step: &Step, reason: RemoveReason) {
+    ctx.metrics.quota.removed(reason);
     let before = step.before.as_ref();
     let namespace = before.map(Record::namespace).unwrap_or_default();
     let job = before.and_then(|run| run.job.as_ref());
@@ -63,7 +63,7 @@ async fn went(account: &Account, step: &Step, reason: RemoveReason) {
         "no controller started the BackupJob within a day; it no longer counts against the quota"
     );
     let Some(job) = job else { return };
-    let about = ObjectReference {
+    let regarding = ObjectReference {
         api_version: Some(format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION)),
         kind: Some("BackupJob".to_owned()),
         name: Some(job.name.clone()),
@@ -75,31 +75,31 @@ async fn went(account: &Account, step: &Step, reason: RemoveReason) {
      until it starts. Check that the controller for its strategy is running, or delete the BackupJob";
     // The job and its record are reconciled concurrently; a fixed name deduplicates the event.
     let event = format!("{}.never-taken-up", job.uid);
-    let _ = account
+    let _ = ctx
         .events
-        .publish_once(&event, &about, reason.as_str(), note, "Account")
+        .publish_once(&event, &regarding, reason.as_str(), note, "Account")
         .await;
 }
 
-fn api(account: &Account) -> Api<Artifact> {
-    Api::all(account.client.clone())
+fn api(ctx: &QuotaContext) -> Api<Artifact> {
+    Api::all(ctx.client.clone())
 }
 
 /// Writes a record and returns its new version, or `None` if nothing changed.
-async fn write(account: &Account, record: &Record, step: &Step) -> Result<Option<Version>, Error> {
+async fn write(ctx: &QuotaContext, record: &Record, step: &Step) -> Result<Option<Version>, Error> {
     match &step.version {
-        None => create(account, record).await.map(Some),
+        None => create(ctx, record).await.map(Some),
         Some(version) => {
             // The cached record of an object without a status holds defaults, so diff against an empty
             // status.
-            let before = step.before.as_ref().filter(|_| version.is_told);
+            let before = step.before.as_ref().filter(|_| version.has_status);
             let before = before.map(convert::status).unwrap_or_default();
-            change(account, &record.name, version, &before, &convert::status(record)).await
+            change(ctx, &record.name, version, &before, &convert::status(record)).await
         }
     }
 }
 
-async fn create(account: &Account, record: &Record) -> Result<Version, Error> {
+async fn create(ctx: &QuotaContext, record: &Record) -> Result<Version, Error> {
     let object = Artifact {
         status: None,
         ..convert::artifact(record)
@@ -108,15 +108,15 @@ async fn create(account: &Account, record: &Record) -> Result<Version, Error> {
         field_manager: Some(names::FIELD_MANAGER.to_owned()),
         ..PostParams::default()
     };
-    account.leadership.guard()?;
+    ctx.leadership.guard()?;
     // AlreadyExists is a conflict: the watch will deliver the existing object.
-    let created = api(account)
+    let created = api(ctx)
         .create(&params, &object)
         .await
         .map_err(WriteError::from)?;
     let (name, version) = (&record.name, Version::of(&created));
     let written = change(
-        account,
+        ctx,
         name,
         &version,
         &ArtifactStatus::default(),
@@ -127,7 +127,7 @@ async fn create(account: &Account, record: &Record) -> Result<Version, Error> {
 }
 
 async fn change(
-    account: &Account,
+    ctx: &QuotaContext,
     name: &str,
     version: &Version,
     before: &ArtifactStatus,
@@ -136,20 +136,20 @@ async fn change(
     let Some(patch) = diff::merge_patch(before, after) else {
         return Ok(None);
     };
-    account.leadership.guard()?;
-    let written = write::patch_status(&api(account), name, &version.resource_version, patch).await?;
+    ctx.leadership.guard()?;
+    let written = write::patch_status(&api(ctx), name, &version.resource_version, patch).await?;
     Ok(Some(Version::of(&written)))
 }
 
-async fn remove(account: &Account, name: &str, version: Option<&Version>) -> Result<(), Error> {
+async fn remove(ctx: &QuotaContext, name: &str, version: Option<&Version>) -> Result<(), Error> {
     let Some(version) = version else {
         return Ok(());
     };
-    account.leadership.guard()?;
+    ctx.leadership.guard()?;
     // Mark first, because the watch event may arrive before the response.
-    account.book.removing(&version.uid);
+    ctx.ledger.removing(&version.uid);
     let removed = write::delete(
-        &api(account),
+        &api(ctx),
         name,
         &version.uid,
         Some(&version.resource_version),
@@ -157,25 +157,25 @@ async fn remove(account: &Account, name: &str, version: Option<&Version>) -> Res
     )
     .await;
     if let Err(error) = removed {
-        account.book.not_removed(&version.uid);
+        ctx.ledger.not_removed(&version.uid);
         return Err(error.into());
     }
     Ok(())
 }
 
 /// Recreates an Artifact that another client deleted.
-pub async fn restore(account: &Account, record: Record) -> Result<(), Error> {
-    let existing = api(account).get_opt(&record.name).await?;
+pub async fn restore(ctx: &QuotaContext, record: Record) -> Result<(), Error> {
+    let existing = api(ctx).get_opt(&record.name).await?;
     if let Some(existing) = existing {
         // The list that omitted the Artifact was stale.
-        account.record_seen(&existing);
+        ctx.record_seen(&existing);
         return Ok(());
     }
-    let version = create(account, &record).await?;
-    account.metrics.quota.restored();
+    let version = create(ctx, &record).await?;
+    ctx.metrics.quota.restored();
     let change = Change::Write(Box::new(record));
-    for namespace in account.book.wrote(&change, Some(version)) {
-        account.touch(namespace);
+    for namespace in ctx.ledger.wrote(&change, Some(version)) {
+        ctx.queue_publish(namespace);
     }
     Ok(())
 }

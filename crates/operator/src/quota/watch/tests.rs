@@ -1,8 +1,8 @@
 //! Watches over an API server that refuses, fails and falls silent: what the gate is told of them, and when.
 
 use super::*;
-use crate::quota::ledger::first_look;
-use crate::quota::settings::AccountSettings;
+use crate::quota::ledger::resync;
+use crate::quota::settings::QuotaSettings;
 use crate::runtime::clock::Clock;
 use crate::runtime::events::Events;
 use crate::runtime::leader::Leadership;
@@ -11,8 +11,8 @@ use axum::body::{Body as Sent, Bytes};
 use axum::http::{Request, Response};
 use holdfast_api::backups::{Backup, BackupJob};
 use holdfast_api::names;
-use holdfast_core::quota::Figures;
-use holdfast_core::quota::gate::Knowledge;
+use holdfast_core::quota::Usage;
+use holdfast_core::quota::admission::LedgerState;
 use kube::client::Body;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -100,14 +100,14 @@ fn length(query: &str) -> Duration {
 }
 
 /// An account whose watches run, and which has looked at everything.
-async fn scene() -> (Server, Arc<Account>) {
+async fn scene() -> (Server, Arc<QuotaContext>) {
     let server = Server::default();
     let serving = server.clone();
     let client = kube::Client::new(
         tower::service_fn(move |request| serving.clone().answer(request)),
         "default",
     );
-    let settings = AccountSettings {
+    let settings = QuotaSettings {
         namespace: names::OPERATOR_NAMESPACE.to_owned(),
         pod_name: "test".to_owned(),
         concurrency: 1,
@@ -115,7 +115,7 @@ async fn scene() -> (Server, Arc<Account>) {
         strategy_groups: BTreeSet::new(),
         debounce: Duration::from_secs(1),
     };
-    let account = Account::new(
+    let ctx = QuotaContext::new(
         client.clone(),
         settings,
         Clock::system(),
@@ -124,27 +124,27 @@ async fn scene() -> (Server, Arc<Account>) {
         Arc::new(Metrics::new()),
     );
     let kinds = [Kind::Artifact, Kind::Backup, Kind::Job];
-    account.observe(Change::Installed(crate::quota::definitions::Installed {
+    ctx.observe(Change::Installed(crate::quota::crds::Installed {
         kinds: kinds.into(),
         strategies: BTreeSet::new(),
     }));
-    tokio::spawn(follow_builtin(Arc::clone(&account)));
+    tokio::spawn(follow_builtin(Arc::clone(&ctx)));
     for (kind, resource) in [
         (Kind::Artifact, ApiResource::erase::<Artifact>(&())),
         (Kind::Backup, ApiResource::erase::<Backup>(&())),
         (Kind::Job, ApiResource::erase::<BackupJob>(&())),
     ] {
-        tokio::spawn(follow(Arc::clone(&account), Watched { kind, resource }));
+        tokio::spawn(follow(Arc::clone(&ctx), Watched { kind, resource }));
     }
-    while !account.cache.is_complete() {
+    while !ctx.cache.is_complete() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    first_look(&account);
-    (server, account)
+    resync(&ctx);
+    (server, ctx)
 }
 
-fn knowledge(account: &Account) -> Knowledge {
-    account.knowledge("tenant-acme", Figures::default())
+fn ledger_state(ctx: &QuotaContext) -> LedgerState {
+    ctx.ledger_state("tenant-acme", Usage::default())
 }
 
 async fn after(seconds: u64) {
@@ -154,13 +154,13 @@ async fn after(seconds: u64) {
 /// Quiet is not silence: each watch ends by itself, and the answer to the next one tells that nothing was missed.
 #[tokio::test(start_paused = true)]
 async fn a_cluster_in_which_nothing_happens_is_current() {
-    let (_, account) = scene().await;
+    let (_, ctx) = scene().await;
     for minute in 0..30 {
         assert_eq!(
-            knowledge(&account),
-            Knowledge::Current(Figures::default()),
+            ledger_state(&ctx),
+            LedgerState::Current(Usage::default()),
             "after {minute} minutes: {:?}",
-            account.silent_kinds(),
+            ctx.stalled_kinds(),
         );
         after(60).await;
     }
@@ -176,22 +176,22 @@ async fn a_kind_whose_watch_is_refused_fails_or_dies_makes_the_count_stale_and_a
             ("artifacts", Kind::Artifact),
             ("resourcequotas", Kind::Quota),
         ] {
-            let (server, account) = scene().await;
+            let (server, ctx) = scene().await;
             after(200).await;
             server.set(plural, mood);
             after(40).await;
             assert!(
-                matches!(knowledge(&account), Knowledge::Current(_)),
+                matches!(ledger_state(&ctx), LedgerState::Current(_)),
                 "{plural} {mood:?}: one watch may take as long"
             );
             after(55).await;
-            assert_eq!(knowledge(&account), Knowledge::Stale, "{plural} {mood:?}");
-            assert_eq!(account.silent_kinds(), [kind]);
+            assert_eq!(ledger_state(&ctx), LedgerState::Stale, "{plural} {mood:?}");
+            assert_eq!(ctx.stalled_kinds(), [kind]);
             server.set(plural, Mood::Well);
             // A request that waits on a dead connection, and the longest pause between two.
             after(90).await;
             assert!(
-                matches!(knowledge(&account), Knowledge::Current(_)),
+                matches!(ledger_state(&ctx), LedgerState::Current(_)),
                 "{plural} {mood:?}: it is well again"
             );
         }
@@ -201,12 +201,12 @@ async fn a_kind_whose_watch_is_refused_fails_or_dies_makes_the_count_stale_and_a
 /// What a list tells is as of its beginning, and a list that never ends tells nothing.
 #[tokio::test(start_paused = true)]
 async fn while_a_kind_is_listed_again_only_the_end_of_the_list_counts() {
-    let (_, account) = scene().await;
-    account.pulse.list_begins(&Kind::Backup);
+    let (_, ctx) = scene().await;
+    ctx.watch_health.list_begins(&Kind::Backup);
     after(100).await;
-    assert_eq!(knowledge(&account), Knowledge::Stale);
-    account.pulse.list_ends(&Kind::Backup);
-    assert_eq!(knowledge(&account), Knowledge::Stale, "it began too long ago");
+    assert_eq!(ledger_state(&ctx), LedgerState::Stale);
+    ctx.watch_health.list_ends(&Kind::Backup);
+    assert_eq!(ledger_state(&ctx), LedgerState::Stale, "it began too long ago");
     after(60).await;
-    assert!(matches!(knowledge(&account), Knowledge::Current(_)));
+    assert!(matches!(ledger_state(&ctx), LedgerState::Current(_)));
 }

@@ -5,62 +5,62 @@
 //! evidence, equals a recount, and admission respects the limits. The simulation tracks the true state
 //! independently of the code under test.
 
-mod acts;
+mod actions;
+mod simulation;
 mod steps;
-mod world;
 
 use holdfast_core::quota::Reason;
 use holdfast_core::quota::transitions::BackupFact;
 use proptest::prelude::*;
+use simulation::Simulation;
 use std::collections::BTreeSet;
 use steps::{Step, step};
-use world::World;
 
 /// Coverage counters, which guard against vacuous runs.
 #[derive(Debug, Default)]
-struct Seen {
+struct Coverage {
     admitted: usize,
     proofs: usize,
     reasons: BTreeSet<Reason>,
 }
 
-fn run_history(steps: Vec<Step>, seen: &mut Seen) {
-    let mut world = World::default();
+fn run_history(steps: Vec<Step>, coverage: &mut Coverage) {
+    let mut simulation = Simulation::default();
     for step in steps {
-        world.step(step);
-        world.check();
+        simulation.step(step);
+        simulation.check();
     }
     // After one full resync the ledger is stable, regardless of crashes.
-    world.dies_after = None;
-    world.resync();
-    world.check();
-    world.check_indexes();
-    let before = world.written.clone();
-    world.resync();
-    assert_eq!(world.written, before, "a second resync changes nothing");
-    for backup in world.backups.values() {
+    simulation.crashes_after = None;
+    simulation.resync();
+    simulation.check();
+    simulation.check_indexes();
+    let before = simulation.written.clone();
+    simulation.resync();
+    assert_eq!(simulation.written, before, "a second resync changes nothing");
+    for backup in simulation.backups.values() {
         assert!(
-            world.ledger.of_backup(&backup.uid).next().is_some() || refuses(&world, backup),
+            simulation.ledger.of_backup(&backup.uid).next().is_some() || is_uncharged(&simulation, backup),
             "{backup:?} is not recorded"
         );
     }
-    seen.admitted += world.admitted;
-    seen.proofs += world.proofs;
-    seen.reasons.append(&mut world.reasons);
+    coverage.admitted += simulation.admitted;
+    coverage.proofs += simulation.proofs;
+    coverage.reasons.append(&mut simulation.reasons);
 }
 
 /// Whether the Backup's artifact has been released or written off.
-fn refuses(world: &World, backup: &BackupFact) -> bool {
-    world
+fn is_uncharged(simulation: &Simulation, backup: &BackupFact) -> bool {
+    simulation
         .ledger
         .get(&backup.identity().record_name())
         .is_some_and(|record| !record.state.is_charged())
 }
 
 /// One of four parallel shards.
-fn part_of_histories() {
+fn run_shard() {
     let cases = 15_000;
-    let seen = std::cell::RefCell::new(Seen::default());
+    let coverage = std::cell::RefCell::new(Coverage::default());
     let mut runner = proptest::test_runner::TestRunner::new(ProptestConfig {
         cases,
         failure_persistence: None,
@@ -68,36 +68,36 @@ fn part_of_histories() {
     });
     runner
         .run(&prop::collection::vec(step(), 1..80), |steps| {
-            run_history(steps, &mut seen.borrow_mut());
+            run_history(steps, &mut coverage.borrow_mut());
             Ok(())
         })
         .unwrap();
-    let seen = seen.into_inner();
-    assert!(seen.admitted > 2 * cases as usize, "{seen:?}");
-    assert!(seen.proofs > cases as usize / 50, "{seen:?}");
+    let coverage = coverage.into_inner();
+    assert!(coverage.admitted > 2 * cases as usize, "{coverage:?}");
+    assert!(coverage.proofs > cases as usize / 50, "{coverage:?}");
     let mut all: BTreeSet<Reason> = Reason::ALL.iter().copied().collect();
     all.remove(&Reason::NewerVersion);
-    assert_eq!(seen.reasons, all, "the histories must reach every reason");
+    assert_eq!(coverage.reasons, all, "the histories must reach every reason");
 }
 
 #[test]
 fn invariants_7_8_9_hold_in_random_histories_part_1() {
-    part_of_histories();
+    run_shard();
 }
 
 #[test]
 fn invariants_7_8_9_hold_in_random_histories_part_2() {
-    part_of_histories();
+    run_shard();
 }
 
 #[test]
 fn invariants_7_8_9_hold_in_random_histories_part_3() {
-    part_of_histories();
+    run_shard();
 }
 
 #[test]
 fn invariants_7_8_9_hold_in_random_histories_part_4() {
-    part_of_histories();
+    run_shard();
 }
 
 /// Regression: with a driver that reuses one key, a run whose BackupJob and Backup deletions were both missed
@@ -110,11 +110,11 @@ fn unobserved_run_on_shared_key_is_covered_by_existing_record() {
         app,
         dry_run: false,
     };
-    let finish = |job, shown| Step::Finish {
+    let finish = |job, delivered| Step::Finish {
         job,
         key: 0,
-        claim: 31,
-        shown,
+        size: 31,
+        delivered,
     };
     let mut steps = vec![
         // Establish a known size, so that concurrent runs are admitted.
@@ -123,16 +123,19 @@ fn unobserved_run_on_shared_key_is_covered_by_existing_record() {
         create(0, 1),
         create(0, 1),
         Step::Begin(0),
-        Step::DeleteJob { job: 0, shown: false },
+        Step::DeleteJob {
+            job: 0,
+            delivered: false,
+        },
         finish(1, true),
         finish(0, false),
         Step::DeleteBackup {
             backup: 1,
-            shown: false,
+            delivered: false,
             kept: true,
         },
         Step::Wait(98_143),
     ];
-    steps.extend((0..world::HARD_COUNT).map(|_| create(0, 0)));
-    run_history(steps, &mut Seen::default());
+    steps.extend((0..simulation::HARD_COUNT).map(|_| create(0, 0)));
+    run_history(steps, &mut Coverage::default());
 }

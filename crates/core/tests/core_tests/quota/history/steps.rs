@@ -19,19 +19,23 @@ pub enum Step {
     Finish {
         job: usize,
         key: usize,
-        claim: i64,
-        shown: bool,
+        size: i64,
+        delivered: bool,
     },
     /// A run fails.
     Fail(usize),
     /// A BackupJob is deleted; the watch may miss it.
-    DeleteJob { job: usize, shown: bool },
+    DeleteJob { job: usize, delivered: bool },
     /// A Backup's size changes.
-    Claim { backup: usize, claim: i64 },
+    ReportSize { backup: usize, size: i64 },
     /// A Backup's location changes.
     Move { backup: usize, key: usize },
     /// A Backup is deleted; the watch may miss it.
-    DeleteBackup { backup: usize, shown: bool, kept: bool },
+    DeleteBackup {
+        backup: usize,
+        delivered: bool,
+        kept: bool,
+    },
     /// A driver truthfully reports a deletion result.
     Evidence(usize),
     /// Data is deleted directly from the bucket.
@@ -43,23 +47,23 @@ pub enum Step {
     /// An administrator writes a record off.
     WriteOff(usize),
     /// The operator crashes after this many writes and restarts.
-    Die(usize),
+    Crash(usize),
     /// Time passes.
     Wait(i64),
     /// A namespace is recreated.
-    Remake(usize),
+    RecreateNamespace(usize),
 }
 
 /// Decodes a step from two numbers. A union of strategies is much slower, because it seeds an RNG per step.
 pub fn step() -> impl Strategy<Value = Step> {
-    (0_u8..58, any::<u32>()).prop_map(|(what, details)| {
+    (0_u8..58, any::<u32>()).prop_map(|(choice, details)| {
         let mut rest = details as usize;
         let mut take = move |below: usize| {
             let taken = rest % below;
             rest /= below;
             taken
         };
-        match what {
+        match choice {
             0..=8 => Step::Create {
                 namespace: take(2),
                 kind: take(6),
@@ -71,17 +75,17 @@ pub fn step() -> impl Strategy<Value = Step> {
             16..=21 => Step::Finish {
                 job: take(12),
                 key: take(4),
-                claim: take(105) as i64 - 5,
-                shown: take(2) == 1,
+                size: take(105) as i64 - 5,
+                delivered: take(2) == 1,
             },
             22 => Step::Fail(take(12)),
             23..=24 => Step::DeleteJob {
                 job: take(12),
-                shown: take(2) == 1,
+                delivered: take(2) == 1,
             },
-            25..=26 => Step::Claim {
+            25..=26 => Step::ReportSize {
                 backup: take(12),
-                claim: take(105) as i64 - 5,
+                size: take(105) as i64 - 5,
             },
             27 => Step::Move {
                 backup: take(12),
@@ -89,7 +93,7 @@ pub fn step() -> impl Strategy<Value = Step> {
             },
             28..=31 => Step::DeleteBackup {
                 backup: take(12),
-                shown: take(2) == 1,
+                delivered: take(2) == 1,
                 kept: take(10) == 9,
             },
             32..=34 => Step::Evidence(take(12)),
@@ -97,12 +101,12 @@ pub fn step() -> impl Strategy<Value = Step> {
             37..=46 => Step::List { whole: take(10) != 9 },
             47 => Step::Approve,
             48..=49 => Step::WriteOff(take(12)),
-            50 => Step::Die(take(4)),
+            50 => Step::Crash(take(4)),
             51..=54 => Step::Wait(match take(4) {
                 3 => 1000 + take(199_000) as i64,
                 _ => 1 + take(89) as i64,
             }),
-            _ => Step::Remake(take(2)),
+            _ => Step::RecreateNamespace(take(2)),
         }
     })
 }

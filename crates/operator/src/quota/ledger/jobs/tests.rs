@@ -1,12 +1,12 @@
 //! Tests quota accounting for BackupJobs that have already succeeded when first observed.
 
 use super::*;
+use crate::quota::admission::{JobSeen, QuotaSource as _};
 use crate::quota::cache::views::BackupView;
 use crate::quota::cache::{Change, Observed};
-use crate::quota::definitions::Installed;
-use crate::quota::gate::{Books as _, JobSeen};
-use crate::quota::ledger::{Item, backup_fact, first_look, reconcile};
-use crate::quota::settings::AccountSettings;
+use crate::quota::crds::Installed;
+use crate::quota::ledger::{Item, backup_fact, reconcile, resync};
+use crate::quota::settings::QuotaSettings;
 use crate::runtime::clock::Clock;
 use crate::runtime::events::Events;
 use crate::runtime::leader::Leadership;
@@ -33,7 +33,7 @@ struct Server {
 }
 
 impl Server {
-    fn answer(&self, method: &Method, path: &str, body: &[u8]) -> (u16, Value) {
+    fn respond(&self, method: &Method, path: &str, body: &[u8]) -> (u16, Value) {
         let missing = (
             404,
             json!({ "kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound", "message": "" }),
@@ -67,22 +67,22 @@ impl Server {
 }
 
 /// A context that has synced with an empty cluster.
-fn scene(server: &Arc<Server>) -> Arc<Account> {
+fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
     let serving = Arc::clone(server);
     let service = tower::service_fn(move |request: Request<kube::client::Body>| {
         let server = Arc::clone(&serving);
         async move {
             let (head, body) = request.into_parts();
             let body = body.collect_bytes().await.unwrap_or_default();
-            let (code, told) = server.answer(&head.method, head.uri.path(), &body);
+            let (code, json) = server.respond(&head.method, head.uri.path(), &body);
             let response = Response::builder()
                 .status(code)
-                .body(Body::from(told.to_string()));
+                .body(Body::from(json.to_string()));
             Ok::<_, Infallible>(response.expect("a response"))
         }
     });
     let client = kube::Client::new(service, "default");
-    let settings = AccountSettings {
+    let settings = QuotaSettings {
         namespace: names::OPERATOR_NAMESPACE.to_owned(),
         pod_name: "test".to_owned(),
         concurrency: 1,
@@ -90,7 +90,7 @@ fn scene(server: &Arc<Server>) -> Arc<Account> {
         strategy_groups: BTreeSet::new(),
         debounce: Duration::from_secs(1),
     };
-    let account = Account::new(
+    let ctx = QuotaContext::new(
         client.clone(),
         settings,
         Clock::system(),
@@ -99,16 +99,16 @@ fn scene(server: &Arc<Server>) -> Arc<Account> {
         Arc::new(Metrics::new()),
     );
     let kinds = [Kind::Artifact, Kind::Backup, Kind::Job, Kind::Class];
-    account.observe(Change::Installed(Installed {
+    ctx.observe(Change::Installed(Installed {
         kinds: kinds.clone().into(),
         strategies: BTreeSet::new(),
     }));
     for kind in kinds.into_iter().chain([Kind::Quota, Kind::Namespace]) {
-        account.observe(Change::ListBegins(kind.clone()));
-        account.observe(Change::ListEnds(kind, Timestamp::now()));
+        ctx.observe(Change::ListBegins(kind.clone()));
+        ctx.observe(Change::ListEnds(kind, Timestamp::now()));
     }
-    first_look(&account);
-    account
+    resync(&ctx);
+    ctx
 }
 
 fn application() -> Arc<Application> {
@@ -161,16 +161,16 @@ fn class() -> Change {
 async fn succeeded_job_stays_pending_until_its_backup_is_recorded() {
     let server = Arc::new(Server::default());
     server.has_backup.store(true, Ordering::SeqCst);
-    let account = scene(&server);
-    account.observe(succeeded(SignedDuration::ZERO));
-    assert_eq!(account.job(UID), JobSeen::Seen, "not reconciled yet");
+    let ctx = fixture(&server);
+    ctx.observe(succeeded(SignedDuration::ZERO));
+    assert_eq!(ctx.job(UID), JobSeen::Seen, "not reconciled yet");
     let item = Item::Job(UID.into());
     assert_eq!(
-        reconcile(&account, &item).await.expect("reconciled"),
-        Next::After(RESULT_AGAIN)
+        reconcile(&ctx, &item).await.expect("reconciled"),
+        Next::After(BACKUP_REQUEUE)
     );
     assert_eq!(
-        account.job(UID),
+        ctx.job(UID),
         JobSeen::Seen,
         "its Backup exists and is not recorded"
     );
@@ -182,24 +182,21 @@ async fn succeeded_job_stays_pending_until_its_backup_is_recorded() {
         application: application(),
         strategy: Arc::new(etcd()),
         uri: None,
-        notes: Box::default(),
+        location_metadata: Box::default(),
         size_bytes: Some(7),
     };
-    let fact = backup_fact(&account, &view);
-    let recorded = account
-        .book
+    let fact = backup_fact(&ctx, &view);
+    let recorded = ctx
+        .ledger
         .read(|ledger| backup_seen(ledger, &fact, Timestamp::now()));
-    let version = crate::quota::book::Version {
+    let version = crate::quota::ledger::cache::Version {
         uid: "r".to_owned(),
         resource_version: "1".to_owned(),
-        is_told: true,
+        has_status: true,
     };
-    account.book.wrote(&recorded[0], Some(version));
-    assert_eq!(
-        reconcile(&account, &item).await.expect("reconciled"),
-        Next::Settled
-    );
-    assert_eq!(account.job(UID), JobSeen::Recorded);
+    ctx.ledger.wrote(&recorded[0], Some(version));
+    assert_eq!(reconcile(&ctx, &item).await.expect("reconciled"), Next::Settled);
+    assert_eq!(ctx.job(UID), JobSeen::Recorded);
 }
 
 #[tokio::test]
@@ -209,20 +206,18 @@ async fn succeeded_job_without_backup_is_charged_unless_it_predates_ledger() {
         (SignedDuration::from_mins(5), false),
     ] {
         let server = Arc::new(Server::default());
-        let account = scene(&server);
-        account.observe(class());
+        let ctx = fixture(&server);
+        ctx.observe(class());
         // Ensure that a new job is created after the resync started.
         tokio::time::sleep(Duration::from_millis(5)).await;
-        account.observe(succeeded(ago));
-        let next = reconcile(&account, &Item::Job(UID.into()))
-            .await
-            .expect("reconciled");
+        ctx.observe(succeeded(ago));
+        let next = reconcile(&ctx, &Item::Job(UID.into())).await.expect("reconciled");
         assert_eq!(next, Next::Settled);
-        let left: Vec<Reason> = account
-            .book
+        let reasons: Vec<Reason> = ctx
+            .ledger
             .read(|ledger| ledger.records().map(|record| record.reason).collect());
         let wanted: &[Reason] = if written { &[Reason::NoBackupRecorded] } else { &[] };
-        assert_eq!(left, wanted, "created {ago:?} ago");
+        assert_eq!(reasons, wanted, "created {ago:?} ago");
         assert_eq!(!server.written.lock().expect("no panic").is_empty(), written);
     }
 }

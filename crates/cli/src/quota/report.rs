@@ -1,0 +1,392 @@
+//! Builds the per-namespace report of backup storage usage and limits for `kubectl holdfast quota`.
+//!
+//! Totals use the same code as the operator (`holdfast_core::quota`), so the two always agree.
+
+use std::collections::BTreeSet;
+
+use holdfast_api::ledger::BackupStore;
+use holdfast_core::quota::admission::Quota;
+use holdfast_core::quota::publish::{Published, warnings};
+use holdfast_core::quota::tenancy::{self, nearest_existing_ancestor};
+use holdfast_core::quota::unaccounted::{StoreReport, Unaccounted};
+use holdfast_core::quota::{Ledger, Record, Usage, amount};
+use jiff::Timestamp;
+use serde::Serialize;
+use serde_json::Value;
+
+use super::read::{Cluster, DIMENSIONS};
+use super::reclaimable::{self, Suggestion};
+
+/// Number of largest artifacts shown.
+const LARGEST_SHOWN: usize = 5;
+
+/// The output of the command.
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Report {
+    /// Namespaces, sorted by name.
+    pub namespaces: Vec<Namespace>,
+    /// All BackupStores.
+    pub stores: Vec<Store>,
+    /// Messages about data that could not be read.
+    pub notes: Vec<String>,
+}
+
+/// The source of the reported usage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum UsageSource {
+    /// Computed from Artifact objects.
+    Ledger,
+    /// Read from the breakdown annotation on a ResourceQuota.
+    Breakdown,
+    /// Usage is unknown.
+    Nowhere,
+}
+
+/// The usage and limits of one namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Namespace {
+    /// The object's name.
+    pub namespace: String,
+    /// Whether the namespace exists; absent if unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub alive: Option<bool>,
+    /// The source of the usage.
+    pub from: UsageSource,
+    /// Bytes charged.
+    pub used_bytes: i64,
+    /// Number of charged artifacts.
+    pub used_count: i64,
+    /// The lowest size limit, in bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hard_bytes: Option<i64>,
+    /// The lowest count limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hard_count: Option<i64>,
+    /// The usage breakdown.
+    #[serde(flatten)]
+    pub parts: Components,
+    /// The backup keys of each ResourceQuota.
+    pub quotas: Vec<Limit>,
+    /// The largest artifacts that are charged.
+    pub largest: Vec<Item>,
+    /// Suggestions for freeing quota.
+    pub frees: Vec<Suggestion>,
+    /// Warnings about misconfigured quotas.
+    pub warnings: Vec<String>,
+}
+
+/// A breakdown of usage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Components {
+    /// Bytes referenced by existing Backups.
+    pub attributed: i64,
+    /// Charged bytes that no Backup references, including pending deletions.
+    pub retained: i64,
+    /// Bytes whose deletion was requested.
+    pub pending_purge: i64,
+    /// Number of artifacts of unknown size.
+    pub unreported: i64,
+    /// Stored bytes that match no record and are not charged; null if unknown.
+    pub unaccounted: Option<i64>,
+    /// Bytes inherited from deleted namespaces, included in `attributed` and `retained`.
+    pub stranded: i64,
+    /// Number of running backups.
+    pub in_flight: i64,
+    /// Bytes written off; not charged.
+    pub written_off: i64,
+}
+
+/// The backup limits of one ResourceQuota.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Limit {
+    /// The object's name.
+    pub quota: String,
+    /// Usage and limit per key.
+    pub keys: Vec<Key>,
+}
+
+/// One key of a quota.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Key {
+    /// The key in `spec.hard`.
+    pub key: String,
+    /// The value in `status.used`, if published.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used: Option<String>,
+    /// The value in `spec.hard`.
+    pub hard: String,
+}
+
+/// One artifact.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Item {
+    /// The object's name.
+    pub name: String,
+    /// The namespace of the Backup that produced the artifact.
+    pub namespace: String,
+    /// Size in bytes; absent if unknown.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<i64>,
+    /// The lifecycle state.
+    pub state: &'static str,
+    /// The machine-readable reason.
+    pub reason: &'static str,
+    /// The application that was backed up.
+    pub application: String,
+    /// The storage location, if known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location: Option<String>,
+}
+
+/// The listing status of one BackupStore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Store {
+    /// The object's name.
+    pub name: String,
+    /// When its last complete listing ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listed_at: Option<Timestamp>,
+    /// Why the last attempt failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_error: Option<String>,
+    /// Stored bytes that match no record, in all namespaces.
+    pub unaccounted: i64,
+    /// Number of records whose release awaits approval.
+    pub waiting_records: u32,
+    /// Total size of those records in bytes.
+    pub waiting_bytes: i64,
+}
+
+/// Builds the report for the namespace `only`, or for all namespaces.
+pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
+    let unaccounted = unaccounted(cluster.stores.iter().flatten());
+    let empty = Ledger::default();
+    let ledger = cluster.ledger.as_ref().unwrap_or(&empty);
+    // Without the namespace list, assume that none was deleted.
+    let stranded = cluster
+        .live
+        .as_ref()
+        .map(|live| tenancy::stranded(ledger, live))
+        .unwrap_or_default();
+    let names: BTreeSet<&str> = ledger
+        .namespaces()
+        .chain(cluster.quotas.iter().map(|(namespace, _)| namespace.as_str()))
+        .chain(unaccounted.namespaces())
+        .chain(only)
+        .filter(|name| only.is_none_or(|only| only == *name))
+        .collect();
+    let namespaces = names.into_iter().map(|name| {
+        let inherited = stranded.inherited.get(name).copied().unwrap_or_default();
+        let unaccounted = unaccounted.of_namespace(name);
+        namespace(cluster, name, inherited, unaccounted)
+    });
+    Report {
+        namespaces: namespaces.collect(),
+        stores: cluster.stores.iter().flatten().map(store).collect(),
+        notes: cluster.notes.clone(),
+    }
+}
+
+fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option<i64>) -> Namespace {
+    let quotas: Vec<&Quota> = cluster
+        .quotas
+        .iter()
+        .filter(|(namespace, _)| namespace == name)
+        .map(|(_, quota)| quota)
+        .collect();
+    let hard = |key: &str| {
+        let unscoped = quotas.iter().filter(|quota| !quota.scoped);
+        unscoped
+            .filter_map(|quota| amount::limit(quota.hard.get(key)?).ok())
+            .min()
+    };
+    let mut report = Namespace {
+        namespace: name.to_owned(),
+        alive: cluster.live.as_ref().map(|live| live.contains(name)),
+        from: UsageSource::Nowhere,
+        used_bytes: 0,
+        used_count: 0,
+        hard_bytes: hard(DIMENSIONS.size),
+        hard_count: hard(DIMENSIONS.count),
+        parts: Components::default(),
+        quotas: quotas.iter().map(|quota| limit(quota)).collect(),
+        largest: Vec::new(),
+        frees: Vec::new(),
+        warnings: quotas
+            .iter()
+            .flat_map(|quota| warnings(DIMENSIONS, quota))
+            .map(|warning| warning.message)
+            .collect(),
+    };
+    match &cluster.ledger {
+        Some(ledger) => {
+            report.count(ledger, stranded, unaccounted);
+            report.fill_details(ledger, cluster.live.as_ref());
+        }
+        None => report.fill_from_quotas(&quotas),
+    }
+    report
+}
+
+impl Namespace {
+    fn count(&mut self, ledger: &Ledger, stranded: Usage, unaccounted: Option<i64>) {
+        let published = Published {
+            own: ledger.usage(&self.namespace),
+            stranded,
+            unaccounted,
+        };
+        let all = published.charged();
+        self.from = UsageSource::Ledger;
+        self.used_bytes = all.used_size();
+        self.used_count = all.used_count();
+        self.parts = Components {
+            attributed: all.attributed(),
+            retained: all.retained(),
+            pending_purge: all.pending_purge(),
+            unreported: all.unreported(),
+            unaccounted,
+            stranded: stranded.used_size(),
+            in_flight: all.in_flight(),
+            written_off: all.written_off(),
+        };
+    }
+
+    fn fill_details(&mut self, ledger: &Ledger, live: Option<&BTreeSet<String>>) {
+        let charged_namespaces: BTreeSet<&str> = live
+            .into_iter()
+            .flat_map(|live| {
+                ledger.namespaces().filter(|deleted| {
+                    !live.contains(*deleted)
+                        && nearest_existing_ancestor(deleted, live) == Some(self.namespace.as_str())
+                })
+            })
+            .chain([self.namespace.as_str()])
+            .collect();
+        let records: Vec<&Record> = charged_namespaces
+            .iter()
+            .flat_map(|namespace| ledger.of_namespace(namespace))
+            .filter(|record| record.state.is_charged())
+            .collect();
+        self.frees = reclaimable::suggestions(records.iter().copied());
+        let mut records = records;
+        largest_first(&mut records);
+        self.largest = records
+            .iter()
+            .take(LARGEST_SHOWN)
+            .map(|record| item(record))
+            .collect();
+    }
+
+    /// Fills in usage from ResourceQuota status, for users who cannot list Artifacts.
+    fn fill_from_quotas(&mut self, quotas: &[&Quota]) {
+        let known = |quota: &&&Quota| !quota.scoped;
+        let used = |key: &str| {
+            let all = quotas.iter().filter(known);
+            all.filter_map(|quota| amount::units(quota.used.get(key)?).ok())
+                .max()
+        };
+        let (size, count) = (used(DIMENSIONS.size), used(DIMENSIONS.count));
+        self.used_bytes = size.unwrap_or(0);
+        self.used_count = count.unwrap_or(0);
+        let Some(breakdown) = quotas
+            .iter()
+            .filter(known)
+            .find_map(|quota| serde_json::from_str::<Value>(quota.breakdown.as_deref()?).ok())
+        else {
+            return;
+        };
+        let of = |field: &str| breakdown[field].as_i64().unwrap_or(0);
+        self.from = UsageSource::Breakdown;
+        self.parts = Components {
+            attributed: of("attributed"),
+            retained: of("retained"),
+            pending_purge: of("pendingPurge"),
+            unreported: of("unreported"),
+            unaccounted: breakdown["unaccounted"].as_i64(),
+            stranded: of("stranded"),
+            in_flight: of("inFlight"),
+            written_off: of("writtenOff"),
+        };
+    }
+}
+
+/// Sorts by descending size with unknown sizes last, then by name.
+pub fn largest_first(records: &mut [&Record]) {
+    records.sort_by(|a, b| b.size.bytes.cmp(&a.size.bytes).then_with(|| a.name.cmp(&b.name)));
+}
+
+fn limit(quota: &Quota) -> Limit {
+    let keys = quota
+        .hard
+        .iter()
+        .filter(|(key, _)| [DIMENSIONS.size, DIMENSIONS.count].contains(&key.as_str()) && !quota.scoped);
+    Limit {
+        quota: quota.name.clone(),
+        keys: keys
+            .map(|(key, hard)| Key {
+                key: key.clone(),
+                used: quota.used.get(key).cloned(),
+                hard: hard.clone(),
+            })
+            .collect(),
+    }
+}
+
+pub fn item(record: &Record) -> Item {
+    let identity = record.subject.identity();
+    Item {
+        name: record.name.clone(),
+        namespace: record.namespace().to_owned(),
+        bytes: record.size.bytes,
+        state: record.state.as_str(),
+        reason: record.reason.as_str(),
+        application: format!("{}/{}", record.application.kind, record.application.name),
+        location: identity
+            .and_then(|identity| identity.location())
+            .map(|at| format!("{}/{}", at.place, at.key)),
+    }
+}
+
+/// Sums the unaccounted bytes of all stores.
+fn unaccounted<'a>(stores: impl Iterator<Item = &'a BackupStore>) -> Unaccounted {
+    let report: Vec<StoreReport> = stores
+        .filter_map(|store| store.status.as_ref())
+        .map(|status| StoreReport {
+            by_namespace: status
+                .unaccounted
+                .iter()
+                .map(|part| (part.namespace.clone(), part.bytes))
+                .collect(),
+            is_complete: status.unaccounted_elsewhere.is_none(),
+        })
+        .collect();
+    Unaccounted::of(&report)
+}
+
+fn store(store: &BackupStore) -> Store {
+    let status = store.status.clone().unwrap_or_default();
+    let waiting = status.pending_release.as_ref();
+    Store {
+        name: store.metadata.name.clone().unwrap_or_default(),
+        listed_at: status
+            .last_complete_listing
+            .as_ref()
+            .map(|last| last.completed_at),
+        last_error: status.last_error.clone(),
+        unaccounted: status
+            .unaccounted
+            .iter()
+            .map(|part| part.bytes)
+            .chain(status.unaccounted_elsewhere.iter().map(|rest| rest.bytes))
+            .fold(0, i64::saturating_add),
+        waiting_records: waiting.map_or(0, |waiting| waiting.records),
+        waiting_bytes: waiting.map_or(0, |waiting| waiting.bytes),
+    }
+}

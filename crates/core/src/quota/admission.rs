@@ -1,0 +1,399 @@
+//! Decides whether a BackupJob fits within the backup limits of its namespace's ResourceQuotas
+//! (`docs/design.md` 4.4).
+//!
+//! - Count: stored artifacts, running backups and the new job must not exceed the limit.
+//! - Size: stored bytes plus estimates for running backups must be below the limit. The new job's size is
+//!   unknown, so the last admitted job may overshoot.
+//! - If usage is unknown, jobs are rejected in namespaces with a limit and admitted elsewhere.
+//!
+//! Messages follow the API server's quota errors and name the first exceeded quota in alphabetical order. The
+//! caller must decide and reserve under one lock, and check whether the name exists before returning a
+//! rejection.
+
+use super::amount::{self, bytes, count_text};
+use super::ledger::{Estimate, Ledger};
+use super::record::Application;
+use super::reservations::Reservations;
+use super::usage::Usage;
+use super::{Dimensions, string_enum};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An admission request for a BackupJob.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    /// Namespace of the BackupJob.
+    pub namespace: String,
+    /// UID of the BackupJob, not of the AdmissionReview.
+    pub uid: String,
+    /// The application to back up.
+    pub application: Application,
+    /// Result of an uncached lookup of the name.
+    pub name_exists: NameExists,
+    /// The requested operation.
+    pub operation: Operation,
+    /// Whether the request must have no side effects.
+    pub dry_run: bool,
+}
+
+/// Whether a BackupJob of this name exists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum NameExists {
+    /// The name does not exist or was not looked up.
+    Unobserved,
+    /// The name exists, so the API server would return 409.
+    Yes,
+}
+
+/// The BackupJob operations that are subject to quota.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Operation {
+    /// The job is created.
+    Create,
+    /// The job's `applicationRef` changes. Evaluated like a create, without counting the job twice.
+    ChangeApplication,
+}
+
+/// The backup-related fields of a ResourceQuota.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Quota {
+    /// `metadata.name`.
+    pub name: String,
+    /// Whether the quota has scopes. Backup limits in a scoped quota are ignored.
+    pub scoped: bool,
+    /// `spec.hard`, as written.
+    pub hard: BTreeMap<String, String>,
+    /// `status.used`, as written. Admission uses the ledger instead.
+    pub used: BTreeMap<String, String>,
+    /// The raw usage breakdown annotation.
+    pub breakdown: Option<String>,
+}
+
+impl Quota {
+    /// The backup limits, sorted by key. Empty for a scoped quota.
+    fn limits(&self, dimensions: Dimensions<'_>) -> Vec<(Dimension, &str)> {
+        let mut limits: Vec<(Dimension, &str)> = Vec::new();
+        if !self.scoped {
+            for (dimension, key) in [
+                (Dimension::Count, dimensions.count),
+                (Dimension::Size, dimensions.size),
+            ] {
+                if let Some(limit) = self.hard.get(key) {
+                    limits.push((dimension, limit));
+                }
+            }
+        }
+        limits
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Dimension {
+    Count,
+    Size,
+}
+
+impl Dimension {
+    fn key<'a>(self, dimensions: Dimensions<'a>) -> &'a str {
+        match self {
+            Self::Count => dimensions.count,
+            Self::Size => dimensions.size,
+        }
+    }
+}
+
+/// Whether the ledger's usage is reliable enough for admission.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LedgerState {
+    /// The initial sync is complete and the watches are healthy.
+    Current(Usage),
+    /// The initial sync is not complete.
+    NotYetCounted,
+    /// The watches have been silent or failing.
+    Stale,
+    /// The previous leader may have admitted jobs that are not visible yet.
+    TakingOver,
+}
+
+/// A backup run in progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InFlight {
+    /// UID of its BackupJob.
+    pub uid: String,
+    /// The application being backed up.
+    pub application: Application,
+    /// The run's expected size.
+    pub estimate: Estimate,
+}
+
+/// The recorded and newly admitted runs of a namespace, except those whose Backup is already recorded.
+#[must_use]
+pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) -> Vec<InFlight> {
+    let mut seen: BTreeSet<&str> = BTreeSet::new();
+    let mut runs = Vec::new();
+    let recorded = ledger.in_flight(namespace).filter(|run| {
+        run.job
+            .as_ref()
+            .is_none_or(|job| !ledger.has_backup_for(namespace, &job.name, job.created_at))
+    });
+    let recorded = recorded.map(|run| (run.name.as_str(), &run.application));
+    let reserved = reservations
+        .of_namespace(namespace)
+        .map(|reservation| (reservation.uid.as_str(), &reservation.application));
+    for (uid, application) in recorded.chain(reserved) {
+        if seen.insert(uid) {
+            runs.push(InFlight {
+                uid: uid.to_owned(),
+                application: application.clone(),
+                estimate: ledger.estimate(namespace, application),
+            });
+        }
+    }
+    runs
+}
+
+string_enum! {
+    /// Why a BackupJob is admitted.
+    AdmitReason {
+        /// No quota of the namespace limits backups.
+        NoLimit => "NoLimit",
+        /// The job fits within all limits.
+        WithinLimit => "WithinLimit",
+    }
+}
+string_enum! {
+    /// Why a BackupJob is rejected.
+    RejectReason {
+        /// A limit is reached.
+        ExceededQuota => "ExceededQuota",
+        /// A backup of the same application is running and its size cannot be estimated.
+        SizeUnknown => "SizeUnknown",
+        /// The initial sync is not complete.
+        NotYetCounted => "NotYetCounted",
+        /// The watches are behind.
+        LedgerStale => "LedgerStale",
+        /// The previous leader may have admitted jobs that are not visible yet.
+        TakingOver => "TakingOver",
+        /// A limit is not a valid quantity.
+        LimitUnreadable => "LimitUnreadable",
+    }
+}
+
+/// The admission decision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// Allow the request. See [`Decision::reserves`].
+    Admit(AdmitReason),
+    /// Return 409, which clients and the Plan controller treat as success.
+    AlreadyExists,
+    /// Return 403.
+    Reject {
+        /// The machine-readable reason.
+        reason: RejectReason,
+        /// The message shown to the user.
+        message: String,
+        /// Name of the ResourceQuota that caused the rejection.
+        quota: String,
+    },
+}
+
+impl Decision {
+    /// Whether the caller must reserve quota for the job.
+    #[must_use]
+    pub fn reserves(&self, request: &Request) -> bool {
+        match self {
+            // Reserve even without a limit, because a limit may be set before the job is observed.
+            Self::Admit(AdmitReason::WithinLimit | AdmitReason::NoLimit) => {
+                !request.dry_run && request.operation == Operation::Create
+            }
+            Self::AlreadyExists | Self::Reject { .. } => false,
+        }
+    }
+
+    /// The reason string for metrics and events.
+    #[must_use]
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::Admit(reason) => reason.as_str(),
+            Self::AlreadyExists => "AlreadyExists",
+            Self::Reject { reason, .. } => reason.as_str(),
+        }
+    }
+}
+
+/// Decides whether to admit a request.
+#[must_use]
+pub fn decide(
+    dimensions: Dimensions<'_>,
+    request: &Request,
+    quotas: &[Quota],
+    ledger_state: &LedgerState,
+    in_flight: &[InFlight],
+) -> Decision {
+    let decision = check_quotas(dimensions, request, quotas, ledger_state, in_flight);
+    match (decision, request.name_exists, request.operation) {
+        (Decision::Reject { .. } | Decision::Admit(_), NameExists::Yes, Operation::Create) => {
+            Decision::AlreadyExists
+        }
+        (
+            decision,
+            NameExists::Yes | NameExists::Unobserved,
+            Operation::Create | Operation::ChangeApplication,
+        ) => decision,
+    }
+}
+
+fn check_quotas(
+    dimensions: Dimensions<'_>,
+    request: &Request,
+    quotas: &[Quota],
+    ledger_state: &LedgerState,
+    in_flight: &[InFlight],
+) -> Decision {
+    let mut limited: Vec<&Quota> = quotas
+        .iter()
+        .filter(|quota| !quota.limits(dimensions).is_empty())
+        .collect();
+    limited.sort_by(|left, right| left.name.cmp(&right.name));
+    let Some(first) = limited.first() else {
+        return Decision::Admit(AdmitReason::NoLimit);
+    };
+    let (reason, cause) = match ledger_state {
+        LedgerState::Current(usage) => {
+            let others: Vec<&InFlight> = in_flight.iter().filter(|run| run.uid != request.uid).collect();
+            return check_limits(dimensions, request, &limited, usage, &others);
+        }
+        LedgerState::NotYetCounted => (
+            RejectReason::NotYetCounted,
+            "backup storage usage has not been calculated yet; try again in a minute",
+        ),
+        LedgerState::Stale => (
+            RejectReason::LedgerStale,
+            "backup storage usage is out of date because Holdfast cannot sync with the API server; \
+             try again in a minute",
+        ),
+        LedgerState::TakingOver => (
+            RejectReason::TakingOver,
+            "a new Holdfast leader has just taken over and is still counting recently admitted \
+             BackupJobs; try again in a minute",
+        ),
+    };
+    Decision::Reject {
+        reason,
+        message: unknown_status_message(dimensions, first, cause),
+        quota: first.name.clone(),
+    }
+}
+
+/// Mirrors the API server's message for unknown quota usage.
+fn unknown_status_message(dimensions: Dimensions<'_>, quota: &Quota, cause: &str) -> String {
+    let keys: Vec<&str> = quota
+        .limits(dimensions)
+        .iter()
+        .map(|(dimension, _)| dimension.key(dimensions))
+        .collect();
+    format!(
+        "status unknown for quota: {}, resources: {}: {cause}",
+        quota.name,
+        keys.join(",")
+    )
+}
+
+fn check_limits(
+    dimensions: Dimensions<'_>,
+    request: &Request,
+    limited: &[&Quota],
+    usage: &Usage,
+    others: &[&InFlight],
+) -> Decision {
+    let running = i64::try_from(others.len()).unwrap_or(i64::MAX);
+    let expected = others
+        .iter()
+        .fold(0_i64, |sum, run| sum.saturating_add(run.estimate.bytes()));
+    let (count, size) = (usage.used_count(), usage.used_size());
+    for quota in limited {
+        let mut exceeded = Vec::new();
+        for (dimension, text) in quota.limits(dimensions) {
+            let Ok(limit) = amount::limit(text) else {
+                let cause = format!("the limit {text:?} is invalid; set a whole number");
+                return Decision::Reject {
+                    reason: RejectReason::LimitUnreadable,
+                    message: unknown_status_message(dimensions, quota, &cause),
+                    quota: quota.name.clone(),
+                };
+            };
+            let full = match dimension {
+                Dimension::Count => count.saturating_add(running).saturating_add(1) > limit,
+                Dimension::Size => size.saturating_add(expected) >= limit,
+            };
+            if full {
+                exceeded.push((dimension, text));
+            }
+        }
+        if !exceeded.is_empty() {
+            return Decision::Reject {
+                reason: RejectReason::ExceededQuota,
+                message: exceeded_message(dimensions, quota, &exceeded, (count, running), (size, expected)),
+                quota: quota.name.clone(),
+            };
+        }
+    }
+    let sized = limited.iter().find(|quota| {
+        quota
+            .limits(dimensions)
+            .iter()
+            .any(|(dimension, _)| *dimension == Dimension::Size)
+    });
+    let unestimated = others
+        .iter()
+        .any(|run| run.application == request.application && run.estimate == Estimate::None);
+    if let (Some(quota), true) = (sized, unestimated) {
+        let Application { kind, name, .. } = &request.application;
+        return Decision::Reject {
+            reason: RejectReason::SizeUnknown,
+            message: format!(
+                "size unknown under quota: {}, resources: {}: a backup of {kind} {name} is already \
+                 running and there is no earlier backup size to estimate it from; try again when it \
+                 has finished",
+                quota.name, dimensions.size
+            ),
+            quota: quota.name.clone(),
+        };
+    }
+    Decision::Admit(AdmitReason::WithinLimit)
+}
+
+/// Formats `exceeded quota: NAME, requested: …, used: …, limited: …`, with running backups in parentheses.
+fn exceeded_message(
+    dimensions: Dimensions<'_>,
+    quota: &Quota,
+    exceeded: &[(Dimension, &str)],
+    (count, running): (i64, i64),
+    (size, expected): (i64, i64),
+) -> String {
+    let list = |value: &dyn Fn(Dimension, &str) -> String| {
+        exceeded
+            .iter()
+            .map(|(dimension, limit)| format!("{}={}", dimension.key(dimensions), value(*dimension, limit)))
+            .collect::<Vec<_>>()
+            .join(",")
+    };
+    let requested = list(&|dimension, _| match dimension {
+        Dimension::Count => "1".to_owned(),
+        Dimension::Size => "unknown".to_owned(),
+    });
+    let used = list(&|dimension, _| match dimension {
+        Dimension::Count if running > 0 => format!("{} (+{running} running)", count_text(count)),
+        Dimension::Count => count_text(count),
+        Dimension::Size if expected > 0 => format!(
+            "{} (+{} estimated for {running} running)",
+            bytes(size),
+            bytes(expected)
+        ),
+        Dimension::Size => bytes(size),
+    });
+    let limits = list(&|_, limit| limit.to_owned());
+    format!(
+        "exceeded quota: {}, requested: {requested}, used: {used}, limited: {limits}",
+        quota.name
+    )
+}

@@ -1,0 +1,147 @@
+//! Running totals of the backup storage used by one namespace (`docs/design.md` 4.1).
+//!
+//! Adding and removing records in any order gives the same result as a recount, provided that a record is
+//! removed with the values it was added with. Reported totals saturate and are never negative.
+
+use super::amount::clamp;
+use super::record::{Record, State};
+
+/// Storage usage summed over ledger records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Usage {
+    // i128, because a saturated sum could not be decremented correctly.
+    attributed: i128,
+    retained: i128,
+    pending_purge: i128,
+    written_off: i128,
+    count: i64,
+    in_flight: i64,
+    unreported: i64,
+    shared: i64,
+}
+
+impl Usage {
+    /// Sums the given records from scratch.
+    pub fn count_all<'a>(records: impl IntoIterator<Item = &'a Record>) -> Self {
+        let mut total = Self::default();
+        for record in records {
+            total.add(record);
+        }
+        total
+    }
+
+    /// Adds a record.
+    pub fn add(&mut self, record: &Record) {
+        self.change(record, 1);
+    }
+
+    /// Subtracts a previously added record.
+    pub fn remove(&mut self, record: &Record) {
+        self.change(record, -1);
+    }
+
+    fn change(&mut self, record: &Record, sign: i64) {
+        let bytes = i128::from(record.size.bytes.unwrap_or(0).max(0)) * i128::from(sign);
+        match record.state {
+            State::InFlight => self.in_flight += sign,
+            State::Attributed => self.attributed += bytes,
+            State::PendingPurge => {
+                self.retained += bytes;
+                self.pending_purge += bytes;
+            }
+            State::Retained | State::Unknown => self.retained += bytes,
+            State::Released => {}
+            State::WrittenOff => self.written_off += bytes,
+        }
+        if record.state.is_charged() {
+            self.count += sign;
+            self.unreported += if record.size.bytes.is_none() { sign } else { 0 };
+            self.shared += if record.shared_across_namespaces { sign } else { 0 };
+        }
+    }
+
+    /// Bytes charged: attributed and retained, before clamping to what a quota can hold.
+    #[must_use]
+    pub fn used_size(&self) -> i64 {
+        saturate(self.attributed + self.retained)
+    }
+
+    /// Charged bytes, clamped for publishing.
+    #[must_use]
+    pub fn published_size(&self) -> i64 {
+        clamp(self.used_size())
+    }
+
+    /// Number of charged artifacts.
+    #[must_use]
+    pub fn used_count(&self) -> i64 {
+        self.count.max(0)
+    }
+
+    /// Bytes referenced by existing Backups.
+    #[must_use]
+    pub fn attributed(&self) -> i64 {
+        saturate(self.attributed)
+    }
+
+    /// Charged bytes that no Backup references, including pending deletions.
+    #[must_use]
+    pub fn retained(&self) -> i64 {
+        saturate(self.retained)
+    }
+
+    /// Bytes whose deletion was requested but is not confirmed.
+    #[must_use]
+    pub fn pending_purge(&self) -> i64 {
+        saturate(self.pending_purge)
+    }
+
+    /// Bytes that an administrator wrote off. Not charged.
+    #[must_use]
+    pub fn written_off(&self) -> i64 {
+        saturate(self.written_off)
+    }
+
+    /// Number of charged artifacts of unknown size.
+    #[must_use]
+    pub fn unreported(&self) -> i64 {
+        self.unreported.max(0)
+    }
+
+    /// Number of recorded runs in progress.
+    #[must_use]
+    pub fn in_flight(&self) -> i64 {
+        self.in_flight.max(0)
+    }
+
+    /// Number of charged artifacts that are also charged to another namespace.
+    #[must_use]
+    pub fn shared(&self) -> i64 {
+        self.shared.max(0)
+    }
+
+    /// The sum of two totals.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            attributed: self.attributed + other.attributed,
+            retained: self.retained + other.retained,
+            pending_purge: self.pending_purge + other.pending_purge,
+            written_off: self.written_off + other.written_off,
+            count: self.count + other.count,
+            in_flight: self.in_flight + other.in_flight,
+            unreported: self.unreported + other.unreported,
+            shared: self.shared + other.shared,
+        }
+    }
+
+    /// Whether every total is zero.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+fn saturate(sum: i128) -> i64 {
+    i64::try_from(sum.max(0)).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,43 @@
+//! Drains the quota webhook on shutdown, so that the next leader knows about every admitted BackupJob.
+//!
+//! The leader stops admitting and waits until each admitted job has an Artifact object before it releases its
+//! Lease. If draining times out, the Lease is left to expire, which makes the next leader delay admissions.
+
+use super::AdmissionWebhook;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+impl AdmissionWebhook {
+    /// Stops admitting and waits up to `timeout`. Returns whether all admitted jobs were recorded.
+    pub async fn close(&self, timeout: Duration) -> bool {
+        self.closed.store(true, Ordering::Release);
+        let started = Instant::now();
+        loop {
+            let remaining = self.settle_recorded();
+            if remaining == 0 {
+                return true;
+            }
+            if started.elapsed() >= timeout {
+                tracing::warn!(
+                    remaining,
+                    "shutting down before all admitted BackupJobs were recorded; the next leader will \
+                     delay admissions"
+                );
+                return false;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+
+    /// Drops the reservations of recorded jobs and returns the number remaining.
+    pub fn settle_recorded(&self) -> usize {
+        let mut reservations = self.reservations();
+        let all = reservations
+            .all()
+            .map(|reservation| reservation.uid.clone())
+            .collect();
+        self.settle(&mut reservations, all);
+        self.count.reserved(reservations.len());
+        reservations.len()
+    }
+}

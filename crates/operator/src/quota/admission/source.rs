@@ -1,0 +1,48 @@
+//! Gives the admission webhook a consistent view of a namespace's backup usage, running backups and limits.
+//!
+//! Usage and running backups are read under one lock. A BackupJob counts as recorded only once it has an
+//! Artifact object or has been fully reconciled.
+
+use super::{JobSeen, NamespaceState, QuotaSource};
+use crate::quota::QuotaContext;
+use crate::quota::cache::Kind;
+use crate::quota::ledger::Item;
+use holdfast_core::quota::admission::in_flight;
+use holdfast_core::quota::reservations::Reservations;
+
+impl QuotaSource for QuotaContext {
+    fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState {
+        let live = self.cache.namespaces();
+        let (usage, in_flight) = self.ledger.read(|ledger| {
+            let usage = ledger
+                .usage(namespace)
+                .plus(crate::quota::publisher::stranded(ledger, &live, namespace));
+            (usage, in_flight(ledger, reservations, namespace))
+        });
+        let quotas = self.cache.quotas(namespace);
+        NamespaceState {
+            quotas: quotas.iter().map(|view| view.quota.clone()).collect(),
+            ledger_state: self.ledger_state(namespace, usage),
+            in_flight,
+        }
+    }
+
+    fn has_job_named(&self, namespace: &str, name: &str) -> bool {
+        self.cache.has_job_named(namespace, name)
+    }
+
+    fn job_watch_idle_for(&self) -> Option<std::time::Duration> {
+        self.watch_health.idle_for(&Kind::Job)
+    }
+
+    fn job(&self, uid: &str) -> JobSeen {
+        let seen = self.cache.has_job(uid);
+        let recorded = self.ledger.read(|ledger| ledger.get(uid).is_some());
+        let pending = !self.backlog.has_resynced() || self.backlog.contains(&Item::Job(uid.into()));
+        match (recorded, seen, pending) {
+            (true, _, _) | (false, true, false) => JobSeen::Recorded,
+            (false, true, true) => JobSeen::Seen,
+            (false, false, _) => JobSeen::Unseen,
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Prometheus metrics for BackupStore bucket listings.
+
+use super::reason::StoreReason;
+use holdfast_api::ledger::BackupStoreStatus;
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::registry::Registry;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByStore {
+    store: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByOutcome {
+    store: String,
+    reason: &'static str,
+}
+
+/// The `cozystack_backup_store_*` metrics.
+#[derive(Debug, Default)]
+pub struct StoreMetrics {
+    listings: Family<ByOutcome, Counter>,
+    listed_at: Family<ByStore, Gauge>,
+    objects: Family<ByStore, Gauge>,
+    bytes: Family<ByStore, Gauge>,
+    unaccounted: Family<ByStore, Gauge>,
+    waiting: Family<ByStore, Gauge>,
+}
+
+impl StoreMetrics {
+    /// Registers all metrics.
+    pub fn register(&self, r: &mut Registry) {
+        r.register(
+            "cozystack_backup_store_listings",
+            "Bucket listing attempts, by outcome",
+            self.listings.clone(),
+        );
+        for (name, help, family) in [
+            (
+                "listed_timestamp_seconds",
+                "Unix time at which the last complete bucket listing finished",
+                &self.listed_at,
+            ),
+            (
+                "objects",
+                "Number of objects in the last complete bucket listing",
+                &self.objects,
+            ),
+            (
+                "bytes",
+                "Total bytes in the last complete bucket listing",
+                &self.bytes,
+            ),
+            (
+                "unaccounted_bytes",
+                "Bytes in the bucket that belong to no known backup",
+                &self.unaccounted,
+            ),
+            (
+                "waiting_records",
+                "Artifacts missing from the bucket that count against quota until an administrator \
+                 approves freeing it",
+                &self.waiting,
+            ),
+        ] {
+            r.register(format!("cozystack_backup_store_{name}"), help, family.clone());
+        }
+    }
+
+    /// Counts a listing attempt.
+    pub fn attempted(&self, store: &str, reason: StoreReason) {
+        self.listings
+            .get_or_create(&ByOutcome {
+                store: store.to_owned(),
+                reason: reason.as_str(),
+            })
+            .inc();
+    }
+
+    /// Sets the gauges from a BackupStore's status.
+    pub fn set_from_status(&self, store: &str, status: &BackupStoreStatus) {
+        let labels = ByStore {
+            store: store.to_owned(),
+        };
+        if let Some(last) = &status.last_complete_listing {
+            self.listed_at
+                .get_or_create(&labels)
+                .set(last.completed_at.as_second());
+            self.objects.get_or_create(&labels).set(last.objects);
+            self.bytes.get_or_create(&labels).set(last.bytes);
+            let elsewhere = status.unaccounted_elsewhere.iter().map(|rest| rest.bytes);
+            let unaccounted = status.unaccounted.iter().map(|part| part.bytes).chain(elsewhere);
+            self.unaccounted
+                .get_or_create(&labels)
+                .set(unaccounted.fold(0, i64::saturating_add));
+        }
+        let waiting = status.pending_release.as_ref();
+        self.waiting
+            .get_or_create(&labels)
+            .set(waiting.map_or(0, |waiting| i64::from(waiting.records)));
+    }
+
+    /// Removes a store's gauges after its deletion or the loss of leadership.
+    pub fn forget(&self, store: &str) {
+        let labels = ByStore {
+            store: store.to_owned(),
+        };
+        for family in [
+            &self.listed_at,
+            &self.objects,
+            &self.bytes,
+            &self.unaccounted,
+            &self.waiting,
+        ] {
+            family.remove(&labels);
+        }
+    }
+}

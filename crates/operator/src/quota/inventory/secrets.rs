@@ -1,0 +1,83 @@
+//! Reads a BackupStore's S3 credentials and CA bundle from Secrets. Errors never include Secret values.
+
+use super::bucket::Credentials;
+use super::reason::{ListingError, StoreReason};
+use crate::quota::QuotaContext;
+use holdfast_api::ledger::BackupStoreSpec;
+use k8s_openapi::api::core::v1::Secret;
+use kube::Api;
+
+/// Returns the credentials and the optional PEM CA bundle. Fails with [`StoreReason::SecretUnusable`] if a
+/// Secret or key is missing or unreadable.
+pub async fn read(
+    ctx: &QuotaContext,
+    spec: &BackupStoreSpec,
+) -> Result<(Credentials, Option<Vec<u8>>), ListingError> {
+    let credentials = &spec.credentials;
+    let secret = SecretRef {
+        namespace: credentials
+            .namespace
+            .as_deref()
+            .unwrap_or(&ctx.settings.namespace),
+        name: &credentials.name,
+    };
+    let object = secret.get(ctx).await?;
+    let keys = Credentials {
+        id: secret.text(&object, &credentials.access_key_id_key)?,
+        secret: secret.text(&object, &credentials.secret_access_key_key)?,
+    };
+    let Some(bundle) = &spec.ca_bundle else {
+        return Ok((keys, None));
+    };
+    let secret = SecretRef {
+        namespace: bundle.namespace.as_deref().unwrap_or(&ctx.settings.namespace),
+        name: &bundle.name,
+    };
+    let object = secret.get(ctx).await?;
+    Ok((keys, Some(secret.bytes(&object, &bundle.key)?)))
+}
+
+struct SecretRef<'a> {
+    namespace: &'a str,
+    name: &'a str,
+}
+
+impl SecretRef<'_> {
+    fn unusable(&self, problem: &str) -> ListingError {
+        let Self { namespace, name } = self;
+        ListingError::new(
+            StoreReason::SecretUnusable,
+            format!("Secret {namespace}/{name} {problem}"),
+        )
+    }
+
+    async fn get(&self, ctx: &QuotaContext) -> Result<Secret, ListingError> {
+        let api: Api<Secret> = Api::namespaced(ctx.client.clone(), self.namespace);
+        match api.get_opt(self.name).await {
+            Ok(Some(secret)) => Ok(secret),
+            Ok(None) => Err(self.unusable("not found: create it or fix its name in the BackupStore spec")),
+            Err(error) => Err(self.unusable(&format!("cannot be read: {error}"))),
+        }
+    }
+
+    fn bytes(&self, secret: &Secret, key: &str) -> Result<Vec<u8>, ListingError> {
+        secret
+            .data
+            .as_ref()
+            .and_then(|data| data.get(key))
+            .map(|value| value.0.clone())
+            .filter(|value| !value.is_empty())
+            .ok_or_else(|| {
+                self.unusable(&format!(
+                    "has no value for key {key}: add it or set another key in the BackupStore spec"
+                ))
+            })
+    }
+
+    fn text(&self, secret: &Secret, key: &str) -> Result<String, ListingError> {
+        let bytes = self.bytes(secret, key)?;
+        String::from_utf8(bytes)
+            .map(|text| text.trim().to_owned())
+            .map_err(|_| self.unusable(&format!("has a value for key {key} that is not valid UTF-8")))
+    }
+}
