@@ -134,20 +134,11 @@ fn updated_record(
                     .listing
                     .as_ref()
                     .is_some_and(|entry| entry.judged > fact.created_at);
-            if let Some(before) = before {
-                // Record the reported size without charging it. Otherwise a later Backup of this artifact
-                // could be charged that size, depending on event order.
-                let updated = entry(Some(before), fact);
-                return (updated != *before).then(|| {
-                    let mut record = record.clone();
-                    record.backups.insert(fact.uid.clone(), updated);
-                    record
-                });
-            }
-            if listed_since {
-                // Keep the reference, so that the record is not garbage collected while the Backup exists.
+            if known || listed_since {
+                // Keep the reference and its reported size without charging, so that neither garbage
+                // collection nor a later Backup of this artifact revives the charge.
                 let mut updated = record.clone();
-                updated.backups.insert(fact.uid.clone(), entry(None, fact));
+                updated.backups.insert(fact.uid.clone(), entry(before, fact));
                 return Some(updated);
             }
             Record {

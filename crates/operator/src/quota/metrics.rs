@@ -101,6 +101,13 @@ pub struct Limits {
 impl QuotaMetrics {
     /// Registers all metrics.
     pub fn register(&self, r: &mut Registry) {
+        self.register_usage(r);
+        self.register_publisher(r);
+        self.register_ledger(r);
+        self.register_admission(r);
+    }
+
+    fn register_usage(&self, r: &mut Registry) {
         let per_namespace = [
             (
                 "attributed_bytes",
@@ -162,6 +169,9 @@ impl QuotaMetrics {
         for (name, help, family) in per_namespace {
             r.register(format!("cozystack_backup_quota_{name}"), help, family.clone());
         }
+    }
+
+    fn register_publisher(&self, r: &mut Registry) {
         r.register(
             "cozystack_backup_quota_writes",
             "Updates of backup usage in ResourceQuota status, by reason",
@@ -177,6 +187,9 @@ impl QuotaMetrics {
             "Misconfigured backup keys in the ResourceQuota, by reason",
             self.misconfigured.clone(),
         );
+    }
+
+    fn register_ledger(&self, r: &mut Registry) {
         r.register(
             "cozystack_backup_quota_transitions",
             "Artifact state transitions, by new state and reason",
@@ -222,6 +235,9 @@ impl QuotaMetrics {
             "Backup strategies with an invalid capabilities annotation",
             self.invalid_capabilities.clone(),
         );
+    }
+
+    fn register_admission(&self, r: &mut Registry) {
         r.register(
             "cozystack_backup_quota_admissions",
             "Decisions of the quota admission webhook, by reason",

@@ -11,8 +11,8 @@ use crate::context::Error;
 use crate::quota::QuotaContext;
 use crate::quota::ledger::persist;
 use futures::StreamExt as _;
-use holdfast_api::ledger::BackupStore;
 use holdfast_api::ledger::scope::scope;
+use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_api::names;
 use holdfast_api::shared::duration;
 use holdfast_core::quota::inventory::{self, CompletedListing, HeldRelease, Scope};
@@ -133,8 +133,7 @@ async fn reconcile(
         .await?;
         return Ok((Some(written), MAX_SLEEP));
     }
-    let annotation = |key: &str| store.metadata.annotations.as_ref().and_then(|all| all.get(key));
-    let interval = duration(&store.spec.interval).unwrap_or(SignedDuration::from_hours(6));
+
     let scope = match scope(store) {
         Ok(scope) => scope,
         Err(error) if reported.observed_generation == store.metadata.generation && reported.failures > 0 => {
@@ -148,7 +147,7 @@ async fn reconcile(
                 .map(|updated| (Some(updated), MAX_SLEEP));
         }
     };
-    if let Some(token) = annotation(names::APPROVE_RELEASE).filter(|token| !token.is_empty())
+    if let Some(token) = annotation(store, names::APPROVE_RELEASE).filter(|token| !token.is_empty())
         && reported
             .approved_release
             .as_ref()
@@ -157,58 +156,15 @@ async fn reconcile(
     {
         return Ok((Some(written), Duration::ZERO));
     }
-    let history = listing_schedule::ListingHistory {
-        last_complete_start: reported
-            .last_complete_listing
-            .as_ref()
-            .map(|last| last.started_at),
-        attempted: reported.last_attempt_at,
-        failures: reported.failures,
-        requested: annotation(names::LIST_REQUESTED_AT).and_then(|text| text.parse().ok()),
-    };
-    // A spec change bypasses the interval and the backoff.
-    let is_new = reported.observed_generation != store.metadata.generation;
-    let due = if is_new {
-        now
-    } else {
-        listing_schedule::next(&history, interval, now)
-    };
+
+    let due = next_listing(store, &reported, now);
     if due > now {
         let wait = due.duration_since(now);
         return Ok((None, Duration::try_from(wait).unwrap_or(POLL_INTERVAL)));
     }
     match list(ctx, name, store, scope, interrupted, end).await {
         Ok(Some(complete)) => {
-            let versioned = versioned(ctx, store).await;
-            let held = apply_listing(ctx, &complete).await?;
-            let unaccounted = complete.unaccounted.iter();
-            let reported = StoreReport {
-                by_namespace: unaccounted
-                    .map(|(namespace, sum)| (namespace.clone(), sum.bytes))
-                    .collect(),
-                is_complete: complete.unaccounted_elsewhere.objects == 0,
-            };
-            stores.found(ctx, name, reported);
-            let now = ctx.clock.now();
-            // Report the generation that was listed, even if the spec has changed since.
-            let generation = store.metadata.generation;
-            let written = status::update(ctx, name, |status, _| {
-                status::complete(status, &complete, held.as_ref(), versioned, generation, now);
-                status.next_listing_at = now.checked_add(interval).ok();
-            })
-            .await?;
-            let reason = match &held {
-                Some(_) => StoreReason::ReleaseWaits,
-                None => StoreReason::Listed,
-            };
-            ctx.metrics.stores.attempted(name, reason);
-            tracing::info!(
-                store = name,
-                objects = complete.all.objects,
-                bytes = complete.all.bytes,
-                pending = held.is_some(),
-                "bucket listing completed"
-            );
+            let written = record_success(ctx, stores, store, &complete).await?;
             Ok((Some(written), POLL_INTERVAL))
         }
         // Cancelled, or leadership was lost.
@@ -217,6 +173,69 @@ async fn reconcile(
             .await
             .map(|updated| (Some(updated), POLL_INTERVAL)),
     }
+}
+
+fn annotation<'a>(store: &'a BackupStore, key: &str) -> Option<&'a String> {
+    store.metadata.annotations.as_ref()?.get(key)
+}
+
+fn interval(store: &BackupStore) -> SignedDuration {
+    duration(&store.spec.interval).unwrap_or(SignedDuration::from_hours(6))
+}
+
+fn next_listing(store: &BackupStore, status: &BackupStoreStatus, now: Timestamp) -> Timestamp {
+    // A spec change bypasses the interval and the backoff.
+    if status.observed_generation != store.metadata.generation {
+        return now;
+    }
+    let history = listing_schedule::ListingHistory {
+        last_complete_start: status.last_complete_listing.as_ref().map(|last| last.started_at),
+        attempted: status.last_attempt_at,
+        failures: status.failures,
+        requested: annotation(store, names::LIST_REQUESTED_AT).and_then(|text| text.parse().ok()),
+    };
+    listing_schedule::next(&history, interval(store), now)
+}
+
+/// Applies a complete listing to the ledger, the store's status and the metrics.
+async fn record_success(
+    ctx: &QuotaContext,
+    stores: &Stores,
+    store: &BackupStore,
+    complete: &CompletedListing,
+) -> Result<BackupStore, Error> {
+    let name = store.metadata.name.as_deref().unwrap_or_default();
+    let versioned = versioned(ctx, store).await;
+    let held = apply_listing(ctx, complete).await?;
+    let unaccounted = complete.unaccounted.iter();
+    let reported = StoreReport {
+        by_namespace: unaccounted
+            .map(|(namespace, sum)| (namespace.clone(), sum.bytes))
+            .collect(),
+        is_complete: complete.unaccounted_elsewhere.objects == 0,
+    };
+    stores.found(ctx, name, reported);
+    let now = ctx.clock.now();
+    // Report the generation that was listed, even if the spec has changed since.
+    let generation = store.metadata.generation;
+    let written = status::update(ctx, name, |status, _| {
+        status::complete(status, complete, held.as_ref(), versioned, generation, now);
+        status.next_listing_at = now.checked_add(interval(store)).ok();
+    })
+    .await?;
+    let reason = match &held {
+        Some(_) => StoreReason::ReleaseWaits,
+        None => StoreReason::Listed,
+    };
+    ctx.metrics.stores.attempted(name, reason);
+    tracing::info!(
+        store = name,
+        objects = complete.all.objects,
+        bytes = complete.all.bytes,
+        pending = held.is_some(),
+        "bucket listing completed"
+    );
+    Ok(written)
 }
 
 async fn record_failure(

@@ -7,10 +7,12 @@ use super::jobs::{is_untracked, run_fact};
 use super::{COZYSTACK_GROUP, Item, backup_fact, due};
 use crate::quota::QuotaContext;
 use crate::quota::cache::Kind;
+use crate::quota::cache::views::JobView;
 use holdfast_core::quota::State;
 use holdfast_core::quota::runs::{self, Phase, ResultLookup};
 use holdfast_core::quota::tenancy::nearest_existing_ancestor;
 use holdfast_core::quota::transitions;
+use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -47,18 +49,7 @@ pub fn resync(ctx: &QuotaContext) -> usize {
         }
     }
     for view in ctx.cache.jobs() {
-        let fact = run_fact(ctx, &view, ResultLookup::NotChecked);
-        let (changes, in_flight) = ctx.ledger.read(|ledger| {
-            let recorded = ledger
-                .get(&view.uid)
-                .is_some_and(|run| run.state == State::InFlight);
-            (
-                !runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now).is_empty(),
-                recorded,
-            )
-        });
-        let unexplained = fact.phase == Phase::Succeeded && is_untracked(ctx, &view, now);
-        if changes || (in_flight && fact.phase == Phase::Succeeded) || unexplained {
+        if is_out_of_date(ctx, &view, now) {
             track(Item::Job(Arc::clone(&view.uid)));
         }
     }
@@ -90,6 +81,26 @@ pub fn resync(ctx: &QuotaContext) -> usize {
     }
     due(ctx).into_iter().for_each(|name| track(Item::Record(name)));
     ctx.backlog.resynced();
+    publish_all(ctx, with_records);
+    pending
+}
+
+fn is_out_of_date(ctx: &QuotaContext, view: &JobView, now: Timestamp) -> bool {
+    let fact = run_fact(ctx, view, ResultLookup::NotChecked);
+    let (changes, in_flight) = ctx.ledger.read(|ledger| {
+        let recorded = ledger
+            .get(&view.uid)
+            .is_some_and(|run| run.state == State::InFlight);
+        (
+            !runs::run_seen(COZYSTACK_GROUP, ledger, &fact, now).is_empty(),
+            recorded,
+        )
+    });
+    let unexplained = fact.phase == Phase::Succeeded && is_untracked(ctx, view, now);
+    changes || (in_flight && fact.phase == Phase::Succeeded) || unexplained
+}
+
+fn publish_all(ctx: &QuotaContext, with_records: BTreeSet<String>) {
     let live = ctx.cache.namespaces();
     for namespace in with_records.into_iter().chain(ctx.cache.namespaces_with_quotas()) {
         if !live.contains(&namespace)
@@ -99,5 +110,4 @@ pub fn resync(ctx: &QuotaContext) -> usize {
         }
         ctx.queue_publish(namespace);
     }
-    pending
 }
