@@ -5,5 +5,5 @@ metadata:
   namespace: holdfast-example
 type: Opaque
 stringData:
-  # Whoever has it can read the backups, and without it nobody can.
+  # Encrypts the repository. Keep a copy: backups cannot be restored without it.
   KOPIA_PASSWORD: choose-your-own

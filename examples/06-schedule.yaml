@@ -7,7 +7,7 @@ spec:
   policyRef:
     name: photos
   schedule:
-    # H is a minute that is fixed for this schedule, so that not everything starts at once.
+    # H picks a stable minute for this schedule, to spread backups over the hour.
     cron: "H 2 * * *"
     timezone: Europe/Berlin
     jitter: 10m

@@ -1,10 +1,10 @@
 apiVersion: v2
 name: holdfast
-description: Kubernetes backups that no cascade, flap or slip of the hand can destroy
+description: Kubernetes backup operator with mass-deletion protection and storage quotas
 type: application
 version: 0.1.0
 appVersion: 0.1.0
-# The releases the checks run on.
+# The oldest tested Kubernetes version.
 kubeVersion: ">=1.34.0-0"
 keywords:
   - backup

@@ -1,5 +1,4 @@
-# Values of the chart. What each of them does is said in values.schema.json and, as a table, in README.md.
-# A name that is not in the schema is refused.
+# Default values. README.md describes each value; values.schema.json rejects unknown keys.
 
 image:
   operator: ""
@@ -7,7 +6,10 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+installScope: cluster
 replicaCount: 2
+reconcileConcurrency: 0
+streamingLists: false
 
 leaderElection:
   leaseDurationSeconds: 15
@@ -39,6 +41,15 @@ quota:
   platformCRDs:
     install: false
 
+webhook:
+  tls:
+    mode: self
+  certManager:
+    issuerRef:
+      name: ""
+      kind: Issuer
+      group: cert-manager.io
+
 rbac:
   secrets: []
 
@@ -51,6 +62,12 @@ monitoring:
     enabled: false
     labels:
       grafana_dashboard: "1"
+    folder: ""
+    folderAnnotation: grafana_folder
+    grafanaOperator:
+      enabled: false
+      matchLabels: {}
+      folder: ""
   prometheusRule:
     enabled: false
     labels: {}
@@ -86,7 +103,10 @@ securityContext:
 
 podAnnotations: {}
 podLabels: {}
+extraEnv: []
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 affinity: {}
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,25 +1,23 @@
-# Made by `cargo xtask generate`. Do not edit.
+# Only the leader reports gauge values, so expressions take the maximum over replicas.
 - name: holdfast-operator
   rules:
   - alert: HoldfastNoLeader
-    annotations:
-      description: >-
-        Nothing is backed up, deleted, pruned or counted. With quota.failurePolicy Fail
-        every BackupJob is refused.
-      runbook_url: docs/runbooks/no-leader.md
-      summary: No replica of Holdfast leads
     expr: (max(holdfast_leader) or vector(0)) == 0
     for: 5m
     labels:
       severity: critical
-  - alert: HoldfastForeignManager
     annotations:
-      description: >-
-        Holdfast decides nothing while another manager of kopiur.home-operations.com is
-        alive, or may be (ForeignManager).
-      runbook_url: docs/runbooks/foreign-manager.md
-      summary: Another manager works on the same objects
+      summary: Holdfast has no leader
+      description: No replica is the leader, or none is scraped. Without a leader, backups, deletions and quota
+        accounting stop, and with quota.failurePolicy Fail every BackupJob is rejected.
+      runbook_url: docs/runbooks/no-leader.md
+  - alert: HoldfastForeignManager
     expr: max(holdfast_foreign_manager) == 1
     for: 5m
     labels:
       severity: critical
+    annotations:
+      summary: Another operator manages Holdfast's resources
+      description: Holdfast is paused because another operator for kopiur.home-operations.com is or may be running
+        (ForeignManager).
+      runbook_url: docs/runbooks/foreign-manager.md

@@ -1,6 +1,5 @@
 {{- /*
-Names are fixed, not made from the release's name: the definitions are cluster-wide, so there is one Holdfast in a
-cluster, and the operator, its documentation and its alerts know these names.
+Object names do not depend on the release name: a cluster has only one Holdfast, and the operator refers to them.
 */}}
 
 {{- define "holdfast.selector" -}}
@@ -17,7 +16,7 @@ app.kubernetes.io/part-of: holdfast
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
-{{- /* What the schema cannot say because it concerns two values at once. */}}
+{{- /* Checks that values.schema.json does not expressrns two values at once. */}}
 {{- define "holdfast.validate" -}}
 {{- if not .Values.image.operator }}
 {{- fail "image.operator is required: give the full reference of the operator image, for example registry.example/holdfast-operator:0.1.0" }}
@@ -26,7 +25,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- fail "image.mover is required: give the full reference of the mover image, for example registry.example/holdfast-mover:0.1.0" }}
 {{- end }}
 {{- if and .Values.features.credentialProjection.enabled (not .Values.admissionPolicies.enabled) }}
-{{- fail "features.credentialProjection.enabled gives the operator the right to write Secrets in every namespace, which an admission policy bounds to copies of credentials: set admissionPolicies.enabled: true, or leave the feature off" }}
+{{- fail "features.credentialProjection.enabled lets the operator write Secrets in every namespace, which is safe only with the admission policies: set admissionPolicies.enabled: true, or leave the feature off" }}
 {{- end }}
 {{- with .Values.leaderElection }}
 {{- if ge (int .renewDeadlineSeconds) (int .leaseDurationSeconds) }}
@@ -38,12 +37,12 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 {{- end }}
 
-{{- /* The user that the operator is to the API server. */}}
+{{- /* The operator's username. */}}
 {{- define "holdfast.operatorUser" -}}
 system:serviceaccount:{{ .Release.Namespace }}:holdfast-operator
 {{- end }}
 
-{{- /* The binding that puts a policy in force everywhere: a list of the root and the policy's name. */}}
+{{- /* Cluster-wide binding of an admission policy. Takes a list of the root context and the policy name. */}}
 {{- define "holdfast.binding" -}}
 {{- $root := index . 0 }}
 {{- $name := index . 1 }}

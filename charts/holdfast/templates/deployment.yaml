@@ -1,4 +1,11 @@
 {{- include "holdfast.validate" . }}
+{{- $volumes := .Values.extraVolumes | default list }}
+{{- $mounts := .Values.extraVolumeMounts | default list }}
+{{- $certManager := eq (((.Values.webhook).tls).mode | default "self") "cert-manager" }}
+{{- if $certManager }}
+{{- $volumes = append $volumes (dict "name" "holdfast-serving-cert" "secret" (dict "secretName" "holdfast-serving-cert")) }}
+{{- $mounts = append $mounts (dict "name" "holdfast-serving-cert" "mountPath" "/etc/holdfast/tls" "readOnly" true) }}
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -64,6 +71,10 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- with $volumes }}
+      volumes:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: operator
           image: {{ .Values.image.operator | quote }}
@@ -113,6 +124,25 @@ spec:
               value: {{ .Values.logging.level | quote }}
             - name: KOPIUR_LOG_FORMAT
               value: {{ .Values.logging.format | quote }}
+            {{- with .Values.reconcileConcurrency }}
+            - name: KOPIUR_RECONCILE_CONCURRENCY
+              value: {{ . | quote }}
+            {{- end }}
+            {{- if .Values.streamingLists }}
+            - name: KOPIUR_STREAMING_LISTS
+              value: "true"
+            {{- end }}
+            {{- if $certManager }}
+            - name: HOLDFAST_TLS_DIR
+              value: /etc/holdfast/tls
+            {{- end }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- with $mounts }}
+          volumeMounts:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
           ports:
             - name: http
               containerPort: 8081

@@ -1,5 +1,4 @@
-# For people who administer the storage of backups. Tenants need no right on the ledger: their own ResourceQuota says
-# what they are charged with.
+# For backup storage administrators. Tenants do not need this role: their ResourceQuota shows their usage.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -7,15 +6,14 @@ metadata:
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 rules:
-  # The verb write-off is what templates/policies/ledger.yaml asks for; the writes themselves need patch. What a store
-  # is may be changed only by who may create one.
+  # policies/ledger.yaml checks the verb write-off; the write itself needs patch.
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts, backupstores]
     verbs: [get, list, watch, write-off]
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts/status, backupstores]
     verbs: [get, patch]
-  # What the figures are made of.
+  # Read by kubectl holdfast quota to explain usage.
   - apiGroups: [""]
     resources: [resourcequotas, namespaces]
     verbs: [get, list]

@@ -1,4 +1,4 @@
-# What the operator may do in every namespace.
+# Cluster-wide permissions of the operator.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -11,14 +11,13 @@ rules:
     verbs: [get, list, watch, patch]
   - apiGroups: [kopiur.home-operations.com]
     resources: [snapshots]
-    # The verb prune: to mark as pruned what retention does not keep (templates/policies).
+    # The custom verb prune allows setting the prune annotations (see policies/).
     verbs: [get, list, watch, create, patch, delete, prune]
-  # What a Restore says is carried out; only its status is written.
+  # The operator writes only the status of a Restore.
   - apiGroups: [kopiur.home-operations.com]
     resources: [restores]
     verbs: [get, list, watch]
-  # The same of a Maintenance that people make. For a repository without one the operator makes its own, keeps it as the
-  # repository says, and takes it away.
+  # The operator manages a Maintenance for each repository that has none.
   - apiGroups: [kopiur.home-operations.com]
     resources: [maintenances]
     verbs: [get, list, watch, create, patch, delete]
@@ -32,65 +31,61 @@ rules:
       - restores/status
       - maintenances/status
     verbs: [patch]
-  # Mover Jobs, and what became of their pods.
+  # Run mover Jobs and read their results from the pods.
   - apiGroups: [batch]
     resources: [jobs]
     verbs: [get, list, watch, create, patch, delete]
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list]
-  # Why the API server took no pod of a mover Job: its controller says so in an event and nowhere else.
+  # The Job controller reports rejected pods only in events.
   - apiGroups: [""]
     resources: [events]
     verbs: [list]
   - apiGroups: [""]
     resources: [namespaces]
     verbs: [get, list, watch]
-  # One use: whether the Secrets that a repository names (password, keys of a bucket) exist and carry their keys. RBAC
-  # cannot grant that without their content; the operator neither keeps nor logs it, and cannot list Secrets. Where
-  # rbac.secrets names them, it reads these alone (the Roles below).
+  # Check that a repository's Secrets exist and have the required keys. The operator cannot list Secrets. If
+  # rbac.secrets is set, the Roles below replace this rule.
   {{- if not .Values.rbac.secrets }}
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get]
   {{- end }}
   {{- if .Values.features.credentialProjection.enabled }}
-  # Copies of a ClusterRepository's Secrets where a mover needs them, each made for one Job and removed with it. Their names
-  # are not known beforehand. That it writes no other Secret is said in templates/policies/secrets.yaml.
+  # Copy a ClusterRepository's Secrets for each Job. policies/secrets.yaml prevents writing any other Secret.
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, patch, delete]
   {{- end }}
-  # Whether the ConfigMap with the authorities that a bucket's server is checked by exists and carries its key.
+  # Check that an S3 backend's CA bundle exists.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get]
-  # Whether a source or a repository's volume exists; the claims that ask a Restore to fill them; the claim that a
-  # Restore is to make. None is ever changed or deleted.
+  # Check source and repository PVCs, find PVCs to populate, and create restore targets.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, create]
-  # A filled volume becomes that of the claim that asked for it. Which volumes, and that nothing else of them changes,
-  # is said in templates/policies/volumes.yaml.
+  # Rebind a populated volume to its target PVC. Restricted by policies/volumes.yaml.
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, patch]
-  # Whether a claim's class waits for a pod.
+  # Read volumeBindingMode.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [get]
-  # The movers' ServiceAccount, one per namespace, without rights.
+  # Create the movers' ServiceAccount in each namespace. It has no permissions.
   - apiGroups: [""]
     resources: [serviceaccounts]
     verbs: [get, create]
   - apiGroups: [events.k8s.io]
     resources: [events]
     verbs: [create, patch]
-  # Who sends a result: movers show a token made for this purpose alone.
+  # Authenticate movers that upload results.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
     verbs: [create]
-  # Whether the definition itself is being deleted: uninstalling is not a wish to delete backups.
+  # Detect that a CRD is being deleted, so that uninstalling never deletes backups.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     resourceNames:
@@ -102,49 +97,49 @@ rules:
       - snapshots.kopiur.home-operations.com
       - snapshotschedules.kopiur.home-operations.com
     verbs: [get]
-  # Whether another manager of this API group is alive, in whatever namespace: then nothing is decided beside it.
+  # Detect another operator for the same API group, in any namespace.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     resourceNames: [holdfast-leader, kopiur-leader]
     verbs: [list]
   {{- if or .Values.quota.accounting .Values.quota.enforcement }}
-  # Backup storage quota. Its own records.
+  # Backup quota: maintain the accounting records.
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts]
     verbs: [get, list, watch, create, delete]
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts/status]
     verbs: [patch]
-  # The stores that are listed. What they sign in with is read by name, see secrets above.
+  # List buckets. Credentials are read through the Secret rule above.
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [backupstores]
     verbs: [get, list, watch]
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [backupstores/status]
     verbs: [patch]
-  # What is counted; nothing of it is written.
+  # Count backups.
   - apiGroups: [backups.cozystack.io]
     resources: [backups, backupjobs, backupclasses]
     verbs: [get, list, watch]
-  # What strategies declare in an annotation; nothing else of them is read.
+  # Read the capabilities annotation of strategies.
   - apiGroups: [strategy.backups.cozystack.io]
     resources: [altinities, cnpgs, etcds, foundationdbs, jobs, mariadbs, mongodbs, veleroes]
     verbs: [get, list, watch]
   {{- range .Values.quota.strategies }}
   - {{ dict "apiGroups" (list .apiGroup) "resources" .resources "verbs" (list "get" "list" "watch") | toJson }}
   {{- end }}
-  # What drivers say of runs and deletions.
+  # Follow the drivers' backups and deletions.
   - apiGroups: [velero.io]
     resources: [backups, deletebackuprequests]
     verbs: [get, list, watch]
   - apiGroups: [postgresql.cnpg.io]
     resources: [backups]
     verbs: [get, list, watch]
-  # Which of these kinds are installed.
+  # Discover which of these kinds are installed.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     verbs: [get, list, watch]
-  # Where the figures stand: status.used and one annotation, both through the status. Never a limit.
+  # Publish usage through the status subresource. The operator cannot change limits.
   - apiGroups: [""]
     resources: [resourcequotas]
     verbs: [get, list, watch]
@@ -153,12 +148,12 @@ rules:
     verbs: [patch]
   {{- end }}
   {{- if .Values.quota.enforcement }}
-  # The gate's certificate authority, in this one configuration.
+  # Keep the quota webhook's caBundle current.
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingwebhookconfigurations]
     resourceNames: [holdfast-quota]
     verbs: [get, patch]
-  # A Plan is told of a run that was refused, and touched when room appears.
+  # Emit events on Plans whose backup was rejected, and annotate them when quota becomes available.
   - apiGroups: [backups.cozystack.io]
     resources: [plans]
     verbs: [get]
@@ -184,7 +179,7 @@ subjects:
     name: holdfast-operator
     namespace: {{ .Release.Namespace }}
 ---
-# What the operator may do in its own namespace.
+# Permissions of the operator in its own namespace.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -193,11 +188,11 @@ metadata:
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 rules:
-  # Leadership, and the lock of each lane.
+  # Leader election, and one deletion lock per repository.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, list, create, update, patch, delete]
-  # Its own certificate. Creating cannot be limited to a name.
+  # The serving certificate. RBAC cannot restrict create by name.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: [holdfast-tls]
@@ -205,14 +200,14 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
-  # The address of the leader, behind the Service without selector. Deleting: an address family cannot be changed.
+  # Point the selectorless Service at the leader. Delete is needed because addressType is immutable.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     verbs: [get, create, patch, delete]
   - apiGroups: [""]
     resources: [services]
     verbs: [get]
-  # The memory of what was deleted, kept for a day.
+  # Record deleted and retained snapshots.
   - apiGroups: [""]
     resources: [configmaps]
     verbs: [get, list, create, patch, delete]
@@ -234,7 +229,7 @@ subjects:
     namespace: {{ .Release.Namespace }}
 {{- range .Values.rbac.secrets }}
 ---
-# The Secrets that the operator may read here, by name.
+# Read access to the Secrets named in rbac.secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:

@@ -1,6 +1,5 @@
-# For people. Who may delete Snapshots is not by that alone one who may confirm a mass deletion: bind this role to
-# those who may release a held wave, or let retention prune many at once. The verb acknowledge is what templates/policies ask for; the write itself needs
-# patch.
+# Bind this role to users who may approve mass deletions and mass prunes. The admission policies check the verb
+# acknowledge; the write itself needs patch.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -12,7 +11,7 @@ rules:
     resources: [repositories, clusterrepositories, snapshotpolicies]
     verbs: [acknowledge, get, patch]
 ---
-# Part of the built-in roles view, edit and admin; ClusterRepositories only where those are bound in the whole cluster.
+# Aggregated into view, edit and admin. Reading ClusterRepositories needs a ClusterRoleBinding.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -27,8 +26,7 @@ rules:
     resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules, snapshots, restores, maintenances]
     verbs: [get, list, watch]
 ---
-# Part of the built-in roles edit and admin. Repositories are left out: they carry the threshold and the
-# acknowledgement, which belong to those who bind holdfast-approver or administer the cluster.
+# Aggregated into edit and admin. Repositories are excluded because they configure deletion protection.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

@@ -6,8 +6,8 @@ metadata:
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 ---
-# What mover Jobs run as in this namespace (those of a ClusterRepository). It has no rights; in other namespaces the
-# operator creates one of the same name.
+# Used by mover Jobs in this namespace. It has no permissions. The operator creates it in other namespaces as
+# needed.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,5 +1,5 @@
-# Where movers send long results. It has no selector: its EndpointSlice is owned by the leader, so that every
-# request reaches the one replica that may answer.
+# Receives mover results and admission requests. It has no selector: the leader manages the EndpointSlice, so that
+# requests reach only the leader.
 apiVersion: v1
 kind: Service
 metadata:

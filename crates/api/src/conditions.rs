@@ -1,77 +1,77 @@
-//! Conditions: their types, their reasons, and how a status keeps them.
+//! Status condition types, and helpers that update a list of conditions.
 //!
-//! **Promises.** `lastTransitionTime` changes only when the status changes; setting a condition to what it is
-//! already reports no change, so that nothing is written and no event is sent twice.
+//! `lastTransitionTime` changes only with the condition's status. Setting an identical condition reports no
+//! change, so callers can skip the write and the event.
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
-/// kstatus: the object does what its spec asks for.
+/// kstatus: the object has reached its desired state.
 pub const READY: &str = "Ready";
-/// kstatus: work is under way.
+/// kstatus: reconciliation is in progress.
 pub const RECONCILING: &str = "Reconciling";
-/// kstatus: nothing will change without a person.
+/// kstatus: progress requires user action.
 pub const STALLED: &str = "Stalled";
-/// Repository: connect or create came out.
+/// Repository: connected or created successfully.
 pub const BOOTSTRAPPED: &str = "Bootstrapped";
-/// Repository: a wave is held.
+/// Repository: a mass deletion is held until a user acknowledges it.
 pub const MASS_DELETION_HELD: &str = "MassDeletionHeld";
-/// Repository: snapshots that were confirmed deleted are in it again.
+/// Repository: snapshots that were confirmed deleted have reappeared.
 pub const DELETED_SNAPSHOTS_REAPPEARED: &str = "DeletedSnapshotsReappeared";
 /// Repository: its delete Jobs cannot start or connect.
 pub const DELETION_JOBS_FAILING: &str = "DeletionJobsFailing";
 /// Repository: other objects point to the same physical repository.
 pub const SHARED_REPOSITORY: &str = "SharedRepository";
-/// SnapshotPolicy: retention would prune as many as the threshold and waits for a person.
+/// SnapshotPolicy: retention would prune at least the deletion threshold and awaits approval.
 pub const MASS_PRUNE_HELD: &str = "MassPruneHeld";
-/// SnapshotPolicy: the specs ask for another identity than its snapshots bear, and a person has not allowed the change.
+/// SnapshotPolicy: a change of username, hostname or path awaits approval.
 pub const IDENTITY_CHANGE_HELD: &str = "IdentityChangeHeld";
-/// Repository: of what was let go while its data stayed something is not remembered, so nothing is adopted.
+/// Repository: adoption is paused because the journal of retained snapshots is incomplete.
 pub const KEPT_MEMORY_INCOMPLETE: &str = "KeptMemoryIncomplete";
-/// SnapshotPolicy: another policy claims the same identity, so neither adopts.
+/// SnapshotPolicy: another policy has the same identity, so neither adopts snapshots.
 pub const ADOPTION_CONTESTED: &str = "AdoptionContested";
-/// SnapshotPolicy: there is something to adopt, and something is not known that would have to be.
+/// SnapshotPolicy: adoption is paused because information needed to adopt safely is missing.
 pub const ADOPTION_HELD: &str = "AdoptionHeld";
-/// Snapshot: held by the breaker (and by nothing else).
+/// Snapshot: the mass-deletion breaker holds the deletion.
 pub const DELETION_HELD: &str = "DeletionHeld";
-/// Snapshot: its deletion waits, and what will end the wait.
+/// Snapshot: the deletion waits for a reason other than the breaker.
 pub const DELETION_BLOCKED: &str = "DeletionBlocked";
-/// Snapshot: its snapshot is not in the repository although nobody deleted it; it no longer counts.
+/// Snapshot: the data is missing from the repository, although Holdfast did not delete it.
 pub const VANISHED: &str = "Vanished";
-/// Snapshot: False where its mover could not read everything and the policy let it go on without that.
+/// Snapshot: False if unreadable files were skipped, as `errorHandling` allows.
 pub const SECURITY_CONTEXT_COMPATIBLE: &str = "SecurityContextCompatible";
-/// Snapshot: its record in the repository says that it is to be kept; Unknown while a Job is at it.
+/// Snapshot: pinned in the repository. Unknown while a pin Job runs.
 pub const PINNED: &str = "Pinned";
-/// Snapshot: restored without its status by another tool; not run until it has one.
+/// Snapshot: restored by another tool without its status, so the backup is not run.
 pub const STATUS_LOST: &str = "StatusLost";
-/// Snapshot: Secret and ServiceAccount are there.
+/// Snapshot: the mover's Secret and ServiceAccount exist.
 pub const CREDENTIALS_AVAILABLE: &str = "CredentialsAvailable";
-/// Snapshot: the source claim exists.
+/// Snapshot: the source PVC exists.
 pub const SOURCE_PVC_AVAILABLE: &str = "SourcePvcAvailable";
-/// On Snapshot and Restore: the namespace agreed to the mover that was asked for.
+/// Snapshot and Restore: the namespace allows the requested privileged mover.
 pub const MOVER_PERMITTED: &str = "MoverPermitted";
-/// Restore: what its source and target name is there.
+/// Restore: the referenced source and target exist.
 pub const RESTORE_REFERENT_AVAILABLE: &str = "RestoreReferentAvailable";
 
-/// SnapshotSchedule: the repositories of its policies disagree about what it leaves to them.
+/// SnapshotSchedule: the repositories of its policies have conflicting `scheduleDefaults`.
 pub const TIMEZONE_DEFAULT_AMBIGUOUS: &str = "TimezoneDefaultAmbiguous";
-/// SnapshotSchedule: it selects more policies than one schedule runs.
+/// SnapshotSchedule: the selector matches too many policies.
 pub const FANOUT_CAPPED: &str = "FanoutCapped";
-/// Maintenance: the repository says that we maintain it.
+/// Maintenance: the repository records this Maintenance as its maintenance owner.
 pub const LEASE_OWNED: &str = "LeaseOwned";
-/// Repository: a probe reached it.
+/// Repository: the last health probe succeeded.
 pub const BACKEND_REACHABLE: &str = "BackendReachable";
-/// Repository: its own policies expire snapshots of ours.
+/// Repository: kopia's own retention policies would expire this cluster's snapshots.
 pub const OWN_RETENTION: &str = "OwnRetention";
-/// Repository: it did not take what `spec.parameters` asks for.
+/// Repository: `spec.parameters` could not be applied.
 pub const PARAMETERS_REFUSED: &str = "ParametersRefused";
-/// Repository: a Maintenance is of it.
+/// Repository: a Maintenance refers to the repository.
 pub const MAINTENANCE_CONFIGURED: &str = "MaintenanceConfigured";
 
-/// Longest condition message the API server takes, in bytes.
+/// Maximum length of a condition message, in bytes.
 pub const MESSAGE_LIMIT: usize = 32_768;
 
-/// Status of one condition, or `None` when it is absent.
+/// Finds a condition by type.
 #[must_use]
 pub fn get<'a>(conditions: &'a [Condition], kind: &str) -> Option<&'a Condition> {
     conditions.iter().find(|c| c.type_ == kind)
@@ -102,7 +102,7 @@ pub fn set(
         message.truncate(end);
     }
     let status = if status { "True" } else { "False" };
-    // The API keeps whole seconds; a finer value would differ from what is read back.
+    // The API server stores whole seconds; finer precision would not round-trip.
     let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
     match conditions.iter_mut().find(|c| c.type_ == kind) {
         Some(c) => {
@@ -133,7 +133,7 @@ pub fn set(
     }
 }
 
-/// Makes a condition that was just set say `Unknown`.
+/// Like [`set`], with status `Unknown`.
 pub fn set_unknown(
     conditions: &mut Vec<Condition>,
     kind: &str,
@@ -168,7 +168,7 @@ pub struct Kstatus {
 }
 
 impl Kstatus {
-    /// Sets all three, with one reason and one sentence.
+    /// Sets all three conditions with the same reason and message.
     pub fn set(
         self,
         conditions: &mut Vec<Condition>,
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_transition_time_moves_only_with_the_status() {
+    fn transition_time_changes_only_with_status() {
         let t0 = Timestamp::from_second(100).expect("time");
         let t1 = Timestamp::from_second(200).expect("time");
         let mut list = Vec::new();

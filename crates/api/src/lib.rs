@@ -1,12 +1,11 @@
-//! The kinds of Holdfast, one file each, with their names, conditions, definitions and validators.
+//! Holdfast's Kubernetes API: custom resource types, CRDs, well-known names, conditions and validation.
 //!
-//! **Promises.** Every field of the compatible interface is in a schema; what this release does not support is
-//! refused by a rule that names the field, in the API server and again in the reconcilers
-//! ([`unsupported`], [`validate`]). A value written by a newer version decodes to a variant named `Unknown`,
-//! which means *hold, touch nothing*. Kinds of other projects ([`backups`], [`strategies`]) are read with the fields
-//! that decisions need; whatever else they carry is left alone.
+//! The backup resources are compatible with the Kopiur operator. Fields that Holdfast does not implement stay
+//! in the schema and are rejected by name ([`unsupported`], [`validate`]). Enum values from a newer release
+//! deserialize to `Unknown`, which never permits deleting data. Doc comments on resource types become the CRD
+//! descriptions.
 //!
-//! **Assumes.** No client and no clock: this crate only describes.
+//! This crate performs no I/O.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod backups;
@@ -16,19 +15,19 @@ pub mod crd;
 pub mod format;
 pub mod ledger;
 pub mod maintenance;
+pub mod manifest;
 pub mod mover;
 pub mod names;
 pub mod policy;
-pub mod reading;
 pub mod repository;
 pub mod restore;
 pub mod schedule;
 pub mod shared;
 pub mod snapshot;
+pub mod source_options;
 pub mod strategies;
 pub mod unsupported;
 pub mod validate;
-pub mod written;
 
 pub use backups::{Backup, BackupClass, BackupJob, Plan, RestoreJob};
 pub use ledger::{Artifact, BackupStore};

@@ -1,7 +1,7 @@
-//! Maintenance: when a repository is maintained, and for whom.
+//! The Maintenance resource, which schedules compaction and garbage collection of a repository.
 
 use crate::mover::MoverSpec;
-use crate::shared::{NotYet, RepositoryRef};
+use crate::shared::{RepositoryRef, UnsupportedValue};
 use crate::snapshot::FailurePolicy;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -9,12 +9,12 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// When quick maintenance runs, where `spec.schedule.quick` is absent.
+/// Default for `spec.schedule.quick`.
 pub const QUICK_CRON: &str = "H */6 * * *";
-/// When full maintenance runs, where `spec.schedule.full` is absent.
+/// Default for `spec.schedule.full`.
 pub const FULL_CRON: &str = "H H * * 0";
 
-/// Maintains a repository: frees what no snapshot needs.
+/// Maintenance periodically compacts a repository and frees the storage that no snapshot references.
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -34,201 +34,197 @@ pub const FULL_CRON: &str = "H H * * 0";
 )]
 #[serde(rename_all = "camelCase")]
 pub struct MaintenanceSpec {
-    /// The repository. It never changes.
+    /// Repository to maintain. Immutable.
     pub repository: RepositoryRef,
-    /// When. Absent: quick every six hours, full once a week, at times that differ from object to object.
+    /// Maintenance schedule. Defaults to a quick run every six hours and a full run weekly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<MaintenanceSchedule>,
-    /// For whom, with engine Kopia: its repositories record who maintains them.
+    /// Maintenance owner to record in the repository. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<Ownership>,
-    /// How a failing run is treated.
+    /// Retry limit and deadline of the Job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
-    /// How its movers are, beside what the repository says of all of its movers.
+    /// Pod settings for maintenance Jobs. Each field overrides the repository's `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub credential_projection: Option<NotYet>,
+    pub credential_projection: Option<UnsupportedValue>,
 }
 
-/// What a repository says of its maintenance: the operator makes a Maintenance of it, unless another one names the
-/// repository.
+/// Settings of the Maintenance that the operator creates for a repository that has none.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryMaintenance {
-    /// Whether the operator makes one. false takes away what it made.
-    #[serde(default = "yes")]
+    /// Create a Maintenance unless one exists. If false, the operator deletes the one it created.
+    #[serde(default = "crate::shared::default_true")]
     pub enabled: bool,
-    /// When. Absent: quick every six hours, full once a week, at times that differ from repository to repository.
+    /// Maintenance schedule. Defaults to a quick run every six hours and a full run weekly.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<MaintenanceSchedule>,
-    /// How a failing run is treated.
+    /// Retry limit and deadline of the Job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
-    /// What is done where the repository says that another maintains it. Absent: Never. For engine Kopia.
+    /// Action if the repository has another maintenance owner. Kopia only. Defaults to Never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takeover_policy: Option<TakeoverPolicy>,
-    /// Where the Maintenance is made: where the movers of the repository run, which is the default too.
+    /// Namespace of the Maintenance. Must be where the repository's Jobs run, which is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mover: Option<NotYet>,
-}
-
-fn yes() -> bool {
-    true
+    pub mover: Option<UnsupportedValue>,
 }
 
 /// When a repository is maintained.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MaintenanceSchedule {
-    /// What is cheap. Absent: `H */6 * * *`.
+    /// Schedule of quick maintenance. Defaults to `H */6 * * *`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quick: Option<CronSpec>,
-    /// Everything. Absent: `H H * * 0`.
+    /// Schedule of full maintenance. Defaults to `H H * * 0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full: Option<CronSpec>,
-    /// IANA time zone of both. Default UTC.
+    /// IANA time zone of both schedules. Defaults to UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub timezone: Option<String>,
 }
 
-/// Moments at which something runs.
+/// A cron schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CronSpec {
-    /// Five fields; `H` stands for a value derived from the object's UID.
+    /// Five-field cron expression. `H` is a stable value derived from the object's UID.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
-    /// A delay of at most this, fixed per slot (`90s`, `5m`, `2h`; at most 24h).
+    /// Maximum delay added to each run, such as `5m`. At most 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub timezone: Option<NotYet>,
+    pub timezone: Option<UnsupportedValue>,
 }
 
-/// For whom a repository is maintained.
+/// Maintenance ownership of a kopia repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Ownership {
-    /// The name to record in the repository. Absent: one with the UID of the cluster, so that of two clusters over one
-    /// repository only the first maintains it.
+    /// Owner name. The default includes the cluster's UID, so only one cluster maintains a shared repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
     pub owner: Option<String>,
-    /// What is done where another name is recorded.
+    /// Action if another owner is recorded. Never skips maintenance, PromptCondition also asks for a decision
+    /// in a condition, and Force takes over.
     #[serde(default)]
     pub takeover_policy: TakeoverPolicy,
 }
 
-/// What is done where another maintains the repository.
+/// Action if the repository has another maintenance owner. Never (default) skips maintenance, PromptCondition
+/// also asks for a decision in a condition, and Force takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum TakeoverPolicy {
-    /// It is left to them.
+    /// Skip maintenance.
     #[default]
     Never,
-    /// It is left to them, and a person is asked.
+    /// Skip maintenance and ask the user to decide.
     PromptCondition,
-    /// It is taken over.
+    /// Take over ownership.
     Force,
-    /// Written by a newer version: leave it to them.
+    /// A value from a newer release. Never takes over.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// State of a Maintenance.
+/// Observed state of a Maintenance.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MaintenanceStatus {
-    /// Who maintains the repository, as it says itself; absent where its format has no record of that.
+    /// Maintenance owner recorded in the repository. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ownership: Option<OwnershipStatus>,
-    /// Quick runs.
+    /// Status of quick maintenance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quick: Option<RunStatus>,
-    /// Full runs.
+    /// Status of full maintenance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub full: Option<RunStatus>,
-    /// The run that a person asked for last.
+    /// Last run requested with the `run-requested` annotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manual_run: Option<ManualRun>,
-    /// Bytes that the repository took in storage after the last run.
+    /// Size of the repository after the last run, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stored_bytes: Option<i64>,
     /// UID of the Job whose result was recorded last, so that none is counted twice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded_job: Option<String>,
-    /// Generation that this status describes.
+    /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// kstatus conditions and ours.
+    /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
 
-/// Who maintains a repository.
+/// Maintenance owner of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OwnershipStatus {
-    /// The name in the repository.
+    /// Owner name recorded in the repository.
     pub owner: String,
-    /// Since when it is ours; absent while it is another's.
+    /// Time this Maintenance became the owner. Unset if it is not the owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub claimed_at: Option<Timestamp>,
 }
 
-/// Runs of one effort.
+/// Status of quick or full maintenance.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RunStatus {
-    /// When the last run that was made ended.
+    /// Time the last run finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_run_at: Option<Timestamp>,
-    /// The slot that is due next, or is due and waits.
+    /// Scheduled time of the next run. In the past while the run waits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_scheduled_at: Option<Timestamp>,
-    /// The last slot that is done with.
+    /// Last scheduled time that was handled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_handled_at: Option<Timestamp>,
-    /// Failed runs in a row.
+    /// Consecutive failed runs.
     #[serde(default)]
     pub consecutive_failures: u32,
-    /// Why the last run failed; absent: it did not.
+    /// Error of the last run, if it failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
-    /// A failed run is not tried again before.
+    /// Earliest time of the next retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
     /// Bytes of storage that the last run freed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_content_reclaimed_bytes: Option<i64>,
-    /// Bytes that the last run found without need, and that a later one frees when the engine's safety period is over.
+    /// Unreferenced bytes that a later run will free after the engine's safety period.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_content_marked_bytes: Option<i64>,
-    /// Cron, jitter and time zone that the next slot was computed with.
+    /// Cron expression, jitter and time zone used to compute `nextScheduledAt`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduled_with: Option<String>,
 }
 
-/// A run that a person asked for.
+/// A run requested by a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ManualRun {
-    /// The annotation's value, to the letter.
+    /// Exact value of the `run-requested` annotation.
     pub requested_at: String,
     /// `quick` or `full`.
     pub mode: String,
-    /// Whether it was made; otherwise the message says why not.
+    /// Whether the run succeeded.
     pub succeeded: bool,
-    /// How it ended.
+    /// Human-readable result.
     pub message: String,
 }

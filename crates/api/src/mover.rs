@@ -1,118 +1,117 @@
-//! How the pods of movers are: what a repository says for all of its movers, and a policy for its own.
+//! Pod settings for movers, the Jobs that access a repository to back up, restore, delete or maintain.
 //!
-//! **Promises.** Fields are merged one by one ([`MoverDefaults::over`]); lists and maps are one field each. Whatever a
-//! repository says, its movers are never root. Those of a policy's backups or of a restore are when it asks for that
-//! ([`MoverSpec::asks_for_privileges`]) and the namespace agreed; never is one privileged as the container runtime
-//! understands the word, and its file system stays read-only.
+//! A resource's `spec.mover` overrides the repository's `moverDefaults` field by field; lists and maps are
+//! replaced whole. Only backups and restores can run as root, and only if the namespace allows it. A mover
+//! container is never `privileged` and always has a read-only root filesystem.
 
-use crate::shared::NotYet;
+use crate::shared::UnsupportedValue;
 use k8s_openapi::api::core::v1::{Affinity, Toleration};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// What every mover of a repository inherits.
+/// Default pod settings for the Jobs that access a repository.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverDefaults {
-    /// Of the container.
+    /// Security context of the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub security_context: Option<MoverSecurity>,
-    /// Of the pod.
+    /// Security context of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod_security_context: Option<MoverPodSecurity>,
-    /// What the container is given.
+    /// Compute resources of the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<MoverResources>,
-    /// Labels of the nodes that movers run on.
+    /// Node selector of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_selector: Option<BTreeMap<String, String>>,
-    /// Taints of nodes that movers run on all the same.
+    /// Tolerations of the pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub tolerations: Option<Vec<Toleration>>,
-    /// What a mover keeps of the repository while it runs. For engine Kopia; Restic's keep nothing.
+    /// Local cache of repository data. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<MoverCache>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scratch: Option<NotYet>,
-    /// Which nodes and which pods' company movers prefer or need, as in a pod.
+    pub scratch: Option<UnsupportedValue>,
+    /// Affinity of the pod, as in a PodSpec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<MoverAffinity>,
-    /// Whether the mover of a backup goes to the node on which its claim is in use.
+    /// Schedules backup pods on the node where the source PVC is in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_colocation: Option<SourceColocation>,
-    /// How long the Job of a backup or a restore stays after its end, for its log; never less than until its result was
-    /// recorded. Default 3600. What works for the repository itself goes with its result.
+    /// Seconds to keep a finished backup or restore Job. A Job is always kept until its result is recorded.
+    /// Defaults to 3600.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub ttl_seconds_after_finished: Option<i32>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<NotYet>,
-    /// Further labels of the pods.
+    pub throttle: Option<UnsupportedValue>,
+    /// Additional pod labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub pod_labels: Option<BTreeMap<String, String>>,
-    /// Further annotations of the pods.
+    /// Additional pod annotations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub pod_annotations: Option<BTreeMap<String, String>>,
 }
 
-/// Whether the mover of a backup goes to the node on which its claim is in use.
+/// Placement of backup pods relative to the source PVC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SourceColocation {
-    /// Auto, the default: it does, where the claim is ReadWriteOnce. Disabled: the scheduler alone places it.
+    /// Auto (default) colocates for ReadWriteOnce PVCs. Disabled leaves placement to the scheduler.
     #[serde(default)]
     pub mode: ColocationMode,
 }
 
-/// When the mover of a backup goes to the node of its claim.
+/// Whether a backup pod runs on the node where its PVC is in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum ColocationMode {
-    /// Where one node at a time can have the volume, and a pod uses it.
+    /// Colocate if the volume attaches to one node at a time and a pod is using it.
     #[default]
     Auto,
-    /// Never.
+    /// Leave placement to the scheduler.
     Disabled,
-    /// Required, which this release has not, or written by a newer version.
+    /// The unsupported `Required`, or a value from a newer release.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// What a mover keeps of the repository while it runs, so that it asks for nothing twice.
+/// A mover's local cache of repository data.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverCache {
-    /// Most that it may take, such as 2Gi: a volume of its own is that large, and what is kept is made to fit.
+    /// Size of the cache volume, such as 2Gi. The cache limits are reduced to fit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub capacity: Option<String>,
-    /// MiB of files' contents. Default 128.
+    /// Size of the content cache in MiB. Defaults to 128.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_048_576))]
     pub content_cache_size_mb: Option<u32>,
-    /// MiB of folders and indexes. Default 512.
+    /// Size of the metadata cache in MiB. Defaults to 512.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 1_048_576))]
     pub metadata_cache_size_mb: Option<u32>,
-    /// Whether it goes with its pod. Default Ephemeral.
+    /// Lifetime of the cache. Defaults to Ephemeral.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<CacheMode>,
-    /// Class of the volume it is on, which is made for the pod and goes with it. Absent: the node's own disk.
+    /// StorageClass of an ephemeral cache volume. Defaults to an emptyDir.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 }
 
-/// Whether a cache goes with its pod.
+/// Lifetime of the cache. Only Ephemeral (deleted with the pod) is supported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum CacheMode {
-    /// It does.
+    /// Deleted with the pod.
     Ephemeral,
     /// Not supported yet.
     Persistent,
@@ -122,8 +121,7 @@ pub enum CacheMode {
     Unknown,
 }
 
-/// A pod's affinity, as it is written. The definitions do not repeat its schema; what is no field of it is refused
-/// ([`MoverAffinity::unknown`]).
+/// A pod affinity, kept as raw JSON so that the CRDs need not embed its schema.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct MoverAffinity(pub serde_json::Value);
@@ -141,131 +139,130 @@ impl JsonSchema for MoverAffinity {
 }
 
 impl MoverAffinity {
-    /// Why it is none: the field that a pod's affinity does not have, or what cannot be read.
+    /// Describes the first type error or unknown field, if any.
     #[must_use]
-    pub fn unknown(&self) -> Option<String> {
+    pub fn validation_error(&self) -> Option<String> {
         match serde_json::from_value::<Affinity>(self.0.clone()) {
             Err(error) => Some(error.to_string()),
             Ok(read) => {
-                let again = serde_json::to_value(read).unwrap_or_default();
-                let path = crate::written::lost(&self.0, &again, "")?;
-                Some(format!("it has no field {}", path.trim_start_matches('.')))
+                let round_trip = serde_json::to_value(read).unwrap_or_default();
+                let path = crate::manifest::first_lost_path(&self.0, &round_trip, "")?;
+                Some(format!("unknown field {}", path.trim_start_matches('.')))
             }
         }
     }
 }
 
-/// What the movers of a policy or of a restore are beside what their repository says.
+/// Mover pod settings that override the repository's defaults.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverSpec {
-    /// The same fields; one that is set here counts.
+    /// Overrides of the repository's `moverDefaults`.
     #[serde(flatten)]
     pub own: MoverDefaults,
-    /// Root, with the capabilities to read (backups) or to set (restores) whatever the volume holds. The namespace has to
-    /// agree by its annotation kopiur.home-operations.com/privileged-movers: "true". Default: whether runAsUser is 0.
+    /// Run as root with the capabilities to read or restore any file. The namespace must have the annotation
+    /// kopiur.home-operations.com/privileged-movers: "true". Defaults to true if runAsUser is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub privileged_mode: Option<bool>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub inherit_security_context_from: Option<NotYet>,
+    pub inherit_security_context_from: Option<UnsupportedValue>,
 }
 
 /// Security context of a mover's container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverSecurity {
-    /// User that reads the source and writes the repository. Default 65532; 0 only in spec.mover, where it asks for
-    /// privilegedMode.
+    /// UID of the process. Defaults to 65532. 0 is allowed only in spec.mover and implies privilegedMode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_as_user: Option<i64>,
-    /// Its group. Default 65532; 0 only in spec.mover with privilegedMode.
+    /// GID of the process. Defaults to 65532. 0 requires spec.mover.privilegedMode.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run_as_group: Option<i64>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub allow_privilege_escalation: Option<NotYet>,
+    pub allow_privilege_escalation: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub app_armor_profile: Option<NotYet>,
+    pub app_armor_profile: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub capabilities: Option<NotYet>,
+    pub capabilities: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub privileged: Option<NotYet>,
+    pub privileged: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proc_mount: Option<NotYet>,
+    pub proc_mount: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub read_only_root_filesystem: Option<NotYet>,
+    pub read_only_root_filesystem: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_non_root: Option<NotYet>,
+    pub run_as_non_root: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub se_linux_options: Option<NotYet>,
+    pub se_linux_options: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seccomp_profile: Option<NotYet>,
+    pub seccomp_profile: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub windows_options: Option<NotYet>,
+    pub windows_options: Option<UnsupportedValue>,
 }
 
 /// Security context of a mover's pod.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverPodSecurity {
-    /// Group that the volumes are made to belong to. Default 65532; never 0.
+    /// Group that owns the mounted volumes. Defaults to 65532. Must not be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fs_group: Option<i64>,
-    /// When they are. Default OnRootMismatch.
+    /// When volume ownership is changed. Defaults to OnRootMismatch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fs_group_change_policy: Option<FsGroupChange>,
-    /// Further groups of the user; none is 0.
+    /// Additional groups of the process. Must not include 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub supplemental_groups: Option<Vec<i64>>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub app_armor_profile: Option<NotYet>,
+    pub app_armor_profile: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_group: Option<NotYet>,
+    pub run_as_group: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_non_root: Option<NotYet>,
+    pub run_as_non_root: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_user: Option<NotYet>,
+    pub run_as_user: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub se_linux_change_policy: Option<NotYet>,
+    pub se_linux_change_policy: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub se_linux_options: Option<NotYet>,
+    pub se_linux_options: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seccomp_profile: Option<NotYet>,
+    pub seccomp_profile: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub supplemental_groups_policy: Option<NotYet>,
+    pub supplemental_groups_policy: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sysctls: Option<NotYet>,
+    pub sysctls: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub windows_options: Option<NotYet>,
+    pub windows_options: Option<UnsupportedValue>,
 }
 
-/// When volumes are made to belong to `fsGroup`.
+/// When volume ownership is changed to `fsGroup`. Defaults to OnRootMismatch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum FsGroupChange {
-    /// Where the volume's root does not belong to it.
+    /// Only if the volume's root directory does not match.
     OnRootMismatch,
-    /// Each time.
+    /// On every mount.
     Always,
     /// Written by a newer version.
     #[serde(other)]
@@ -273,57 +270,43 @@ pub enum FsGroupChange {
     Unknown,
 }
 
-/// What a mover's container is given.
+/// Compute resources of a mover container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverResources {
-    /// At most.
+    /// Maximum compute resources allowed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<BTreeMap<String, IntOrString>>,
-    /// At least.
+    /// Minimum compute resources required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requests: Option<BTreeMap<String, IntOrString>>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub claims: Option<NotYet>,
-}
-
-/// Whether a label or an annotation is the operator's, the Job controller's, or takes from a pod's hardening.
-#[must_use]
-pub fn is_ours(key: &str) -> bool {
-    let begins = [
-        "kopiur.home-operations.com/",
-        "batch.kubernetes.io/",
-        "container.apparmor.security.",
-        "container.seccomp.security.",
-        "seccomp.security.",
-    ];
-    begins.iter().any(|begin| key.starts_with(begin))
-        || [crate::names::MANAGED_BY_LABEL, "job-name", "controller-uid"].contains(&key)
+    pub claims: Option<UnsupportedValue>,
 }
 
 impl MoverDefaults {
-    /// These over those of the repository: each field that is set here counts.
+    /// Merges these settings over `defaults`, field by field.
     #[must_use]
     pub fn over(&self, defaults: &Self) -> Self {
         let mut merged = serde_json::to_value(defaults).unwrap_or_default();
         let own = serde_json::to_value(self).unwrap_or_default();
-        lay_over(&mut merged, &own);
+        merge(&mut merged, &own);
         serde_json::from_value(merged).unwrap_or_default()
     }
 }
 
 impl MoverSpec {
-    /// Whether it is to read or set whatever the volume holds, which the namespace has to agree to.
+    /// Whether the mover is to run as root, which the namespace must allow.
     #[must_use]
-    pub fn asks_for_privileges(&self) -> bool {
+    pub fn requests_privileges(&self) -> bool {
         let context = self.own.security_context.as_ref();
         let root = context.is_some_and(|context| context.run_as_user == Some(0));
         self.privileged_mode.unwrap_or(root)
     }
 
-    /// These over those of the repository. That root is asked for says nothing of whose the repository's files are: of
-    /// users only those above 0 count.
+    /// Merges these settings over `defaults`. `runAsUser: 0` is dropped, because it requests privileges and
+    /// must not change the owner of the repository's files.
     #[must_use]
     pub fn over(&self, defaults: &MoverDefaults) -> MoverDefaults {
         let mut own = self.own.clone();
@@ -334,17 +317,17 @@ impl MoverSpec {
     }
 }
 
-/// The objects of fields; everything in them is one value.
+/// Fields whose children are merged individually.
 const NESTED: [&str; 4] = ["securityContext", "podSecurityContext", "resources", "cache"];
 
-fn lay_over(under: &mut serde_json::Value, over: &serde_json::Value) {
+fn merge(base: &mut serde_json::Value, over: &serde_json::Value) {
     for (field, value) in over.as_object().into_iter().flatten() {
-        if NESTED.contains(&field.as_str()) && under[field].is_object() {
+        if NESTED.contains(&field.as_str()) && base[field].is_object() {
             for (inner, value) in value.as_object().into_iter().flatten() {
-                under[field][inner] = value.clone();
+                base[field][inner] = value.clone();
             }
         } else {
-            under[field] = value.clone();
+            base[field] = value.clone();
         }
     }
 }
@@ -360,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn each_field_is_the_recipes_where_it_says_one_and_the_repositorys_else() {
+    fn overrides_are_merged_field_by_field() {
         let defaults = json!({
             "securityContext": { "runAsUser": 1000, "runAsGroup": 1000 },
             "podSecurityContext": { "fsGroup": 1000, "supplementalGroups": [5, 6] },
@@ -393,44 +376,26 @@ mod tests {
                 "ttlSecondsAfterFinished": 60,
                 "podLabels": { "app": "shop" },
             }),
-            "lists and maps are one field each"
+            "lists and maps are replaced whole"
         );
     }
 
     #[test]
-    fn labels_and_annotations_that_mean_something_to_us_or_weaken_a_pod_are_known() {
-        for ours in [
-            "kopiur.home-operations.com/work",
-            "app.kubernetes.io/managed-by",
-            "batch.kubernetes.io/job-name",
-            "job-name",
-            "container.apparmor.security.beta.kubernetes.io/mover",
-            "container.seccomp.security.alpha.kubernetes.io/mover",
-            "seccomp.security.alpha.kubernetes.io/pod",
-        ] {
-            assert!(is_ours(ours), "{ours}");
-        }
-        for theirs in ["team", "sidecar.istio.io/inject", "app.kubernetes.io/part-of"] {
-            assert!(!is_ours(theirs), "{theirs}");
-        }
-    }
-
-    #[test]
-    fn an_affinity_that_a_pod_would_not_have_is_told_by_its_field() {
-        let unknown = |value: Value| MoverAffinity(value).unknown();
+    fn invalid_affinity_names_the_field() {
+        let unknown = |value: Value| MoverAffinity(value).validation_error();
         let term = json!({ "matchExpressions": [{ "key": "disk", "operator": "In", "values": ["fast"] }] });
         let needs =
             json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } });
         assert_eq!(unknown(json!({ "nodeAffinity": needs })), None);
-        let why = unknown(json!({ "nodeAfinity": needs })).expect("misspelt");
-        assert!(why.contains("nodeAfinity"), "{why}");
+        let error = unknown(json!({ "nodeAfinity": needs })).expect("misspelt");
+        assert!(error.contains("nodeAfinity"), "{error}");
         assert!(unknown(json!({ "nodeAffinity": [] })).is_some());
     }
 
     #[test]
-    fn root_is_asked_for_by_name_or_by_number_and_the_repositorys_user_stays() {
+    fn requesting_root_keeps_the_repository_user() {
         let read = |value: Value| serde_json::from_value::<MoverSpec>(value).expect("decodes");
-        for (spec, asks) in [
+        for (spec, privileged) in [
             (json!({}), false),
             (json!({ "securityContext": { "runAsUser": 1000 } }), false),
             (json!({ "securityContext": { "runAsUser": 0 } }), true),
@@ -441,7 +406,7 @@ mod tests {
             ),
             (json!({ "privilegedMode": false }), false),
         ] {
-            assert_eq!(read(spec.clone()).asks_for_privileges(), asks, "{spec}");
+            assert_eq!(read(spec.clone()).requests_privileges(), privileged, "{spec}");
         }
         let defaults: MoverDefaults =
             serde_json::from_value(json!({ "securityContext": { "runAsUser": 1000, "runAsGroup": 1000 } }))

@@ -1,15 +1,16 @@
-//! SnapshotPolicy: what is backed up, where to, and how long it is kept.
+//! The SnapshotPolicy resource, which defines the PVC to back up, the target repository and retention.
 
 use crate::mover::MoverSpec;
-use crate::reading::{Compression, ErrorHandling, Files};
-use crate::shared::{AdoptionMode, DeletionPolicy, LocalRef, NotYet, ProjectionUse, RepositoryRef};
+use crate::shared::{AdoptionMode, DeletionPolicy, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
+use crate::source_options::{Compression, ErrorHandling, Files};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A recipe for backups.
+/// SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the snapshots. A
+/// Snapshot or SnapshotSchedule starts the backups.
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -28,131 +29,129 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotPolicySpec {
-    /// Where the snapshots go.
+    /// Repository that stores the snapshots. Required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
-    /// What is backed up. Exactly one for now.
+    /// Volumes to back up. Exactly one source is supported.
     #[schemars(length(min = 1, max = 100))]
     pub sources: Vec<PolicySource>,
-    /// How the source is read. Direct: the live volume, mounted read-only.
+    /// How the source is read. Only Direct, which mounts the PVC read-only, is supported.
     #[serde(default)]
     pub copy_method: CopyMethod,
-    /// How many successful snapshots are kept. Absent: nothing is ever pruned.
+    /// Successful snapshots to keep. A snapshot is kept if any rule selects it or it is pinned. Periods are
+    /// in UTC. If unset, nothing is pruned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<Retention>,
-    /// What deleting a produced Snapshot object does to its data.
+    /// Default `deletionPolicy` of this policy's Snapshots. Delete removes the data with the object; Retain
+    /// and Orphan keep it.
     #[serde(default)]
     pub default_deletion_policy: DeletionPolicy,
-    /// What deleting the policy does.
+    /// Behaviour when this SnapshotPolicy is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<PolicyDeletion>,
-    /// No backups and no pruning.
+    /// Suspends backups and pruning.
     #[serde(default)]
     pub suspend: bool,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repositories: Option<NotYet>,
-    /// Under which identity the repository records its snapshots, where it is not what the repository's
-    /// `identityDefaults` say.
+    pub repositories: Option<UnsupportedValue>,
+    /// Username and hostname recorded with each snapshot. Overrides the repository's `identityDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<PolicyIdentity>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volume_snapshot_class_name: Option<NotYet>,
+    pub volume_snapshot_class_name: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub staging: Option<NotYet>,
+    pub staging: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group_by: Option<NotYet>,
-    /// Whether snapshots that belong to no object, and were taken of exactly what this policy backs up, become its
-    /// Snapshots. Absent: what the repository says (`spec.catalog.adoption`), else Adopt.
+    pub group_by: Option<UnsupportedValue>,
+    /// Whether to adopt discovered snapshots with this policy's identity. Defaults to the repository's
+    /// `spec.catalog.adoption`, then Adopt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<AdoptionMode>,
     /// How new data is compressed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compression: Option<Compression>,
-    /// Which files are left out.
+    /// Files to exclude from backups.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files: Option<Files>,
-    /// What a backup goes on without. Absent: whatever cannot be read fails it.
+    /// Read errors to tolerate. By default, any unreadable file fails the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_handling: Option<ErrorHandling>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub upload: Option<NotYet>,
+    pub upload: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verification: Option<NotYet>,
+    pub verification: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub preflight: Option<NotYet>,
+    pub preflight: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hooks: Option<NotYet>,
-    /// What its movers are beside what the repository's `moverDefaults` say; each field that is set here counts.
+    pub hooks: Option<UnsupportedValue>,
+    /// Pod settings for backup Jobs. Each field overrides the repository's `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
-    /// Whether the Secrets of its ClusterRepository are copied to this namespace while a mover needs them.
+    /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<ProjectionUse>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub extra_args: Option<NotYet>,
+    pub extra_args: Option<UnsupportedValue>,
 }
 
 /// The identity of a policy's snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyIdentity {
-    /// User name.
+    /// Username recorded with each snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub username: Option<String>,
-    /// Host name. In a ClusterRepository the namespace, or `<namespace>.<cluster>`.
+    /// Hostname recorded with each snapshot. With a ClusterRepository, must be `<namespace>` or
+    /// `<namespace>.<cluster>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub hostname: Option<String>,
 }
 
-/// One thing to back up. Exactly one of the first four.
+/// A volume to back up.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicySource {
-    /// A claim of the policy's namespace.
+    /// PVC in the policy's namespace. Required.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<LocalRef>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pvc_selector: Option<NotYet>,
+    pub pvc_selector: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub nfs: Option<NotYet>,
+    pub nfs: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stream: Option<NotYet>,
+    pub stream: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source_path_override: Option<NotYet>,
+    pub source_path_override: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source_path_strategy: Option<NotYet>,
+    pub source_path_strategy: Option<UnsupportedValue>,
     /// Mount read-only (only `true` is supported yet).
-    #[serde(default = "yes")]
+    #[serde(default = "crate::shared::default_true")]
     pub read_only: bool,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub acknowledge_live_mutation: Option<NotYet>,
-}
-
-fn yes() -> bool {
-    true
+    pub acknowledge_live_mutation: Option<UnsupportedValue>,
 }
 
 /// How a source is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum CopyMethod {
-    /// The live volume.
+    /// Mount the source PVC itself.
     #[default]
     Direct,
     /// Not supported yet.
@@ -165,32 +164,32 @@ pub enum CopyMethod {
     Unknown,
 }
 
-/// How many successful snapshots are kept: what any of the counts keeps. Hours, days, weeks, months and years are
-/// UTC, and only those in which a snapshot ended count. What is pinned is kept besides.
+/// Retention rules. A snapshot is kept if any rule selects it or it is pinned. Periods are in UTC, by end
+/// time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Retention {
-    /// The newest N are kept.
+    /// Keep the N most recent snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_latest: Option<u32>,
-    /// The newest of each of the newest N hours that have one is kept.
+    /// Keep the latest snapshot of each of the last N hours that have snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_hourly: Option<u32>,
-    /// The newest of each of the newest N days that have one is kept.
+    /// Keep the latest snapshot of each of the last N days that have snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_daily: Option<u32>,
-    /// The newest of each of the newest N ISO weeks that have one is kept.
+    /// Keep the latest snapshot of each of the last N ISO weeks that have snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_weekly: Option<u32>,
-    /// The newest of each of the newest N months that have one is kept.
+    /// Keep the latest snapshot of each of the last N months that have snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_monthly: Option<u32>,
-    /// The newest of each of the newest N years that have one is kept.
+    /// Keep the latest snapshot of each of the last N years that have snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub keep_annual: Option<u32>,
@@ -219,109 +218,110 @@ impl Retention {
     }
 }
 
-/// What deleting the policy does to the data of its Snapshots.
+/// Behaviour when a SnapshotPolicy is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyDeletion {
-    /// Retain: the Snapshots go and their data stays. Delete: their data goes too, and the breaker applies.
+    /// Retain (default) deletes the Snapshot objects but keeps their data. Delete also deletes the data,
+    /// subject to the repository's deletion protection.
     #[serde(default)]
     pub on_policy_delete: crate::shared::CascadePolicy,
 }
 
-/// State of a policy.
+/// Observed state of a policy.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotPolicyStatus {
-    /// What was resolved, and stays so when what it was resolved from is edited.
+    /// Snapshot identity in effect. Spec edits do not change it without approval once snapshots exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<PolicyResolved>,
-    /// What retention saw and did.
+    /// Status of retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<RetentionStatus>,
-    /// What adoption saw and did.
+    /// Status of adopting discovered snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<AdoptionStatus>,
-    /// End of the newest successful run.
+    /// Time the last successful backup finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_snapshot: Option<Timestamp>,
-    /// Generation that this status describes.
+    /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// kstatus conditions.
+    /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
 
-/// What was resolved of a policy.
+/// Snapshot identity in effect for a policy.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyResolved {
-    /// The identity that counts.
+    /// Username and hostname in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<ResolvedIdentity>,
-    /// Unique id of the repository in which it counts.
+    /// Unique ID of the repository that the identity applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
-    /// The path that is recorded with it.
+    /// Source path recorded with each snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_path: Option<String>,
-    /// The value of the annotation `allow-identity-change` that was used up: only another one allows another change.
+    /// Last consumed value of this policy's `allow-identity-change` annotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_identity_change: Option<String>,
-    /// The same of the annotation on the repository.
+    /// Last consumed value of the repository's `allow-identity-change` annotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_identity_change_of_repository: Option<String>,
 }
 
-/// Under which identity the repository records a policy's snapshots.
+/// Username and hostname recorded with a policy's snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedIdentity {
-    /// User name.
+    /// Username recorded with each snapshot.
     pub username: String,
-    /// Host name.
+    /// Hostname recorded with each snapshot.
     pub hostname: String,
 }
 
-/// What adoption saw and did.
+/// Status of adopting discovered snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AdoptionStatus {
-    /// Since when snapshots are being taken over: while it is there, retention prunes nothing of this policy.
+    /// Start time of the adoption in progress. Pruning is paused while set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub under_way: Option<Timestamp>,
-    /// Not all of what was last taken over could be made: whatever retention would prune then waits for a person.
+    /// Whether the last adoption was incomplete, in which case pruning requires approval.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
-    /// When something was last taken over.
+    /// Time a snapshot was last adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_adopted_at: Option<Timestamp>,
-    /// The identity and the repository for which a scan was asked for, or was not needed: it is asked for once.
+    /// Identity and repository for which the initial scan has been requested or was not needed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub looked_for: Option<String>,
-    /// Snapshots that the last scan left alone because retention would let them go at once, and their data would stay.
+    /// Snapshots not adopted because retention would immediately prune the object and keep the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skipped_by_retention: Option<i64>,
 }
 
-/// What retention saw and did.
+/// Status of retention.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RetentionStatus {
-    /// Successful Snapshots that count.
+    /// Number of successful Snapshots that retention considers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub active_snapshot_count: Option<i64>,
-    /// When something was pruned last.
+    /// Time of the last prune.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_prune_at: Option<Timestamp>,
-    /// Generation of the policy that retention was last carried out for to its end.
+    /// Generation for which retention last ran to completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_generation: Option<i64>,
-    /// How many that was.
+    /// Number of Snapshots deleted by the last prune.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_prune_deleted: Option<i64>,
-    /// Snapshots made by hand or by a tool that were pruned during the last day: one that is made again under such a
-    /// name is not run.
+    /// Manual Snapshots pruned in the last day. If one is recreated, for example by GitOps, it does not run
+    /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pruned_names: Vec<PrunedName>,
 }
@@ -330,8 +330,8 @@ pub struct RetentionStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PrunedName {
-    /// Its name.
+    /// Name of the Snapshot.
     pub name: String,
-    /// When.
+    /// Time the Snapshot was pruned.
     pub at: Timestamp,
 }

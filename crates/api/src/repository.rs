@@ -1,17 +1,18 @@
-//! Repository and ClusterRepository: where snapshots are kept, and how their deletion is protected.
+//! The Repository and ClusterRepository resources, which describe backup storage, its credentials and its
+//! protection against mass deletion.
 
 pub use crate::catalog::{Catalog, CatalogRetain, CatalogStatus, ScanDue, ScanProgress};
 use crate::format::{Ecc, Parameters};
 use crate::maintenance::RepositoryMaintenance;
 use crate::mover::MoverDefaults;
-use crate::shared::{LabelSelector, NamespaceDeletePolicy, NotYet, SecretKeyRef};
+use crate::shared::{LabelSelector, NamespaceDeletePolicy, SecretKeyRef, UnsupportedValue};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A backup repository of one namespace.
+/// Repository is an encrypted kopia or restic repository that stores the backups of one namespace.
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -31,66 +32,65 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct RepositorySpec {
-    /// Which engine speaks to the repository.
+    /// Repository format: Kopia (default) or Restic.
     #[serde(default)]
     pub engine: Engine,
-    /// Where the repository is. Exactly one.
+    /// Storage location. Set exactly one of `filesystem` and `s3`.
     pub backend: Backend,
-    /// How it is encrypted.
+    /// Encryption settings.
     pub encryption: Encryption,
-    /// Whether an absent repository may be created. Absent: connect only.
+    /// Settings for initializing a new repository. By default, the repository must already exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub create: Option<Create>,
-    /// What a namespace's teardown does to the data of its Snapshots.
+    /// Effect of deleting a namespace on its Snapshots' data. Orphan (default) keeps it. Delete deletes it,
+    /// subject to `deletionProtection`.
     #[serde(default)]
     pub on_namespace_delete: NamespaceDeletePolicy,
-    /// The breaker against mass deletion.
+    /// Holds mass deletions of snapshots until a user acknowledges them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_protection: Option<DeletionProtection>,
-    /// ReadWrite, or ReadOnly (not supported yet).
+    /// Access mode. Only ReadWrite is supported.
     #[serde(default)]
     pub mode: Mode,
-    /// Stops connecting and every deletion from this repository.
+    /// Suspends connections to the repository and all deletions from it.
     #[serde(default)]
     pub suspend: bool,
-    /// What every mover inherits, whatever it does.
+    /// Default pod settings for all Jobs (movers) that access the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover_defaults: Option<MoverDefaults>,
-    /// What schedules inherit where they say nothing themselves.
+    /// Defaults for SnapshotSchedules that use the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule_defaults: Option<ScheduleDefaults>,
-    /// When the repository is listed again, and how many of the snapshots that belong to no object are shown. Absent:
-    /// it is listed when something may have changed, and all are shown.
+    /// Settings for scans, which create discovered Snapshot objects for snapshots that have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<Catalog>,
-    /// How it is maintained. Absent: as its defaults say with engine Kopia, and not at all with engine Restic, which has no
-    /// record of who maintains a repository.
+    /// Automatic maintenance. If unset, enabled for Kopia and disabled for Restic.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub maintenance: Option<RepositoryMaintenance>,
-    /// What policies inherit of the identity under which the repository records their snapshots.
+    /// Defaults for the username and hostname recorded with each snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity_defaults: Option<IdentityDefaults>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server: Option<NotYet>,
-    /// How it is watched whether the repository can be reached.
+    pub server: Option<UnsupportedValue>,
+    /// Health check settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bootstrap: Option<NotYet>,
+    pub bootstrap: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concurrency: Option<NotYet>,
-    /// Parameters of a Kopia repository. Absent: they are left as they are.
+    pub concurrency: Option<UnsupportedValue>,
+    /// kopia repository parameters. Unset parameters are left unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parameters: Option<Parameters>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seed: Option<NotYet>,
+    pub seed: Option<UnsupportedValue>,
 }
 
-/// A backup repository for namespaces that it allows.
+/// ClusterRepository is an encrypted kopia or restic repository shared by several namespaces.
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -109,46 +109,46 @@ pub struct RepositorySpec {
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterRepositorySpec {
-    /// Everything a Repository has.
+    /// Fields shared with Repository.
     #[serde(flatten)]
     pub repository: RepositorySpec,
-    /// Which namespaces may use it. Exactly one of `list`, `selector`, `all: true`.
+    /// Namespaces that may use the repository. Set exactly one of `list`, `selector` and `all`.
     pub allowed_namespaces: AllowedNamespaces,
-    /// Whether its Secrets may be copied to where movers run, for those who ask for it.
+    /// Controls copying the repository's Secrets to the namespaces where Jobs run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<ProjectionGrant>,
 }
 
-/// Whether a ClusterRepository's Secrets may be copied: one of the three consents (`docs/movers.md`).
+/// A ClusterRepository's opt-in to credential projection (`docs/movers.md`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProjectionGrant {
-    /// The owner of the repository consents.
+    /// Allow SnapshotPolicies and Restores to request copies.
     #[serde(default)]
     pub allowed: bool,
 }
 
-/// What policies inherit of their identity. Expressions are CEL that says a string; they may name `namespace`,
-/// `policyName`, `labels` and `annotations` of the policy, and `cluster`.
+/// Defaults for the username and hostname recorded with each snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct IdentityDefaults {
-    /// Says the host name. Absent: the namespace, with `.<cluster>` behind it where that is set. In a ClusterRepository
-    /// it says one of these two.
+    /// CEL expression for the hostname, with the same variables as `usernameExpr`. Defaults to `<namespace>`
+    /// or `<namespace>.<cluster>`; a ClusterRepository allows only these results.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub hostname_expr: Option<String>,
-    /// Says the user name. Absent: the policy's name.
+    /// CEL expression for the username, over `namespace`, `policyName`, `labels`, `annotations` and
+    /// `cluster`. Defaults to the policy name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub username_expr: Option<String>,
-    /// What tells this cluster from others that share the repository: a label of a host name.
+    /// DNS label that distinguishes this cluster from others sharing the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 32))]
     pub cluster: Option<String>,
 }
 
-/// What schedules inherit where they say nothing themselves.
+/// Defaults for SnapshotSchedules.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleDefaults {
@@ -156,16 +156,16 @@ pub struct ScheduleDefaults {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub timezone: Option<String>,
-    /// A delay of at most this, fixed per slot (`90s`, `5m`, `2h`; at most 24h).
+    /// Maximum delay added to each run, such as `5m`. At most 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
 }
 
-/// Engines.
+/// Backup engine, which determines the repository format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Engine {
-    /// The kopia program, which ships in the mover image.
+    /// The kopia CLI in the mover image.
     #[default]
     Kopia,
     /// restic's format through rustic_core.
@@ -176,7 +176,7 @@ pub enum Engine {
     Unknown,
 }
 
-/// Where a repository is. Exactly one key.
+/// Storage location of a repository. Exactly one field must be set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Backend {
@@ -188,65 +188,64 @@ pub struct Backend {
     pub s3: Option<S3Backend>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub azure: Option<NotYet>,
+    pub azure: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gcs: Option<NotYet>,
+    pub gcs: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub b2: Option<NotYet>,
+    pub b2: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sftp: Option<NotYet>,
+    pub sftp: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub web_dav: Option<NotYet>,
+    pub web_dav: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rclone: Option<NotYet>,
+    pub rclone: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub gdrive: Option<NotYet>,
+    pub gdrive: Option<UnsupportedValue>,
 }
 
 /// A bucket on an S3 server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Backend {
-    /// Name of the bucket, which is there already.
+    /// Name of an existing bucket.
     #[schemars(length(min = 1, max = 255))]
     pub bucket: String,
-    /// What the names of the repository's objects begin with. Kopia puts it before its names as it is, so there it ends
-    /// with a slash. Restic takes it as a folder either way. Empty: the whole bucket.
+    /// Object key prefix. Must end with `/` for Kopia. Defaults to the bucket root.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 512))]
     pub prefix: String,
-    /// `host` or `host:port` of the server, without a scheme. Absent: Amazon's.
+    /// `host` or `host:port`, without a scheme. Defaults to AWS S3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub endpoint: Option<String>,
-    /// Region. Absent: the server's own idea of it.
+    /// Region of the bucket.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub region: Option<String>,
-    /// What of TLS is not as usual. At most one key.
+    /// TLS options. Set at most one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<S3Tls>,
-    /// What to sign in with.
+    /// S3 credentials.
     pub auth: S3Auth,
 }
 
-/// What of TLS is not as usual. At most one key.
+/// TLS options of an S3 backend. At most one may be set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Tls {
-    /// Talk without TLS.
+    /// Use plain HTTP.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub disable_tls: bool,
     /// Do not check the server's certificate.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub insecure_skip_verify: bool,
-    /// The authorities to trust instead of the public ones.
+    /// ConfigMap in the Job's namespace with CA certificates that replace the public CAs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_bundle_ref: Option<ConfigMapKeyRef>,
 }
@@ -264,7 +263,7 @@ pub struct ConfigMapKeyRef {
     pub key: String,
 }
 
-/// What to sign in to an S3 server with.
+/// Credentials of an S3 backend.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct S3Auth {
@@ -273,11 +272,11 @@ pub struct S3Auth {
     pub secret_ref: Option<SecretRef>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub workload_identity: Option<NotYet>,
+    pub workload_identity: Option<UnsupportedValue>,
 }
 
 impl S3Auth {
-    /// Name of the Secret; empty in an object that is refused.
+    /// Name of the Secret, or an empty string if the spec is invalid.
     #[must_use]
     pub fn secret_name(&self) -> &str {
         self.secret_ref
@@ -290,10 +289,10 @@ impl S3Auth {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SecretRef {
-    /// Its name.
+    /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace: required (the operator's) for a ClusterRepository; otherwise the repository's own.
+    /// Must be the operator's namespace for a ClusterRepository, and unset for a Repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -303,11 +302,11 @@ pub struct SecretRef {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FilesystemBackend {
-    /// Directory of the repository on the volume, absolute.
+    /// Absolute path of the repository on the volume.
     #[serde(default = "root")]
     #[schemars(length(min = 1, max = 1024), regex(pattern = r"^/"))]
     pub path: String,
-    /// The volume.
+    /// Volume that holds the repository. Set exactly one of `pvc` and `nfs`.
     pub volume: RepositoryVolume,
 }
 
@@ -319,10 +318,10 @@ fn root() -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryVolume {
-    /// A claim in the namespace where the mover runs.
+    /// PVC in the namespace where the Job runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc: Option<crate::shared::LocalRef>,
-    /// A directory that an NFS server exports; the node mounts it.
+    /// NFS export, mounted by the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nfs: Option<NfsVolume>,
 }
@@ -331,10 +330,10 @@ pub struct RepositoryVolume {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NfsVolume {
-    /// Host name or address of the server, as the nodes know it.
+    /// Hostname or IP address of the NFS server.
     #[schemars(length(min = 1, max = 253))]
     pub server: String,
-    /// The exported directory, absolute.
+    /// Absolute path of the export.
     #[schemars(length(min = 1, max = 1024), regex(pattern = r"^/"))]
     pub path: String,
 }
@@ -347,74 +346,70 @@ pub struct Encryption {
     pub password_secret_ref: SecretKeyRef,
 }
 
-/// Whether and how an absent repository is created.
+/// Settings for initializing a new repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Create {
-    /// Create the repository when there is none; never again once a unique id was recorded.
+    /// Create the repository if it does not exist. Ignored once `status.uniqueId` is set.
     #[serde(default)]
     pub enabled: bool,
-    /// Algorithm with which a new Kopia repository encrypts: `AES256-GCM-HMAC-SHA256` (the default) or
-    /// `CHACHA20-POLY1305-HMAC-SHA256`.
+    /// Encryption algorithm: `AES256-GCM-HMAC-SHA256` (default) or `CHACHA20-POLY1305-HMAC-SHA256`. Kopia
+    /// only. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub encryption: Option<String>,
-    /// How a new Kopia repository cuts files into pieces, such as `DYNAMIC-4M-BUZHASH` (the default).
+    /// Chunking algorithm. Defaults to `DYNAMIC-4M-BUZHASH`. Kopia only. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub splitter: Option<String>,
-    /// Algorithm by which a new Kopia repository names its pieces, such as `BLAKE2B-256-128` (the default).
+    /// Content hash algorithm. Defaults to `BLAKE2B-256-128`. Kopia only. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub hash: Option<String>,
-    /// Error correction of a new Kopia repository. Absent: none.
+    /// Error correction. Off by default. Kopia only. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ecc: Option<Ecc>,
 }
 
-/// How it is watched whether a repository can be reached.
+/// Health check settings of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Health {
-    /// Connecting again and again. Absent: the defaults of its fields.
+    /// Periodic connection check. Enabled by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Probe>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub index_blob_warn_threshold: Option<NotYet>,
+    pub index_blob_warn_threshold: Option<UnsupportedValue>,
 }
 
-/// A connection that is made to see whether it can be.
+/// A periodic connection check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Probe {
-    /// Whether it is made by itself.
-    #[serde(default = "yes")]
+    /// Run the probe periodically.
+    #[serde(default = "crate::shared::default_true")]
     pub enabled: bool,
-    /// How often (`90s`, `5m`, `2h`; at least 30s). Absent: 30m.
+    /// Time between probes, such as `5m`. At least 30s. Defaults to 30m.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub interval: Option<String>,
-    /// Failures in a row that make the repository degraded. Absent: 3.
+    /// Consecutive failures that trigger `onFailure`. Defaults to 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 100))]
     pub failure_threshold: Option<u32>,
-    /// What they do.
+    /// Degrade (default) pauses new backups until a probe succeeds. Alert only reports the failure.
     #[serde(default)]
     pub on_failure: OnProbeFailure,
 }
 
-fn yes() -> bool {
-    true
-}
-
-/// What as many failed probes as the threshold do.
+/// Action when failed probes reach the threshold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum OnProbeFailure {
     /// The repository is degraded: new backups wait until it can be reached.
     #[default]
     Degrade,
-    /// It is only told.
+    /// Only report the failure.
     Alert,
     /// Written by a newer version: degrade.
     #[serde(other)]
@@ -422,29 +417,28 @@ pub enum OnProbeFailure {
     Unknown,
 }
 
-/// The breaker (`docs/design.md` 3.4).
+/// Settings of the mass-deletion breaker (`docs/design.md` 3.4).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtection {
-    /// Pending external destructive deletions at which the wave is held. Absent: 10. 0: no breaker.
+    /// Number of pending snapshot deletions at which all are held for acknowledgement. The operator's own
+    /// pruning does not count. Defaults to 10. 0 disables protection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub threshold: Option<u32>,
-    /// Deletions that were carried out lately count too: a slow trickle is held like a wave. Absent: only pending ones
-    /// count.
+    /// Also counts recently completed deletions, to catch slow mass deletions. Off by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sliding_window: Option<SlidingWindow>,
 }
 
-/// Counts the external destructive deletions of the last while that no acknowledgement covered, together with the
-/// pending ones.
+/// Limit on pending plus recently completed, unacknowledged deletions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SlidingWindow {
-    /// How far back (`90m`, `12h`; at most 24h).
+    /// Length of the window, such as `12h`. At most 24h.
     #[schemars(length(max = 32))]
     pub duration: String,
-    /// Pending and carried out ones together at which what is pending is held.
+    /// Number of pending plus completed deletions at which the pending ones are held.
     #[schemars(range(min = 1))]
     pub threshold: u32,
 }
@@ -467,26 +461,26 @@ pub enum Mode {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AllowedNamespaces {
-    /// These.
+    /// Names of the allowed namespaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1000), inner(length(max = 63)))]
     pub list: Option<Vec<String>>,
-    /// Those with these labels.
+    /// Label selector for the allowed namespaces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub selector: Option<LabelSelector>,
-    /// Every namespace (only `true` is accepted).
+    /// Allow all namespaces. Must be true if set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub all: Option<bool>,
 }
 
-/// State of a repository, for people and for the operator after a restart.
+/// Observed state of the repository.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RepositoryStatus {
     /// Pending, Initializing, Ready, Degraded, Failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RepositoryPhase>,
-    /// Unique id of the physical repository as read when connecting; once written it never changes by itself.
+    /// Unique ID read from the repository on first connection. Never updated automatically.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
     /// Name of the backend in use.
@@ -495,28 +489,28 @@ pub struct RepositoryStatus {
     /// resourceVersion of the password Secret that was last tried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved_credential_version: Option<String>,
-    /// What the repository held when last looked at.
+    /// Last observed size of the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage_stats: Option<StorageStats>,
-    /// Latch and acknowledgement of the breaker.
+    /// State of mass-deletion protection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_protection: Option<DeletionProtectionStatus>,
-    /// What the last scan of the repository saw.
+    /// Status of repository scans.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub catalog: Option<CatalogStatus>,
-    /// How probes went lately.
+    /// Results of recent health probes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
-    /// Connection attempts in a row that failed, and when the next one is due.
+    /// Status of connection attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionStatus>,
-    /// Namespaces that may use a ClusterRepository.
+    /// Number of namespaces that may use a ClusterRepository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_namespace_count: Option<u32>,
-    /// Generation that this status describes.
+    /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// kstatus conditions and ours.
+    /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -524,15 +518,15 @@ pub struct RepositoryStatus {
 /// Phase of a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum RepositoryPhase {
-    /// Something is missing, see the conditions.
+    /// Waiting for a prerequisite; see the conditions.
     Pending,
     /// Being connected or created.
     Initializing,
     /// Usable.
     Ready,
-    /// Was usable and is not now; heals by itself.
+    /// Temporarily unusable; retried automatically.
     Degraded,
-    /// A person has to act.
+    /// Requires user action.
     Failed,
     /// Written by a newer version.
     #[serde(other)]
@@ -540,80 +534,78 @@ pub enum RepositoryPhase {
     Unknown,
 }
 
-/// What a repository held when last looked at.
+/// Last observed size of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageStats {
     /// Snapshots in the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_count: Option<i64>,
-    /// Bytes as the sources count them.
+    /// Total logical size of the snapshots, in bytes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_size: Option<i64>,
-    /// When.
+    /// Time of the observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_observed_at: Option<Timestamp>,
 }
 
-/// The breaker's memory (`docs/design.md` 3.4): written before anything depends on it.
+/// State of the breaker, persisted before the operator acts on it (`docs/design.md` 3.4).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionProtectionStatus {
-    /// Newest deletion time judged held; cleared when no such member is pending.
+    /// Newest deletionTimestamp that is held. Cleared when no held deletion remains.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub held_through: Option<Timestamp>,
-    /// The acknowledgement as it was first seen.
+    /// The `allow-mass-deletion` annotation as first observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledgement: Option<AcknowledgementRecord>,
-    /// The value of the annotation that was last refused, as unreadable or too far ahead: told once, and refused for good.
+    /// Last annotation value rejected as malformed or too far in the future.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invalid_acknowledgement: Option<String>,
-    /// Snapshots that were confirmed deleted and are in the repository again; absent: none.
+    /// Snapshots that reappeared after their deletion was confirmed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reappeared: Option<ReappearedStatus>,
-    /// How the delete Jobs of this object went lately; absent: well.
+    /// Recent failures of delete Jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jobs: Option<DeletionJobsStatus>,
 }
 
-/// Snapshots that were confirmed deleted and are in the repository again (`docs/design.md` 3.6); which ones stands in
-/// a ConfigMap of the operator's namespace.
+/// Snapshots that reappeared after deletion. A ConfigMap in the operator's namespace lists their IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ReappearedStatus {
-    /// How many.
+    /// Number of snapshots.
     pub count: u32,
-    /// When they were found.
+    /// Time they were found.
     pub found_at: Timestamp,
-    /// They are held until a person acknowledges their deletion.
+    /// Whether deleting them again requires acknowledgement.
     #[serde(default)]
     pub held: bool,
-    /// Failed tries in a row to delete them again.
+    /// Consecutive failed attempts to delete them again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
-    /// When the next try is due.
+    /// Earliest time of the next retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
 }
 
-/// Delete Jobs that could not start or connect: the repository's failure, which counts against no Snapshot
-/// (`docs/design.md` 3.6).
+/// Delete Job failures attributed to the repository rather than to a Snapshot (`docs/design.md` 3.6).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionJobsStatus {
-    /// Failures in a row.
+    /// Consecutive failures.
     #[serde(default)]
     pub failures: u32,
-    /// No delete Job before this moment.
+    /// Earliest time of the next delete Job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
-    /// UID of the Job whose failure was counted last, so that none is counted twice.
+    /// UID of the last Job counted as failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub counted: Option<String>,
-    /// Delete Jobs in a row whose mover ran and left no result, at the present size of a batch.
+    /// Consecutive Jobs at the current batch size that ended without a result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unanswered: Option<u32>,
-    /// Most Snapshots of the next delete Job, where larger ones left no result.
+    /// Reduced batch size, set after larger Jobs ended without a result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub most_members: Option<u32>,
 }
@@ -622,46 +614,46 @@ pub struct DeletionJobsStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AcknowledgementRecord {
-    /// The annotation's value, to the letter.
+    /// Exact value of the annotation.
     pub value: String,
-    /// What it covers: deletion times up to and including this one.
+    /// Deletions requested up to and including this time are approved.
     pub effective: Timestamp,
-    /// When it was first seen.
+    /// Time the annotation was first observed.
     pub seen_at: Timestamp,
 }
 
-/// How probes went lately.
+/// Results of recent health probes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HealthStatus {
-    /// When the last answer came, good or bad.
+    /// Time the last probe finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_probe_at: Option<Timestamp>,
-    /// Probes in a row that did not reach the repository.
+    /// Consecutive failed probes.
     #[serde(default)]
     pub consecutive_probe_failures: u32,
-    /// When the first of them failed.
+    /// Time of the first consecutive failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub first_failure_at: Option<Timestamp>,
-    /// The value of the annotation `reverify-requested-at` that was answered last.
+    /// Last handled value of the `reverify-requested-at` annotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reverify_honored: Option<String>,
 }
 
-/// How connecting went lately.
+/// Status of connection attempts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ConnectionStatus {
-    /// Failures in a row.
+    /// Consecutive failures.
     #[serde(default)]
     pub failures: u32,
     /// When the next attempt is due.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
-    /// Seconds that the next attempt may take: more after each one that was cut off. Absent: 120.
+    /// Timeout of the next attempt, raised after each timeout. Defaults to 120.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_seconds: Option<i64>,
-    /// Hash of what the last connection was made with (engine, backend, password Secret and its version).
+    /// Hash of the engine, backend and Secret version last used to connect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inputs: Option<String>,
 }

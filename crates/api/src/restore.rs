@@ -1,7 +1,7 @@
-//! Restore: one way back from a repository into a claim.
+//! The Restore resource, which writes a snapshot from a repository into a PVC.
 
 use crate::mover::MoverSpec;
-use crate::shared::{Identity, LocalRef, NotYet, ProjectionUse, RepositoryRef};
+use crate::shared::{Identity, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
 use crate::snapshot::{FailurePolicy, JobStatus, RunFailure, Timing};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -9,7 +9,8 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One restore. It runs once; with the target `populator` once for each claim that names it.
+/// Restore writes a snapshot into a PVC. It runs once or, as a volume populator, once for each PVC that
+/// refers to it.
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -28,53 +29,54 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSpec {
-    /// Where the data comes from: exactly one key.
+    /// Snapshot to restore. Set exactly one of `snapshotRef`, `fromPolicy` and `identity`.
     pub source: RestoreSource,
-    /// Where it goes: exactly one key.
+    /// Destination. Set exactly one of `pvc`, `pvcRef` and `populator`.
     pub target: RestoreTarget,
-    /// The repository: required with `source.identity`; with `source.fromPolicy` instead of the policy's own.
+    /// Repository to read. Required with `source.identity`. With `source.fromPolicy`, overrides the policy's
+    /// repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
-    /// How files are written.
+    /// How files are written. By default, the restore fails if the target is not empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<RestoreOptions>,
-    /// What happens when there is no snapshot.
+    /// Behaviour if no snapshot matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<RestorePolicy>,
-    /// How a failing run is treated.
+    /// Retry limit and deadline of the Job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
-    /// What its movers are beside what the repository's `moverDefaults` say; each field that is set here counts.
+    /// Pod settings for restore Jobs. Each field overrides the repository's `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
-    /// Whether the Secrets of a ClusterRepository are copied to this namespace while a mover needs them.
+    /// Copies the ClusterRepository's Secrets into this namespace while a Job needs them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_projection: Option<ProjectionUse>,
 }
 
-/// Where the data comes from: exactly one key.
+/// Selects the snapshot to restore. Exactly one field must be set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreSource {
-    /// A Snapshot of this namespace, whatever its origin.
+    /// Restore a Snapshot object in this namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_ref: Option<SnapshotRef>,
-    /// What a SnapshotPolicy of this namespace backed up.
+    /// Restore a snapshot taken by a SnapshotPolicy in this namespace, by default the latest.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from_policy: Option<FromPolicy>,
-    /// An identity as the repository records it, without any object.
+    /// Restore by username, hostname and path. Needs no Snapshot or SnapshotPolicy object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<FromIdentity>,
 }
 
-/// A Snapshot.
+/// Reference to a Snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotRef {
-    /// Its name.
+    /// Name of the Snapshot.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace: the Restore's own, which is the default.
+    /// If set, must equal the Restore's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -87,13 +89,13 @@ pub struct FromPolicy {
     /// The policy's name.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// How many to go back from the newest one.
+    /// Number of snapshots to go back. 0 selects the latest.
     #[serde(default)]
     pub offset: u32,
-    /// Only snapshots that were begun at this time or before.
+    /// Consider only snapshots started at or before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
-    /// Its namespace: the Restore's own, which is the default.
+    /// If set, must equal the Restore's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -103,147 +105,147 @@ pub struct FromPolicy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FromIdentity {
-    /// User name in the repository; by default the policy's name.
+    /// Username recorded with the snapshot, usually the policy name.
     #[schemars(length(min = 1, max = 253))]
     pub username: String,
-    /// Host name in the repository; by default the namespace. In a ClusterRepository it has to be this namespace.
+    /// Hostname recorded with the snapshot, usually the namespace. With a ClusterRepository, it must belong
+    /// to this namespace.
     #[schemars(length(min = 1, max = 253))]
     pub hostname: String,
-    /// Path in the repository, such as `/pvc/data`; may be left out when there is only one.
+    /// Source path recorded with the snapshot, such as `/pvc/data`. Optional if there is only one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 4096))]
     pub source_path: Option<String>,
-    /// This very snapshot of the identity.
+    /// ID of a specific snapshot. Cannot be combined with `asOf` or `offset`.
     #[serde(default, rename = "snapshotID", skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 64))]
     pub snapshot_id: Option<String>,
-    /// Only snapshots that were begun at this time or before.
+    /// Consider only snapshots started at or before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
-    /// How many to go back from the newest one.
+    /// Number of snapshots to go back. 0 selects the latest.
     #[serde(default)]
     pub offset: u32,
 }
 
-/// Where the data goes: exactly one key.
+/// Destination of a restore. Exactly one field must be set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreTarget {
-    /// A claim to be made. It belongs to nobody: deleting the Restore leaves it.
+    /// Create a new PVC. Deleting the Restore does not delete the PVC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pvc: Option<NewClaim>,
-    /// A claim of this namespace that is there.
+    pub pvc: Option<NewPvc>,
+    /// Restore into an existing PVC in this namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pvc_ref: Option<ClaimRef>,
-    /// Claims whose `dataSourceRef` names this Restore are filled before they are bound.
+    pub pvc_ref: Option<PvcRef>,
+    /// Populate each PVC whose `dataSourceRef` names this Restore, before the PVC is bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub populator: Option<Populator>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stream: Option<NotYet>,
+    pub stream: Option<UnsupportedValue>,
 }
 
-/// A claim to be made.
+/// A PVC to create.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct NewClaim {
-    /// Its name.
+pub struct NewPvc {
+    /// Name of the PVC.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its class; default: the cluster's.
+    /// StorageClass of the PVC. Defaults to the cluster's default class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// How large it is to be, such as `5Gi`. Default: what the snapshot holds and a quarter more, at least 1Gi.
+    /// Size of the PVC, such as `5Gi`. Defaults to the snapshot size plus 25%, and at least 1Gi.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub capacity: Option<String>,
-    /// Its access modes. Default: ReadWriteOnce.
+    /// Access modes of the PVC. Defaults to ReadWriteOnce.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 4))]
     pub access_modes: Vec<String>,
 }
 
-/// A claim that is there.
+/// Reference to an existing PVC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct ClaimRef {
-    /// Its name.
+pub struct PvcRef {
+    /// Name of the PVC.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace: the Restore's own, which is the default.
+    /// If set, must equal the Restore's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
 
-/// Fills claims that name this Restore.
+/// Marks a Restore as a volume populator.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Populator {}
 
-/// How files are written. Without any of them a target that holds files already is refused.
+/// How files are written. By default, the restore fails if the target is not empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreOptions {
-    /// Files in the target that the snapshot does not have are deleted.
+    /// Delete files in the target that are not in the snapshot.
     #[serde(default)]
     pub enable_file_deletion: bool,
-    /// Files in the target that the snapshot has too are replaced.
+    /// Overwrite files that already exist in the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overwrite_files: Option<bool>,
-    /// Files in the target that the snapshot has too are left as they are.
+    /// Keep files that already exist in the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_existing: Option<bool>,
-    /// What cannot be set (owners, modes, extended attributes) is listed and is no failure. Default: true.
-    #[serde(default = "yes")]
+    /// Report owners, modes and extended attributes that cannot be set in `status.notRestored` instead of
+    /// failing. Defaults to true.
+    #[serde(default = "crate::shared::default_true")]
     pub ignore_permission_errors: bool,
-    /// Owners are not restored.
+    /// Do not restore file ownership.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub skip_owners: Option<bool>,
-    /// Runs of zeros take no room. Default: true where nothing is overwritten.
+    /// Write sparse files. Defaults to true unless restoring over existing files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_sparse_files: Option<bool>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub write_files_atomically: Option<NotYet>,
+    pub write_files_atomically: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub parallel: Option<NotYet>,
+    pub parallel: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub skip_permissions: Option<NotYet>,
+    pub skip_permissions: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub skip_times: Option<NotYet>,
+    pub skip_times: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub overwrite_directories: Option<NotYet>,
+    pub overwrite_directories: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub overwrite_symlinks: Option<NotYet>,
+    pub overwrite_symlinks: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ignore_errors: Option<NotYet>,
+    pub ignore_errors: Option<UnsupportedValue>,
 }
 
-fn yes() -> bool {
-    true
-}
-
-/// What happens when there is no snapshot.
+/// Behaviour if no snapshot matches.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestorePolicy {
     /// Default: Continue with `source.fromPolicy`, else Fail.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_missing_snapshot: Option<OnMissingSnapshot>,
-    /// How long after its creation the Restore looks for a snapshot, such as `5m`. Default: once.
+    /// How long after creation to wait for a matching snapshot, such as `5m`. By default, the Restore does
+    /// not wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub wait_timeout: Option<String>,
 }
 
-/// What happens when there is no snapshot.
+/// Action if no snapshot matches: Fail, or Continue with an empty target. Defaults to Continue with
+/// `source.fromPolicy`, otherwise Fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum OnMissingSnapshot {
     /// The Restore fails.
@@ -256,50 +258,51 @@ pub enum OnMissingSnapshot {
     Unknown,
 }
 
-/// State of a restore.
+/// Observed state of a restore.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreStatus {
-    /// Phase.
+    /// Lifecycle phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RestorePhase>,
     /// Which key of `spec.source` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_kind: Option<String>,
-    /// What is restored; pinned once.
+    /// Snapshot selected for this restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<ResolvedRestore>,
-    /// Where it goes.
+    /// PVC being restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target: Option<TargetStatus>,
-    /// UIDs of the claims that this generation is done with, well or not, as long as they exist.
+    /// UIDs of existing PVCs whose restore completed or failed in this generation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ended_claims: Vec<String>,
-    /// How far it is.
+    /// Progress of the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<RestoreProgress>,
-    /// What could not be set as the snapshot has it. If a completed Restore lacks it, this could not be found out.
+    /// File metadata that could not be restored. If unset on a completed Restore, the comparison was not
+    /// possible.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_restored: Option<NotRestored>,
-    /// When it ran.
+    /// Start and end of the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
-    /// The mover Job.
+    /// Job that runs the restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobStatus>,
-    /// Runs that ended because the repository could not be reached.
+    /// Attempts that failed because the repository was unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
-    /// When the next one may be.
+    /// Earliest time of the next retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
-    /// Why it failed.
+    /// Cause of the failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RunFailure>,
-    /// Generation that this status describes.
+    /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// kstatus conditions and ours.
+    /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -307,59 +310,59 @@ pub struct RestoreStatus {
 /// Phase of a Restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum RestorePhase {
-    /// Something is missing, see the conditions; or no claim asks for it.
+    /// Waiting for a prerequisite, or for a PVC to populate.
     Pending,
-    /// It is looked up which snapshot it is.
+    /// Selecting the snapshot.
     Resolving,
-    /// Files are written.
+    /// Writing files.
     Restoring,
     /// Done.
     Completed,
-    /// It ended without the data.
+    /// The data was not restored.
     Failed,
-    /// Written by a newer version: hold, do nothing.
+    /// A value from a newer release. The operator takes no action.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// What is restored.
+/// Snapshot selected for a restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedRestore {
-    /// Whether there is a snapshot.
+    /// Whether a matching snapshot was found.
     pub resolution: Resolution,
-    /// Id in the repository, whatever the engine.
+    /// Snapshot ID in the repository, for both Kopia and Restic.
     #[serde(default, rename = "kopiaSnapshotID", skip_serializing_if = "Option::is_none")]
     pub kopia_snapshot_id: Option<String>,
     /// The Snapshot object, when one was named.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_ref: Option<LocalRef>,
-    /// The repository object.
+    /// Repository or ClusterRepository in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
-    /// What the snapshot is of.
+    /// Username, hostname and path of the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// When it was begun.
+    /// Start time of the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
-    /// Logical bytes of it, when the repository records them.
+    /// Logical size of the snapshot in bytes, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
-    /// When this was decided.
+    /// Time the snapshot was selected.
     pub pinned_at: Timestamp,
 }
 
 /// Whether there is a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Resolution {
-    /// This one.
+    /// A snapshot was selected.
     Snapshot,
-    /// None, and the target is left empty.
+    /// No snapshot matched, so the target stays empty.
     NoSnapshot,
     /// Written by a newer version.
     #[serde(other)]
@@ -367,66 +370,66 @@ pub enum Resolution {
     Unknown,
 }
 
-/// Where the data goes.
+/// PVC being restored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TargetStatus {
-    /// The claim.
+    /// Target PVC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pvc_ref: Option<BoundClaim>,
-    /// The claim that is filled in its place, until the volume is handed over.
+    pub pvc_ref: Option<PvcIdentity>,
+    /// Temporary PVC that is populated before its volume is rebound to the target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_prime: Option<String>,
-    /// The volume that was filled; recorded before it is handed over.
+    /// Populated PersistentVolume, recorded before it is rebound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<String>,
 }
 
-/// A claim and which one of that name.
+/// Name and UID of a PVC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct BoundClaim {
-    /// Its name.
+pub struct PvcIdentity {
+    /// Name of the PVC.
     pub name: String,
-    /// Its UID.
+    /// UID of the PVC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub uid: Option<String>,
 }
 
-/// How far a restore is.
+/// Progress of a restore.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreProgress {
-    /// Bytes that are in the target.
+    /// Bytes restored so far.
     #[serde(default)]
     pub bytes_restored: i64,
-    /// Bytes there will be, once known.
+    /// Total bytes to restore, once known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_total: Option<i64>,
-    /// Files that are in the target; told at the end.
+    /// Number of files restored. Set on completion.
     #[serde(default)]
     pub files_restored: i64,
 }
 
-/// What could not be set as the snapshot has it.
+/// File metadata that could not be restored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NotRestored {
-    /// Files with another owner or group.
+    /// Files whose owner or group differs from the snapshot.
     #[serde(default)]
     pub owners: i64,
-    /// Files with another mode.
+    /// Files whose mode differs from the snapshot.
     #[serde(default)]
     pub modes: i64,
-    /// Files with another time of change.
+    /// Files whose modification time differs from the snapshot.
     #[serde(default)]
     pub times: i64,
-    /// Files without one of their extended attributes.
+    /// Files with missing extended attributes.
     #[serde(default)]
     pub xattrs: i64,
-    /// Devices, sockets and the like that are not there.
+    /// Special files, such as devices and sockets, that were not created.
     #[serde(default)]
     pub special_files: i64,
-    /// The first of them: a path, and what it lacks. The first 10,000 are in the mover's log.
+    /// Sample paths with their differences. The Job's log lists up to 10,000.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<String>,
 }

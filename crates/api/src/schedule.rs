@@ -1,4 +1,4 @@
-//! SnapshotSchedule: when a policy's snapshots are taken.
+//! The SnapshotSchedule resource, which creates Snapshots on a cron schedule.
 
 use crate::shared::{CascadePolicy, LabelSelector, LocalRef, PolicyRef};
 use jiff::Timestamp;
@@ -7,7 +7,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Takes snapshots of a policy, or of several, at times.
+/// SnapshotSchedule creates Snapshots for one or more SnapshotPolicies on a cron schedule.
 #[derive(Debug, Clone, PartialEq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -27,19 +27,19 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotScheduleSpec {
-    /// The policy. Exactly one of this and `policySelector`.
+    /// SnapshotPolicy to run. Set exactly one of `policyRef` and `policySelector`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_ref: Option<PolicyRef>,
-    /// Every policy of this namespace with these labels; suspended ones are left out. At most 100.
+    /// Selects up to 100 SnapshotPolicies in this namespace by label. Suspended policies are skipped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_selector: Option<LabelSelector>,
-    /// When.
+    /// When backups run.
     pub schedule: ScheduleTimes,
-    /// How many failed runs are kept; the oldest go first. Absent: 10. 0 keeps none.
+    /// Number of failed Snapshots to keep. Defaults to 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub failed_jobs_history_limit: Option<u32>,
-    /// What deleting the schedule does to the data of its Snapshots.
+    /// Behaviour when this SnapshotSchedule is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<ScheduleDeletion>,
 }
@@ -48,42 +48,43 @@ pub struct SnapshotScheduleSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleTimes {
-    /// Five fields; `H` stands for a value derived from the schedule's UID.
+    /// Five-field cron expression. `H` is a stable value derived from the schedule's UID.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
-    /// A delay of at most this, fixed per slot (`90s`, `5m`, `2h`; at most 24h). Default: the repository's
+    /// Maximum delay added to each run, such as `5m`. At most 24h. Defaults to the repository's
     /// `scheduleDefaults.jitter`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub jitter: Option<String>,
-    /// IANA time zone. Default: the repository's `scheduleDefaults.timezone`, else UTC.
+    /// IANA time zone. Defaults to the repository's `scheduleDefaults.timezone`, then UTC.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 64))]
     pub timezone: Option<String>,
-    /// One run as soon as the schedule is created.
+    /// Run once as soon as the schedule is created.
     #[serde(default)]
     pub run_on_create: bool,
-    /// No new runs.
+    /// Suspends future runs.
     #[serde(default)]
     pub suspend: bool,
-    /// What happens when a run is due while another is under way.
+    /// Action if the previous backup is still running. Forbid (default) waits, Allow runs concurrently, and
+    /// Replace cancels the previous backup.
     #[serde(default)]
     pub concurrency_policy: ConcurrencyPolicy,
-    /// A slot older than this many seconds is skipped. Absent: a missed slot runs once, late.
+    /// Skip a run that is more than this many seconds late. By default, one missed run is started late.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub starting_deadline_seconds: Option<i64>,
 }
 
-/// What happens when a run is due while another is under way.
+/// Action if the previous backup is still running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum ConcurrencyPolicy {
-    /// Wait for it.
+    /// Wait for the previous backup.
     #[default]
     Forbid,
-    /// Run beside it.
+    /// Run concurrently.
     Allow,
-    /// End it and take its place; whatever it has put into the repository stays there.
+    /// Cancel the previous backup. Data it has already written is kept.
     Replace,
     /// Written by a newer version: wait.
     #[serde(other)]
@@ -91,44 +92,45 @@ pub enum ConcurrencyPolicy {
     Unknown,
 }
 
-/// What deleting the schedule does to the data of its Snapshots.
+/// Behaviour when a SnapshotSchedule is deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleDeletion {
-    /// Retain: the data is kept. Delete: it may be deleted, through the breaker.
+    /// Retain (default) keeps the data of the schedule's Snapshots. Delete allows deleting it, subject to the
+    /// repository's deletion protection.
     #[serde(default)]
     pub on_schedule_delete: CascadePolicy,
 }
 
-/// State of a schedule.
+/// Observed state of a schedule.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotScheduleStatus {
-    /// The slot that ran last.
+    /// Most recent run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_schedule: Option<Slot>,
-    /// The slot that is due next.
+    /// Next run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_schedule: Option<Slot>,
-    /// The slot that succeeded last.
+    /// Most recent successful run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_schedule: Option<Slot>,
-    /// Failed runs in a row.
+    /// Consecutive failed runs.
     #[serde(default)]
     pub consecutive_failures: u32,
-    /// Generation that this status describes.
+    /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// kstatus conditions.
+    /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
 
-/// One moment at which a snapshot is taken.
+/// A scheduled run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Slot {
-    /// When, jitter included.
+    /// Scheduled time, including jitter.
     #[serde(alias = "scheduledAt")]
     pub at: Timestamp,
     /// Cron pattern that was used.
@@ -140,7 +142,7 @@ pub struct Slot {
     /// Jitter window that was used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<String>,
-    /// The Snapshot made for it.
+    /// Snapshot created for this run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_ref: Option<LocalRef>,
 }

@@ -1,4 +1,5 @@
-//! Parts that several kinds share.
+//! Field types shared by several resources: object references, deletion policies, label selectors and
+//! durations.
 
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
@@ -7,15 +8,13 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A field of the interface that this release refuses by name.
-///
-/// It is in the schema, so that the API server does not prune it unseen, and a CEL rule beside it refuses it
-/// (see [`crate::unsupported`]).
+/// The value of a field listed in [`crate::unsupported`]. The field stays in the schema so that the API
+/// server rejects it instead of silently pruning it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct NotYet(pub serde_json::Value);
+pub struct UnsupportedValue(pub serde_json::Value);
 
-impl JsonSchema for NotYet {
+impl JsonSchema for UnsupportedValue {
     fn schema_name() -> std::borrow::Cow<'static, str> {
         "NotYet".into()
     }
@@ -27,74 +26,77 @@ impl JsonSchema for NotYet {
     }
 }
 
-/// What happens to the data when the object that records it is deleted.
+/// Effect of deleting a Snapshot object on its data. Delete (default) removes the data, subject to deletion
+/// protection. Retain keeps it. Orphan keeps it without contacting the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum DeletionPolicy {
-    /// The snapshot is deleted from the repository, through the guards.
+    /// Delete the snapshot from the repository, subject to deletion protection.
     #[default]
     Delete,
     /// The snapshot stays in the repository.
     Retain,
     /// The snapshot stays, and the repository is not contacted.
     Orphan,
-    /// Written by a newer version: hold, touch nothing.
+    /// A value from a newer release. The deletion waits.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// What happens to a schedule's Snapshots when the schedule goes (`docs/design.md` 3.3, rule 6).
+/// Effect of deleting a Snapshot's owner on the data. Retain (default) keeps it. Delete allows deleting it,
+/// subject to deletion protection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum CascadePolicy {
-    /// The data is kept, loudly.
+    /// Keep the data and emit a Warning event.
     #[default]
     Retain,
-    /// The data may be deleted, through the breaker.
+    /// Allow deleting the data, subject to deletion protection.
     Delete,
-    /// Written by a newer version: keep.
+    /// A value from a newer release. The data is kept.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// What happens to the data of a namespace that is torn down (`docs/design.md` 3.3, rule 4).
+/// Effect of deleting a namespace on its Snapshots' data (`docs/design.md` 3.3, rule 4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum NamespaceDeletePolicy {
     /// The data is kept.
     #[default]
     Orphan,
-    /// The data may be deleted, through the breaker.
+    /// Allow deleting the data, subject to deletion protection.
     Delete,
-    /// Written by a newer version: keep.
+    /// A value from a newer release. The data is kept.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// What becomes of snapshots that belong to no object and were taken of exactly what a policy backs up.
+/// Whether a SnapshotPolicy adopts discovered snapshots with its identity and applies retention to them. The
+/// policy's setting overrides the repository's. Defaults to Adopt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum AdoptionMode {
-    /// They become Snapshots of the policy.
+    /// Manage matching snapshots as the policy's own.
     Adopt,
-    /// They stay as they are.
+    /// Leave matching snapshots as discovered.
     Ignore,
-    /// Written by a newer version: they stay as they are.
+    /// A value from a newer release. Nothing is adopted.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// Where a Snapshot comes from.
+/// How the Snapshot was created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Origin {
-    /// Made by a SnapshotSchedule.
+    /// Created by a SnapshotSchedule.
     Scheduled,
-    /// Made by a person.
+    /// Created by a user.
     Manual,
     /// Found in the repository by the catalog.
     Discovered,
-    /// A discovered one that a policy took over.
+    /// Discovered, then adopted by a SnapshotPolicy.
     Adopted,
     /// A copy made by a replication.
     Replicated,
@@ -105,7 +107,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// The word used in the label and in status.
+    /// The value used in the origin label and in status.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -167,30 +169,29 @@ pub struct RepositoryRef {
     /// Repository (default) or ClusterRepository.
     #[serde(default)]
     pub kind: RepositoryKind,
-    /// Its name.
+    /// Name of the repository.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace; default: the referring object's. Not allowed for a ClusterRepository.
+    /// Namespace of the Repository. Defaults to this object's namespace. Not allowed for a ClusterRepository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
 
-/// Whether the Secrets of a ClusterRepository are copied to where a mover needs them: one of the three consents
-/// (`docs/movers.md`).
+/// A consumer's opt-in to credential projection (`docs/movers.md`).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProjectionUse {
-    /// Whoever uses the repository consents.
+    /// Request the copies. The ClusterRepository and the Helm chart must also allow credential projection.
     #[serde(default)]
     pub enabled: bool,
 }
 
-/// Reference to an object of the same namespace by name.
+/// Reference to an object in the same namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalRef {
-    /// Its name.
+    /// Name of the referent.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
 }
@@ -199,16 +200,16 @@ pub struct LocalRef {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PolicyRef {
-    /// Its name.
+    /// Name of the SnapshotPolicy.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace: the object's own, which is the default.
+    /// If set, must equal this object's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
 }
 
-/// The key that holds certificates where none is named.
+/// Default key of a CA bundle.
 pub(crate) fn ca_key() -> String {
     "ca.crt".to_owned()
 }
@@ -220,7 +221,7 @@ pub struct SecretKeyRef {
     /// The Secret's name.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace: required (the operator's) for a ClusterRepository; otherwise the repository's own.
+    /// Must be the operator's namespace for a ClusterRepository, and unset for a Repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -230,33 +231,37 @@ pub struct SecretKeyRef {
     pub key: String,
 }
 
+pub(crate) fn default_true() -> bool {
+    true
+}
+
 fn password_key() -> String {
     crate::names::PASSWORD_KEY.to_owned()
 }
 
-/// Labels to select objects by.
+/// A label selector with the size bounds that CEL cost estimation needs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LabelSelector {
-    /// Labels that must be there with these values.
+    /// Labels that must all match.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub match_labels: BTreeMap<String, String>,
-    /// What must hold of labels beside that.
+    /// Requirements that must all be met.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     pub match_expressions: Vec<LabelRequirement>,
 }
 
-/// What must hold of one label.
+/// A requirement on one label.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LabelRequirement {
-    /// The label.
+    /// Label key.
     #[schemars(length(min = 1, max = 317))]
     pub key: String,
-    /// How it is compared.
+    /// Relationship of the label to `values`.
     pub operator: LabelOperator,
-    /// With what: for In and NotIn.
+    /// Required for In and NotIn; otherwise must be empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(max = 63)))]
     pub values: Vec<String>,
@@ -265,13 +270,13 @@ pub struct LabelRequirement {
 /// How a label is compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum LabelOperator {
-    /// It has one of the values.
+    /// The label has one of the values.
     In,
-    /// It has none of the values, or is not there.
+    /// The label is missing or has none of the values.
     NotIn,
-    /// It is there.
+    /// The label is present.
     Exists,
-    /// It is not there.
+    /// The label is missing.
     DoesNotExist,
     /// Written by a newer version: selects nothing.
     #[serde(other)]
@@ -292,8 +297,7 @@ impl LabelOperator {
 }
 
 impl LabelSelector {
-    /// Whether an object of these labels is selected. An empty selector selects every object, one that cannot be read
-    /// none.
+    /// Whether `labels` match. An empty selector matches everything, and an invalid selector nothing.
     #[must_use]
     pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
         let requirement = |r: &LabelRequirement| meta::LabelSelectorRequirement {
@@ -313,15 +317,16 @@ impl LabelSelector {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Identity {
-    /// Default: the policy's name.
+    /// Username recorded with the snapshot, usually the policy name.
     pub username: String,
-    /// Default: the namespace.
+    /// Hostname recorded with the snapshot, usually the namespace.
     pub hostname: String,
-    /// `/pvc/<claim>`.
+    /// Source path recorded with the snapshot, such as `/pvc/data`.
     pub source_path: String,
 }
 
-/// `90s`, `5m`, `1h30m`.
+/// Parses a duration in whole `h`, `m` and `s` units, such as `1h30m`. Returns `None` if malformed or too
+/// large.
 #[must_use]
 pub fn duration(text: &str) -> Option<SignedDuration> {
     let mut total = 0i64;
@@ -349,7 +354,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn labels_are_selected_as_kubernetes_does() {
+    fn selector_follows_kubernetes_semantics() {
         let labels = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
             pairs
                 .iter()
@@ -374,9 +379,13 @@ mod tests {
             ("DoesNotExist", json!([]), false, false, true),
             ("Near", json!(["gold"]), false, false, false),
         ] {
-            let of = |pairs: &[(&str, &str)]| selects(expression(operator, values.clone()), pairs);
+            let matches = |pairs: &[(&str, &str)]| selects(expression(operator, values.clone()), pairs);
             assert_eq!(
-                (of(&[("tier", "gold")]), of(&[("tier", "iron")]), of(&[])),
+                (
+                    matches(&[("tier", "gold")]),
+                    matches(&[("tier", "iron")]),
+                    matches(&[])
+                ),
                 (gold, iron, none),
                 "{operator}"
             );
@@ -384,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn durations_are_read_as_people_write_them() {
+    fn durations_are_parsed() {
         assert_eq!(duration("90s"), Some(SignedDuration::from_secs(90)));
         assert_eq!(duration("1h30m"), Some(SignedDuration::from_secs(5400)));
         assert_eq!(duration("5"), None);

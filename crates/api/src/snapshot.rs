@@ -1,6 +1,8 @@
-//! Snapshot: the record of one backup in a repository.
+//! The Snapshot resource, which requests one backup and then represents its data in the repository.
 
-use crate::shared::{CascadePolicy, DeletionPolicy, Identity, NotYet, Origin, PolicyRef, RepositoryRef};
+use crate::shared::{
+    CascadePolicy, DeletionPolicy, Identity, Origin, PolicyRef, RepositoryRef, UnsupportedValue,
+};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -8,7 +10,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One backup.
+/// Snapshot represents one backup. Creating a Snapshot runs the backup; deleting it deletes the data,
+/// depending on `deletionPolicy`.
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "kopiur.home-operations.com",
@@ -28,95 +31,96 @@ use std::collections::BTreeMap;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotSpec {
-    /// The policy that says what to back up; absent on discovered rows.
+    /// SnapshotPolicy that defines the backup. Unset on discovered Snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy_ref: Option<PolicyRef>,
     /// Tags to write into the repository: at most 10.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
-    /// How a failing run is treated.
+    /// Retry limit and deadline of the Job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
-    /// What deleting this object does to its data. Absent: Delete.
+    /// Effect of deleting this object on its data. Defaults to Delete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_policy: Option<DeletionPolicy>,
-    /// Stamped by the schedule: what its disappearance does. Absent: Retain.
+    /// Effect of deleting the owning schedule, which sets this field. Defaults to Retain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_schedule_delete: Option<CascadePolicy>,
-    /// Retention never prunes it, and its record in the repository says that it is to be kept. Deleting the object still
-    /// deletes its data.
+    /// Pin the snapshot in the repository and exempt it from retention. Deleting this object still deletes
+    /// the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pin: bool,
-    /// What is recorded with it in the repository, for people.
+    /// Free-form description stored with the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub description: Option<String>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repository: Option<NotYet>,
+    pub repository: Option<UnsupportedValue>,
 }
 
-/// How a failing run is treated.
+/// Retry limit and deadline of the Job.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FailurePolicy {
-    /// Retries of the mover. Default 2.
+    /// Number of retries before the Job fails. Defaults to 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 20))]
     pub backoff_limit: Option<i32>,
-    /// The run is ended after this many seconds. Default 48 hours.
+    /// Seconds after which the Job is terminated. Defaults to 48 hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub active_deadline_seconds: Option<i64>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod_startup_deadline_seconds: Option<NotYet>,
+    pub pod_startup_deadline_seconds: Option<UnsupportedValue>,
 }
 
-/// State of a backup.
+/// Observed state of a backup.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotStatus {
-    /// Phase.
+    /// Lifecycle phase.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<SnapshotPhase>,
-    /// Where it comes from.
+    /// How the Snapshot was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<Origin>,
-    /// What the repository holds for it.
+    /// The snapshot as stored in the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<RecordedSnapshot>,
-    /// When it ran.
+    /// Start and end of the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
-    /// How much.
+    /// Size and file counts of the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stats: Option<Stats>,
-    /// The mover Job.
+    /// Job that runs the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobStatus>,
-    /// What the run was pinned to when it began.
+    /// Repository, sources and identity, fixed when the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<Resolved>,
     /// Why the run failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RunFailure>,
-    /// A run that could not reach the repository, until it is made again.
+    /// Retry state of a backup that could not reach the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interrupted: Option<Interrupted>,
-    /// Its record in the repository says that it is to be kept, whoever said so there. Retention never prunes it then.
+    /// Whether the snapshot is pinned in the repository, by any client. Retention never prunes a pinned
+    /// snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<bool>,
-    /// How it is pinned.
+    /// Status of pinning or unpinning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin: Option<PinStatus>,
-    /// How its deletion goes.
+    /// Status of deleting the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<DeletionStatus>,
-    /// Generation that this status describes.
+    /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// kstatus conditions and ours.
+    /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -124,9 +128,9 @@ pub struct SnapshotStatus {
 /// Phase of a Snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum SnapshotPhase {
-    /// Not begun.
+    /// Not started.
     Pending,
-    /// Its mover runs.
+    /// The backup Job is running.
     Running,
     /// In the repository.
     Succeeded,
@@ -138,59 +142,59 @@ pub enum SnapshotPhase {
     Discovered,
     /// The source had not changed: no new snapshot.
     Unchanged,
-    /// Written by a newer version: hold, do nothing.
+    /// A value from a newer release. The operator takes no action.
     #[serde(other)]
     #[schemars(skip)]
     Unknown,
 }
 
-/// What the repository holds for a Snapshot.
+/// A snapshot as stored in the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordedSnapshot {
-    /// Id in the repository, whatever the engine.
+    /// Snapshot ID in the repository, for both Kopia and Restic.
     #[serde(rename = "kopiaSnapshotID")]
     pub kopia_snapshot_id: String,
-    /// What it is of.
+    /// Username, hostname and path of the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// What was recorded with it for people.
+    /// Description stored with the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
 }
 
-/// When a run was.
+/// Start and end of a backup or restore.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Timing {
-    /// Begin, as recorded in the repository.
+    /// Start time. For a backup, as recorded in the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
-    /// End.
+    /// End time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_time: Option<Timestamp>,
-    /// Seconds between them.
+    /// Duration in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration_seconds: Option<i64>,
 }
 
-/// How much a run read and wrote.
+/// Size and file counts of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Stats {
     /// Logical bytes of the source.
     #[serde(default)]
     pub size_bytes: i64,
-    /// Bytes the repository grew by, when the engine can tell.
+    /// Bytes added to the repository, if the engine reports them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_new: Option<i64>,
-    /// Files not in the parent; with Kopia those changed too.
+    /// Files added since the previous snapshot. With Kopia, includes modified files.
     #[serde(default)]
     pub files_new: i64,
-    /// Files changed; with Kopia they count as not in the parent.
+    /// Files modified since the previous snapshot. Kopia counts these in `filesNew`.
     #[serde(default)]
     pub files_modified: i64,
-    /// Files unchanged.
+    /// Files unchanged since the previous snapshot.
     #[serde(default)]
     pub files_unchanged: i64,
     /// Files and directories that could not be read and are not in the snapshot, as the policy's `errorHandling` allows.
@@ -202,39 +206,39 @@ pub struct Stats {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct JobStatus {
-    /// Its name, in the Snapshot's namespace.
+    /// Name of the Job, in this object's namespace.
     pub name: String,
 }
 
-/// A run that ended because the repository could not be reached: it begins again when it can.
+/// Retry state of a backup that could not reach the repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Interrupted {
-    /// UID of its Job, which says nothing more.
+    /// UID of the interrupted Job, whose result has been handled.
     pub job_uid: String,
-    /// Runs that ended so, in a row.
+    /// Consecutive interrupted attempts.
     pub attempts: u32,
-    /// When the next one may begin.
+    /// Earliest time of the next retry.
     pub next_attempt_at: Timestamp,
 }
 
-/// What a run was pinned to when it began.
+/// Inputs of a backup, fixed when it starts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Resolved {
-    /// The repository object.
+    /// Repository or ClusterRepository in use.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
     /// Unique id of the physical repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
-    /// The sources.
+    /// Volumes being backed up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub sources: Vec<ResolvedSource>,
-    /// Under which identity it is recorded; once it is, `status.snapshot.identity` says so.
+    /// Identity to record. See `status.snapshot.identity` after completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// What is recorded with it for people; once it is, `status.snapshot.description` says so.
+    /// Description to record. See `status.snapshot.description` after completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
 }
@@ -243,9 +247,9 @@ pub struct Resolved {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedSource {
-    /// The claim.
+    /// Name of the PVC.
     pub pvc: String,
-    /// Its path in the repository.
+    /// Source path recorded with the snapshot.
     pub source_path: String,
 }
 
@@ -253,62 +257,62 @@ pub struct ResolvedSource {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RunFailure {
-    /// Class of the failure, the word in conditions and metrics.
+    /// Machine-readable error class, also used in conditions and metrics.
     #[serde(rename = "kopiaErrorClass")]
     pub class: String,
-    /// What happened, why, what to do next.
+    /// Human-readable cause and remedy.
     pub message: String,
 }
 
-/// How a Snapshot is pinned in its repository (`docs/design.md` 3.6).
+/// Status of pinning a snapshot in its repository (`docs/design.md` 3.6).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PinStatus {
-    /// We pinned it, whoever else did. Only then is it unpinned when `spec.pin` is taken back.
+    /// Whether Holdfast set a pin. Clearing `spec.pin` never removes another client's pin.
     #[serde(default)]
     pub ours: bool,
-    /// When the repository's record was read.
+    /// Time the pin state was read from the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_at: Option<Timestamp>,
-    /// The Job that pins or unpins it, until its result is recorded.
+    /// Pin Job whose result is not yet recorded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
     /// Failed attempts.
     #[serde(default)]
     pub attempts: u32,
-    /// What the last one said.
+    /// Error of the last attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
-    /// When the next one may be.
+    /// Earliest time of the next retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
-    /// A Job that may have written failed then: its snapshot may have another id in the repository than is recorded, until
-    /// that is read again. Nothing is pruned in its favour until then.
+    /// Time a pin Job failed after possibly changing the snapshot ID. Retention does not rely on this
+    /// snapshot until the ID is read again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub result_lost_at: Option<Timestamp>,
 }
 
-/// How the deletion of a Snapshot's data goes (`docs/design.md` 3.5, 3.6).
+/// Status of deleting a Snapshot's data (`docs/design.md` 3.5, 3.6).
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeletionStatus {
-    /// The batch Job that claimed this member.
+    /// Delete Job that this Snapshot is assigned to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<String>,
-    /// What that Job reported for this member.
+    /// Result that the Job reported for this Snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<String>,
     /// Failed attempts.
     #[serde(default)]
     pub attempts: u32,
-    /// What the last one said.
+    /// Error of the last attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
-    /// When the next one may be.
+    /// Earliest time of the next retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_attempt_at: Option<Timestamp>,
-    /// The time of a stamp that was written to the already deleting Snapshot, after an upgrade: equal to the annotation
-    /// `pruned-at`, that stamp counts however old the deletion is.
+    /// Time the operator renewed the `pruned-at` annotation on an already terminating Snapshot after an
+    /// upgrade. If both match, the deletion counts as a prune regardless of its age.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restamped_at: Option<Timestamp>,
 }

@@ -1,8 +1,8 @@
-//! `strategy.backups.cozystack.io/v1alpha1`: the platform's strategies. Cluster-scoped, read only.
+//! Cozystack's backup strategy resources (`strategy.backups.cozystack.io/v1alpha1`), one kind per backup
+//! driver.
 //!
-//! **Promises.** A decision reads the metadata and nothing else: the annotation
-//! [`crate::names::CAPABILITIES`] declares what the driver can do (`docs/design.md` 4.2). Specs are kept as they are
-//! and never looked into.
+//! Holdfast reads only their metadata: the [`crate::names::CAPABILITIES`] annotation declares how the driver
+//! reports sizes and deletes data (`docs/design.md` 4.2).
 
 use crate::backups::FreeForm;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -10,11 +10,11 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// State of a strategy.
+/// Observed state of a strategy.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StrategyStatus {
-    /// Conditions.
+    /// Latest observations of the object's state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
@@ -32,7 +32,7 @@ macro_rules! strategy {
             derive = "PartialEq"
         )]
         pub struct $spec {
-            /// The driver's own, with templates in it.
+            /// Driver-specific template.
             #[serde(default, skip_serializing_if = "Option::is_none")]
             pub template: Option<FreeForm>,
         }
@@ -40,35 +40,35 @@ macro_rules! strategy {
 }
 
 strategy! {
-    /// ClickHouse, through a pod.
+    /// Backs up ClickHouse with a pod.
     AltinitySpec, "Altinity", "altinities"
 }
 strategy! {
-    /// Postgres, through CloudNativePG.
+    /// Backs up PostgreSQL with CloudNativePG.
     CnpgSpec, "CNPG", "cnpgs"
 }
 strategy! {
-    /// etcd; the one driver that reports sizes.
+    /// Backs up etcd.
     EtcdSpec, "Etcd", "etcds"
 }
 strategy! {
-    /// FoundationDB.
+    /// Backs up FoundationDB.
     FoundationDbSpec, "FoundationDB", "foundationdbs"
 }
 strategy! {
-    /// A pod of the user's own.
+    /// Backs up an application with a user-defined pod.
     JobSpec, "Job", "jobs"
 }
 strategy! {
-    /// MariaDB, through its operator.
+    /// Backs up MariaDB with the MariaDB operator.
     MariaDbSpec, "MariaDB", "mariadbs"
 }
 strategy! {
-    /// MongoDB, through Percona's operator.
+    /// Backs up MongoDB with the Percona operator.
     MongoDbSpec, "MongoDB", "mongodbs"
 }
 strategy! {
-    /// Volumes, through Velero.
+    /// Backs up volumes with Velero.
     VeleroSpec, "Velero", "veleroes"
 }
 

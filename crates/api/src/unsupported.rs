@@ -1,22 +1,22 @@
-//! The fields of the interface that this release refuses by name.
+//! Lists the fields of Kopiur's API that Holdfast does not implement.
 //!
-//! **Promises.** One table. From it come the CEL rules of the definitions ([`crate::crd`]) and the lines of the
-//! docs; the validators ([`crate::validate`]) refuse the same fields, and a test compares the two.
+//! Each entry becomes a CEL rule that rejects the field by name ([`crate::crd`]) and a row in the reference
+//! documentation.
 
-/// One refused field.
+/// An unsupported field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unsupported {
-    /// Where the field's parent is in the object, e.g. `spec.backend`; `[]` stands for the items of a list.
+    /// Path of the parent, such as `spec.backend`. `[]` selects list items.
     pub parent: &'static str,
-    /// The field.
+    /// Name of the field.
     pub field: &'static str,
-    /// What to do instead.
+    /// Remedy shown in the error message.
     pub instead: &'static str,
-    /// Its type in the interface, so that a value written for it reaches the rule that refuses it.
+    /// Type in Kopiur's API, so that real values pass type checking and reach the CEL rule.
     pub shape: Shape,
 }
 
-/// Type of a refused field in the schema (CEL only sees typed fields).
+/// Schema type of an unsupported field. CEL sees only typed fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
     /// An object of any content.
@@ -40,7 +40,7 @@ impl Unsupported {
         format!("{}.{}", self.parent, self.field)
     }
 
-    /// The sentence with which the field is refused.
+    /// The validation error for this field.
     #[must_use]
     pub fn message(&self) -> String {
         format!(
@@ -51,7 +51,7 @@ impl Unsupported {
     }
 }
 
-const fn no(parent: &'static str, field: &'static str, instead: &'static str) -> Unsupported {
+const fn object(parent: &'static str, field: &'static str, instead: &'static str) -> Unsupported {
     typed(Shape::Object, parent, field, instead)
 }
 
@@ -69,80 +69,82 @@ const fn typed(
     }
 }
 
-const DROP: &str = "remove the field";
+const REMOVE: &str = "remove the field";
 const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
 const PVC: &str = "use sources[].pvc";
-const ENGINE: &str = "remove the field, the engine chooses for itself";
+const ENGINE: &str = "remove the field; the engine chooses the value";
 
-const PATH: &str = "remove the field: snapshots are recorded under /pvc/ and the name of the claim, and earlier ones of another path are restored by source.identity";
-const ZONE: &str = "set timezone beside quick and full, for both";
-const NO_SOURCE: &str = "remove the field: it places the movers of backups";
-const EPOCH: &str = "remove the field, and set minDuration";
+const PATH: &str = "remove the field; snapshots use the path /pvc/NAME, and a Restore with source.identity can read \
+ older snapshots with other paths";
+const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
+const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
+const EPOCH: &str = "remove the field; only minDuration can be set";
 
-const ALWAYS: &str = "remove the field: movers run without privilege escalation, with a read-only root, and as root only by spec.mover.privilegedMode";
+const HARDENED: &str = "remove the field; backup and restore pods are always hardened, and only spec.mover.privilegedMode \
+ runs them as root";
 const USER: &str = "set it in securityContext";
-const SCRATCH: &str = "remove the field: movers have an emptyDir for what they write beside";
+const SCRATCH: &str = "remove the field; temporary files go to an emptyDir";
 
-/// A table with what is refused of the settings of movers at this place.
+/// The given fields, followed by the unsupported mover settings at path `$at`.
 macro_rules! with_mover {
     ($at:literal, $($row:expr),* $(,)?) => {
         &[
             $($row,)*
-            no($at, "scratch", SCRATCH),
-            no($at, "throttle", DROP),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "allowPrivilegeEscalation", ALWAYS),
-            no(concat!($at, ".securityContext"), "appArmorProfile", DROP),
-            no(concat!($at, ".securityContext"), "capabilities", ALWAYS),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "privileged", ALWAYS),
-            typed(Shape::String, concat!($at, ".securityContext"), "procMount", DROP),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "readOnlyRootFilesystem", ALWAYS),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "runAsNonRoot", ALWAYS),
-            no(concat!($at, ".securityContext"), "seLinuxOptions", DROP),
-            no(concat!($at, ".securityContext"), "seccompProfile", DROP),
-            no(concat!($at, ".securityContext"), "windowsOptions", DROP),
-            no(concat!($at, ".podSecurityContext"), "appArmorProfile", DROP),
+            object($at, "scratch", SCRATCH),
+            object($at, "throttle", REMOVE),
+            typed(Shape::Boolean, concat!($at, ".securityContext"), "allowPrivilegeEscalation", HARDENED),
+            object(concat!($at, ".securityContext"), "appArmorProfile", REMOVE),
+            object(concat!($at, ".securityContext"), "capabilities", HARDENED),
+            typed(Shape::Boolean, concat!($at, ".securityContext"), "privileged", HARDENED),
+            typed(Shape::String, concat!($at, ".securityContext"), "procMount", REMOVE),
+            typed(Shape::Boolean, concat!($at, ".securityContext"), "readOnlyRootFilesystem", HARDENED),
+            typed(Shape::Boolean, concat!($at, ".securityContext"), "runAsNonRoot", HARDENED),
+            object(concat!($at, ".securityContext"), "seLinuxOptions", REMOVE),
+            object(concat!($at, ".securityContext"), "seccompProfile", REMOVE),
+            object(concat!($at, ".securityContext"), "windowsOptions", REMOVE),
+            object(concat!($at, ".podSecurityContext"), "appArmorProfile", REMOVE),
             typed(Shape::Integer, concat!($at, ".podSecurityContext"), "runAsGroup", USER),
-            typed(Shape::Boolean, concat!($at, ".podSecurityContext"), "runAsNonRoot", ALWAYS),
+            typed(Shape::Boolean, concat!($at, ".podSecurityContext"), "runAsNonRoot", HARDENED),
             typed(Shape::Integer, concat!($at, ".podSecurityContext"), "runAsUser", USER),
-            typed(Shape::String, concat!($at, ".podSecurityContext"), "seLinuxChangePolicy", DROP),
-            no(concat!($at, ".podSecurityContext"), "seLinuxOptions", DROP),
-            no(concat!($at, ".podSecurityContext"), "seccompProfile", DROP),
-            typed(Shape::String, concat!($at, ".podSecurityContext"), "supplementalGroupsPolicy", DROP),
-            typed(Shape::Objects, concat!($at, ".podSecurityContext"), "sysctls", DROP),
-            no(concat!($at, ".podSecurityContext"), "windowsOptions", DROP),
-            typed(Shape::Objects, concat!($at, ".resources"), "claims", DROP),
+            typed(Shape::String, concat!($at, ".podSecurityContext"), "seLinuxChangePolicy", REMOVE),
+            object(concat!($at, ".podSecurityContext"), "seLinuxOptions", REMOVE),
+            object(concat!($at, ".podSecurityContext"), "seccompProfile", REMOVE),
+            typed(Shape::String, concat!($at, ".podSecurityContext"), "supplementalGroupsPolicy", REMOVE),
+            typed(Shape::Objects, concat!($at, ".podSecurityContext"), "sysctls", REMOVE),
+            object(concat!($at, ".podSecurityContext"), "windowsOptions", REMOVE),
+            typed(Shape::Objects, concat!($at, ".resources"), "claims", REMOVE),
         ]
     };
 }
 
-/// Of a Repository.
+/// Unsupported fields of Repository and ClusterRepository.
 pub const REPOSITORY: &[Unsupported] = with_mover!(
     "spec.moverDefaults",
     typed(
         Shape::String,
         "spec.catalog",
         "fallbackNamespace",
-        "create the namespace that the hostname names, or add it to spec.allowedNamespaces",
+        "create the namespace that matches the snapshot's hostname, or add it to spec.allowedNamespaces",
     ),
-    typed(Shape::String, "spec.catalog", "foreignSnapshots", DROP),
+    typed(Shape::String, "spec.catalog", "foreignSnapshots", REMOVE),
     typed(Shape::String, "spec.maintenance.schedule.quick", "timezone", ZONE),
     typed(Shape::String, "spec.maintenance.schedule.full", "timezone", ZONE),
-    no(
+    object(
         "spec.maintenance",
         "mover",
-        "set spec.moverDefaults, or make a Maintenance with spec.mover"
+        "set spec.moverDefaults, or create a Maintenance with spec.mover"
     ),
     typed(
         Shape::Integer,
         "spec.maintenance.failurePolicy",
         "podStartupDeadlineSeconds",
-        DROP,
+        REMOVE,
     ),
-    no("spec", "server", DROP),
-    typed(Shape::Integer, "spec.health", "indexBlobWarnThreshold", DROP),
-    no("spec", "bootstrap", DROP),
-    no("spec", "concurrency", DROP),
-    no("spec.parameters", "blobRetention", DROP),
+    object("spec", "server", REMOVE),
+    typed(Shape::Integer, "spec.health", "indexBlobWarnThreshold", REMOVE),
+    object("spec", "bootstrap", REMOVE),
+    object("spec", "concurrency", REMOVE),
+    object("spec.parameters", "blobRetention", REMOVE),
     typed(Shape::String, "spec.parameters.epoch", "refreshFrequency", EPOCH),
     typed(Shape::Integer, "spec.parameters.epoch", "advanceOnCount", EPOCH),
     typed(Shape::Integer, "spec.parameters.epoch", "advanceOnSizeMiB", EPOCH),
@@ -158,25 +160,25 @@ pub const REPOSITORY: &[Unsupported] = with_mover!(
         "deleteParallelism",
         EPOCH
     ),
-    no("spec", "seed", DROP),
-    no("spec.backend", "azure", BACKEND),
-    no("spec.backend", "gcs", BACKEND),
-    no("spec.backend", "b2", BACKEND),
-    no("spec.backend", "sftp", BACKEND),
-    no("spec.backend", "webDav", BACKEND),
-    no("spec.backend", "rclone", BACKEND),
-    no("spec.backend", "gdrive", BACKEND),
-    no(
+    object("spec", "seed", REMOVE),
+    object("spec.backend", "azure", BACKEND),
+    object("spec.backend", "gcs", BACKEND),
+    object("spec.backend", "b2", BACKEND),
+    object("spec.backend", "sftp", BACKEND),
+    object("spec.backend", "webDav", BACKEND),
+    object("spec.backend", "rclone", BACKEND),
+    object("spec.backend", "gdrive", BACKEND),
+    object(
         "spec.backend.s3.auth",
         "workloadIdentity",
         "use auth.secretRef, with a Secret that holds the keys",
     ),
 );
 
-/// Of a ClusterRepository, beyond those of a Repository.
+/// Additional unsupported fields of ClusterRepository.
 pub const CLUSTER_REPOSITORY: &[Unsupported] = &[];
 
-/// Of a SnapshotPolicy.
+/// Unsupported fields of SnapshotPolicy.
 pub const POLICY: &[Unsupported] = with_mover!(
     "spec.mover",
     typed(
@@ -191,57 +193,62 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "volumeSnapshotClassName",
         "remove the field and use copyMethod: Direct",
     ),
-    no("spec", "staging", "remove the field and use copyMethod: Direct"),
-    typed(Shape::String, "spec", "groupBy", DROP),
+    object("spec", "staging", "remove the field and use copyMethod: Direct"),
+    typed(Shape::String, "spec", "groupBy", REMOVE),
     typed(
         Shape::Boolean,
         "spec.files",
         "ignoreIdenticalSnapshots",
-        "remove the field: every run is recorded, and what did not change takes no space",
+        "remove the field; every backup creates a snapshot, and unchanged data takes no extra space",
     ),
     typed(
         Shape::Boolean,
         "spec.errorHandling",
         "failFast",
-        "remove the field: a backup always ends at the first thing that fails it",
+        "remove the field; a backup always stops at the first fatal error",
     ),
-    no("spec", "upload", DROP),
-    no("spec", "verification", DROP),
-    no("spec", "preflight", DROP),
-    no("spec", "hooks", DROP),
-    typed(Shape::Strings, "spec", "extraArgs", DROP),
-    no("spec.sources[]", "pvcSelector", PVC),
-    no("spec.sources[]", "nfs", PVC),
-    no("spec.sources[]", "stream", PVC),
+    object("spec", "upload", REMOVE),
+    object("spec", "verification", REMOVE),
+    object("spec", "preflight", REMOVE),
+    object("spec", "hooks", REMOVE),
+    typed(Shape::Strings, "spec", "extraArgs", REMOVE),
+    object("spec.sources[]", "pvcSelector", PVC),
+    object("spec.sources[]", "nfs", PVC),
+    object("spec.sources[]", "stream", PVC),
     typed(Shape::String, "spec.sources[]", "sourcePathOverride", PATH),
     typed(Shape::String, "spec.sources[]", "sourcePathStrategy", PATH),
-    typed(Shape::Boolean, "spec.sources[]", "acknowledgeLiveMutation", DROP),
-    no(
+    typed(
+        Shape::Boolean,
+        "spec.sources[]",
+        "acknowledgeLiveMutation",
+        REMOVE
+    ),
+    object(
         "spec.mover",
         "inheritSecurityContextFrom",
         "set spec.mover.securityContext"
     ),
 );
 
-/// Of a SnapshotSchedule.
+/// Unsupported fields of SnapshotSchedule.
 pub const SCHEDULE: &[Unsupported] = &[];
 
-/// Of a Snapshot.
+/// Unsupported fields of Snapshot.
 pub const SNAPSHOT: &[Unsupported] = &[
-    no(
+    object(
         "spec",
         "repository",
-        "remove the field: the policy names the repository",
+        "remove the field; the SnapshotPolicy determines the repository",
     ),
     typed(
         Shape::Integer,
         "spec.failurePolicy",
         "podStartupDeadlineSeconds",
-        DROP,
+        REMOVE,
     ),
 ];
 
-/// Of a Maintenance.
+/// Unsupported fields of Maintenance.
 pub const MAINTENANCE: &[Unsupported] = with_mover!(
     "spec.mover",
     typed(Shape::String, "spec.schedule.quick", "timezone", ZONE),
@@ -250,51 +257,51 @@ pub const MAINTENANCE: &[Unsupported] = with_mover!(
         Shape::Boolean,
         "spec.mover",
         "privilegedMode",
-        "remove the field: maintenance reads nothing but the repository"
+        "remove the field; maintenance never runs as root"
     ),
-    no(
+    object(
         "spec.mover",
         "inheritSecurityContextFrom",
         "set spec.mover.securityContext"
     ),
-    no("spec.mover", "sourceColocation", NO_SOURCE),
+    object("spec.mover", "sourceColocation", BACKUPS_ONLY),
     typed(
         Shape::Integer,
         "spec.mover",
         "ttlSecondsAfterFinished",
-        "remove the field: the Job of a run goes when its result was recorded",
+        "remove the field; maintenance Jobs are deleted once their result is recorded",
     ),
-    no(
+    object(
         "spec",
         "credentialProjection",
-        "remove the field: its Jobs run where the repository's Secret is",
+        "remove the field; maintenance Jobs run in the namespace of the repository's Secret",
     ),
     typed(
         Shape::Integer,
         "spec.failurePolicy",
         "podStartupDeadlineSeconds",
-        DROP,
+        REMOVE,
     ),
 );
 
-/// Of a Restore.
+/// Unsupported fields of Restore.
 pub const RESTORE: &[Unsupported] = with_mover!(
     "spec.mover",
-    no("spec.mover", "sourceColocation", NO_SOURCE),
-    no(
+    object("spec.mover", "sourceColocation", BACKUPS_ONLY),
+    object(
         "spec.mover",
         "inheritSecurityContextFrom",
         "set spec.mover.securityContext"
     ),
-    no(
+    object(
         "spec.target",
         "stream",
-        "restore to a claim, and read it from there",
+        "restore to a PVC and read the data from there",
     ),
-    typed(Shape::Boolean, "spec.options", "writeFilesAtomically", DROP),
+    typed(Shape::Boolean, "spec.options", "writeFilesAtomically", REMOVE),
     typed(Shape::Integer, "spec.options", "parallel", ENGINE),
-    typed(Shape::Boolean, "spec.options", "skipPermissions", DROP),
-    typed(Shape::Boolean, "spec.options", "skipTimes", DROP),
+    typed(Shape::Boolean, "spec.options", "skipPermissions", REMOVE),
+    typed(Shape::Boolean, "spec.options", "skipTimes", REMOVE),
     typed(
         Shape::Boolean,
         "spec.options",
@@ -307,11 +314,11 @@ pub const RESTORE: &[Unsupported] = with_mover!(
         "overwriteSymlinks",
         "use spec.options.overwriteFiles, which replaces links too",
     ),
-    typed(Shape::Boolean, "spec.options", "ignoreErrors", DROP),
+    typed(Shape::Boolean, "spec.options", "ignoreErrors", REMOVE),
     typed(
         Shape::Integer,
         "spec.failurePolicy",
         "podStartupDeadlineSeconds",
-        DROP,
+        REMOVE,
     ),
 );

@@ -1,15 +1,14 @@
-//! `cargo xtask generate`: what is made from the types and tables of the source.
-//!
-//! Promise: the definitions, dashboards and alerts in the chart, the chart's README and the pages of `docs/reference/`
-//! say what the source says; `--check` changes nothing and fails when one of them does not. RBAC is not made, it is written by hand.
+//! `cargo xtask generate` writes the chart's CRDs and README and the pages in `docs/reference/` from their
+//! sources. With `--check` it only verifies that they are up to date.
 
-mod account;
 mod crds;
+mod decision_table;
 mod fields;
 mod kinds;
 mod maintenance;
 pub mod manifests;
 pub mod monitoring;
+mod quota;
 mod reasons;
 mod restore;
 mod rules;
@@ -31,15 +30,15 @@ pub struct Args {
     check: bool,
 }
 
-/// Where the definitions are in the chart. Nothing else is in there.
+/// Output directory of Holdfast's CRD templates.
 const CRDS: &str = "charts/holdfast/templates/crds";
 
-/// Where the platform's definitions are in the chart, behind a switch. Nothing else is in there.
-const PLATFORM_CRDS: &str = "charts/holdfast/templates/platform-crds";
-/// The same as plain files, for development. Nothing else is in there.
-const PLATFORM_DEV: &str = "dev/cozystack/crds";
+/// Output directory of the optional Cozystack CRD templates.
+const COZYSTACK_CRDS: &str = "charts/holdfast/templates/cozystack-crds";
+/// Output directory of the Cozystack CRDs as plain YAML, for development.
+const COZYSTACK_DEV: &str = "dev/cozystack/crds";
 
-/// One file, relative to the checkout, and what it has to hold.
+/// A generated file. The path is relative to the workspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Generated {
     path: PathBuf,
@@ -57,43 +56,47 @@ pub fn run(args: &Args) -> Result<()> {
     let mut written = 0;
     for file in all(&workspace)? {
         let path = workspace.join(&file.path);
-        if fs::read_to_string(&path).is_ok_and(|there| there == file.content) {
+        if fs::read_to_string(&path).is_ok_and(|current| current == file.content) {
             continue;
         }
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)?;
         }
         fs::write(&path, &file.content).with_context(|| format!("{} cannot be written", path.display()))?;
         say(format!("wrote {}", file.path.display()));
         written += 1;
     }
-    for stray in strays(&workspace)? {
-        fs::remove_file(workspace.join(&stray))?;
-        say(format!("removed {}", stray.display()));
+    for obsolete in obsolete_files(&workspace)? {
+        fs::remove_file(workspace.join(&obsolete))?;
+        say(format!("removed {}", obsolete.display()));
         written += 1;
     }
     if written == 0 {
-        say("everything generated is up to date");
+        say("all generated files are up to date");
     }
     Ok(())
 }
 
-/// Fails if a generated file differs from what it would be made to; returns how many there are.
+/// Fails if a generated file is out of date. Returns the number of generated files.
 pub fn check(workspace: &Path) -> Result<usize> {
     let files = all(workspace)?;
     let number = files.len();
-    let mut wrong: Vec<String> = files
+    let mut outdated: Vec<String> = files
         .into_iter()
         .filter(|file| {
-            fs::read_to_string(workspace.join(&file.path)).map_or(true, |there| there != file.content)
+            fs::read_to_string(workspace.join(&file.path)).map_or(true, |current| current != file.content)
         })
         .map(|file| file.path.display().to_string())
         .collect();
-    wrong.extend(strays(workspace)?.iter().map(|path| path.display().to_string()));
-    if !wrong.is_empty() {
+    outdated.extend(
+        obsolete_files(workspace)?
+            .iter()
+            .map(|path| path.display().to_string()),
+    );
+    if !outdated.is_empty() {
         bail!(
-            "generated files do not match the source: {}; run `cargo xtask generate` and commit what it writes",
-            wrong.join(", ")
+            "generated files are out of date: {}; run `cargo xtask generate` and commit the result",
+            outdated.join(", ")
         );
     }
     Ok(number)
@@ -109,8 +112,8 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
     files.push(restore::page());
     files.push(maintenance::page());
     files.push(rules::page());
-    files.push(account::page());
-    files.extend(monitoring::files()?);
+    files.push(quota::page());
+    files.push(monitoring::page(workspace)?);
     files.push(Generated {
         path: "docs/reference/mutants.md".into(),
         content: format!("{MARKDOWN_HEAD}{}", mutants::page(workspace)?),
@@ -118,35 +121,28 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
     Ok(files)
 }
 
-/// Files in the folders of what is generated that nothing makes any more.
-fn strays(workspace: &Path) -> Result<Vec<PathBuf>> {
-    let made = crds::files()?.into_iter().chain(monitoring::files()?);
-    let wanted: Vec<PathBuf> = made.map(|file| file.path).collect();
-    let mut strays = Vec::new();
-    for folder in [
-        CRDS,
-        PLATFORM_CRDS,
-        PLATFORM_DEV,
-        monitoring::ALERTS,
-        monitoring::DASHBOARDS,
-    ] {
-        let Ok(entries) = fs::read_dir(workspace.join(folder)) else {
+/// Files in the CRD directories that are no longer generated.
+fn obsolete_files(workspace: &Path) -> Result<Vec<PathBuf>> {
+    let wanted: Vec<PathBuf> = crds::files()?.into_iter().map(|file| file.path).collect();
+    let mut obsolete_files = Vec::new();
+    for directory in [CRDS, COZYSTACK_CRDS, COZYSTACK_DEV] {
+        let Ok(entries) = fs::read_dir(workspace.join(directory)) else {
             continue;
         };
         for entry in entries {
-            let path = Path::new(folder).join(entry?.file_name());
+            let path = Path::new(directory).join(entry?.file_name());
             if !wanted.contains(&path) {
-                strays.push(path);
+                obsolete_files.push(path);
             }
         }
     }
-    Ok(strays)
+    Ok(obsolete_files)
 }
 
-/// The line with which a generated Markdown page begins.
-const MARKDOWN_HEAD: &str = "<!-- Made by `cargo xtask generate`. Do not edit. -->\n\n";
+/// First line of every generated Markdown page.
+const MARKDOWN_HEAD: &str = "<!-- Generated by `cargo xtask generate`. Do not edit. -->\n\n";
 
-/// `text` for a cell of a Markdown table.
+/// Escapes `text` for a Markdown table cell.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
 }
@@ -158,7 +154,7 @@ mod tests {
     fn copy_of(workspace: &Path, to: &Path) {
         for file in all(workspace).expect("generated") {
             let path = to.join(&file.path);
-            fs::create_dir_all(path.parent().expect("a folder")).expect("made");
+            fs::create_dir_all(path.parent().expect("a directory")).expect("made");
             fs::write(path, file.content).expect("written");
         }
         for input in [
@@ -169,17 +165,18 @@ mod tests {
         .map(PathBuf::from)
         .into_iter()
         .chain(manifests::files(workspace).expect("manifests"))
+        .chain(monitoring::sources(workspace).expect("alerts and dashboards"))
         {
             let input = input.strip_prefix(workspace).unwrap_or(&input);
-            fs::create_dir_all(to.join(input).parent().expect("a folder")).expect("made");
+            fs::create_dir_all(to.join(input).parent().expect("a directory")).expect("made");
             fs::copy(workspace.join(input), to.join(input)).expect("copied");
         }
     }
 
     #[test]
-    fn a_difference_a_missing_and_a_stray_file_are_found_and_say_what_to_run() {
+    fn edited_missing_and_obsolete_files_are_reported() {
         let workspace = paths::workspace().expect("a checkout");
-        let copy = tempfile::tempdir().expect("a folder");
+        let copy = tempfile::tempdir().expect("a directory");
         copy_of(&workspace, copy.path());
         check(copy.path()).expect("just written");
 

@@ -1,18 +1,44 @@
-{{- if .Values.monitoring.dashboards.enabled }}
-{{- range $path, $content := .Files.Glob "dashboards/*.json" }}
+{{- $dashboards := .Values.monitoring.dashboards }}
+{{- $operator := $dashboards.grafanaOperator | default dict }}
+{{- if $dashboards.enabled }}
+{{- range $file, $name := dict "backup.json" "holdfast-dashboard-protect" "quota.json" "holdfast-dashboard-account" }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: holdfast-dashboard-{{ base $path | trimSuffix ".json" }}
+  name: {{ $name }}
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" $ | nindent 4 }}
-    {{- with $.Values.monitoring.dashboards.labels }}
-    {{- toYaml . | nindent 4 }}
+    {{- if and $dashboards.labels (not $operator.enabled) }}
+    {{- toYaml $dashboards.labels | nindent 4 }}
     {{- end }}
+  {{- if and $dashboards.folder $dashboards.folderAnnotation }}
+  annotations:
+    {{ $dashboards.folderAnnotation | quote }}: {{ $dashboards.folder | quote }}
+  {{- end }}
 data:
-  holdfast-{{ base $path }}: |-
-    {{- $content | toString | nindent 4 }}
+  holdfast-{{ $file }}: |-
+    {{- $.Files.Get (print "dashboards/" $file) | nindent 4 }}
+{{- if $operator.enabled }}
+---
+apiVersion: grafana.integreatly.org/v1beta1
+kind: GrafanaDashboard
+metadata:
+  name: holdfast-{{ trimSuffix ".json" $file }}
+  namespace: {{ $.Release.Namespace }}
+  labels:
+    {{- include "holdfast.labels" $ | nindent 4 }}
+spec:
+  allowCrossNamespaceImport: true
+  instanceSelector:
+    matchLabels: {{ $operator.matchLabels | default dict | toJson }}
+  {{- with $operator.folder | default $dashboards.folder }}
+  folder: {{ . | quote }}
+  {{- end }}
+  configMapRef:
+    name: {{ $name }}
+    key: holdfast-{{ $file }}
+{{- end }}
 {{- end }}
 {{- end }}

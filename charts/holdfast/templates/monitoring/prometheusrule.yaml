@@ -1,5 +1,5 @@
 {{- if .Values.monitoring.prometheusRule.enabled }}
-# The rules are files, not templates: their own braces are Prometheus'.
+# The rules are plain files because they contain Prometheus templates.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
@@ -12,9 +12,9 @@ metadata:
     {{- end }}
 spec:
   groups:
-    {{- $groups := list "operator" "protect" }}
+    {{- $groups := list "operator" "backup" }}
     {{- if or .Values.quota.accounting .Values.quota.enforcement }}
-    {{- $groups = append $groups "account" }}
+    {{- $groups = append $groups "quota" }}
     {{- end }}
     {{- range $groups }}
     {{- $rules := $.Files.Get (printf "alerts/%s.yaml" .) }}

@@ -17,7 +17,7 @@ spec:
   endpoints:
     - port: http
       path: /metrics
-      # Else `namespace` becomes the operator's, and alerts take all tenants for one.
+      # Keeps each metric's namespace label, which would otherwise become the operator's namespace.
       honorLabels: true
       interval: {{ .Values.monitoring.serviceMonitor.interval }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- if .Values.admissionPolicies.enabled }}
-# A Job with such a label deletes snapshots, or pins one and so gives it another id, and the operator believes its result.
-# Only the operator makes one or changes what it says; deleting one is left to whoever may delete Jobs. Other Jobs are not even looked at.
+# The operator trusts the results of delete and pin Jobs, so only the operator may create or change them. Deleting
+# them needs only the usual RBAC permission.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -10,7 +10,7 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
-    # With or without the label before, with or without it after: matches if either has it.
+    # Matches if the old or the new object has the label.
     objectSelector:
       matchExpressions:
         - key: kopiur.home-operations.com/op
@@ -50,13 +50,12 @@ spec:
   validations:
     - expression: oldObject != null && variables.same
       reason: Forbidden
-      message: only the operator makes or changes Jobs that delete or pin snapshots
+      message: only the operator may create or change Jobs that delete or pin snapshots
       messageExpression: >-
         request.userInfo.username + (oldObject == null ? ' may not create Job ' : ' may not change Job ')
         + request.namespace + '/' + variables.name
-        + ': the labels kopiur.home-operations.com/op=snapshot-delete-batch and op=snapshot-pin are for Jobs that delete'
-        + ' or pin snapshots in a repository, and only Holdfast makes them or changes their labels, annotations and pods. To delete'
-        + ' snapshots, delete their Snapshot objects; to stop this Job, delete it; for a Job of your own, leave the'
-        + ' label away. No role gives this right.'
+        + ': the labels kopiur.home-operations.com/op=snapshot-delete-batch and op=snapshot-pin are reserved for '
+        + 'Jobs that Holdfast manages. To delete snapshots, delete their Snapshot objects. To stop this Job, delete'
+        + ' it. For your own Job, omit the label. No RBAC role allows this.'
 {{ include "holdfast.binding" (list . "holdfast-batch-jobs") }}
 {{- end }}

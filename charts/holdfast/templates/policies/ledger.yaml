@@ -1,6 +1,6 @@
 {{- if .Values.admissionPolicies.enabled }}
-# The records of what backups occupy. The operator writes them; a person with the verb write-off may do one thing to
-# one: decide that it is not charged any more, in their own name. Deleting one is another policy's.
+# Artifacts record backup storage usage, so only the operator may write them. The exception: a user with the verb
+# write-off may waive the charge for an Artifact, under their own username.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -30,7 +30,7 @@ spec:
       expression: "variables.status == null ? '' : string(dyn(variables.status).?state.orValue(''))"
     - name: stateBefore
       expression: "variables.statusBefore == null ? '' : string(dyn(variables.statusBefore).?state.orValue(''))"
-    # Everything else in the status stays as it was.
+    # Status fields that a write-off must not change.
     - name: rest
       expression: >-
         ['namespaceUid', 'size', 'sizeBytes', 'sizeSource', 'capabilities', 'capabilitiesFrom', 'backups',
@@ -58,11 +58,12 @@ spec:
   validations:
     - expression: variables.unchanged || variables.writesOff
       reason: Forbidden
-      message: only the operator writes the records of what backups occupy
+      message: only the operator may write Artifacts
       messageExpression: >-
         request.userInfo.username + ' may not write Artifact ' + variables.name
-        + ': it is the record of what a backup occupies, and only Holdfast writes those. To stop charging for it, use:'
-        + ' kubectl holdfast quota write-off ' + variables.name + '. No role gives this right.'
+        + ': only Holdfast writes quota accounting records.'
+        + ' No RBAC role allows this. To stop charging for the data, run: kubectl holdfast '
+        + 'quota write-off ' + variables.name
     - expression: >-
         !variables.writesOff
         || (oldObject != null && object.spec == oldObject.spec && variables.rest == variables.restBefore
@@ -71,28 +72,28 @@ spec:
         && dyn(variables.status).?reason.orValue('') == 'WrittenOff'
         && dyn(variables.status).?writtenOffBy.orValue('') == request.userInfo.username)
       reason: Forbidden
-      message: only an artifact that no Backup refers to is written off, in one's own name, and nothing else changes
+      message: a write-off needs an Artifact without Backups, must record the requesting user and must change nothing else
       messageExpression: >-
-        request.userInfo.username + ' may not write off Artifact ' + variables.name + ' like this: it has to be Retained'
-        + ' or PendingPurge (it is ' + (variables.stateBefore == '' ? 'new' : variables.stateBefore)
-        + '), status.writtenOffBy has to be ' + request.userInfo.username
-        + ', and nothing else may change. kubectl holdfast quota write-off ' + variables.name + ' does it right.'
+        request.userInfo.username + ' may not write off Artifact ' + variables.name
+        + ': the state must be Retained or PendingPurge (it is '
+        + (variables.stateBefore == '' ? 'new' : variables.stateBefore) + '), status.writtenOffBy must be '
+        + request.userInfo.username + ', and nothing else may change. Use: kubectl holdfast quota write-off '
+        + variables.name
     - expression: >-
         !variables.writesOff
         || authorizer.group('ledger.backups.cozystack.io').resource('artifacts')
         .name(variables.name).check('write-off').allowed()
       reason: Forbidden
-      message: writing off an artifact needs the verb write-off
+      message: writing off an Artifact needs the verb write-off
       messageExpression: >-
         request.userInfo.username + ' may not write off Artifact ' + variables.name
-        + ': its bytes would not be charged to anybody any more, so it needs the verb write-off. To free space instead,'
-        + ' delete the bytes. Ask someone who has the role holdfast-accountant to do it, or an administrator to bind'
-        + ' that role to you. Whether you may is answered by: kubectl auth can-i write-off'
-        + ' artifacts.ledger.backups.cozystack.io/' + variables.name
+        + ': excluding stored data from quota needs the verb write-off. Delete the data instead, or ask a user with'
+        + ' the ClusterRole holdfast-accountant. Check your access with: kubectl auth can-i write-off '
+        + 'artifacts.ledger.backups.cozystack.io/' + variables.name
 {{ include "holdfast.binding" (list . "holdfast-artifacts") }}
 ---
-# Nobody but the operator deletes such a record: one that is deleted while no operator runs is not known any more, and its
-# bytes would be charged to nobody. Removing the definition of the kind removes them all, and asks no policy.
+# Only the operator may delete Artifacts: one deleted while the operator is down would never be charged again.
+# Deleting the CRD bypasses this policy.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -114,17 +115,16 @@ spec:
   validations:
     - expression: "false"
       reason: Forbidden
-      message: only the operator deletes the records of what backups occupy
+      message: only the operator may delete Artifacts
       messageExpression: >-
         request.userInfo.username + ' may not delete Artifact ' + oldObject.metadata.name
-        + ': it is the record of what a backup occupies, and without it those bytes would be charged to nobody. To stop'
-        + ' charging for it, use: kubectl holdfast quota write-off ' + oldObject.metadata.name + '. To free the space,'
-        + ' delete the bytes. No role gives this right.'
+        + ': its backup data would no longer count against any quota.'
+        + ' No RBAC role allows this. To free the space, delete the data. To stop '
+        + 'charging for it, run: kubectl holdfast quota write-off ' + oldObject.metadata.name
 {{ include "holdfast.binding" (list . "holdfast-artifact-deletion") }}
 ---
-# The stores that are listed. Approving a large release needs the verb write-off; what a store is may be changed only by
-# who may create one, because the operator signs in at its address with Secrets that it names; what listings found is
-# written by the operator.
+# Protects BackupStores. Approving a release needs the verb write-off. Changing the spec needs the verb create,
+# because the operator sends the referenced credentials to the endpoint. Only the operator may write the status.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -146,7 +146,7 @@ spec:
   variables:
     - name: name
       expression: "has(object.metadata.name) ? object.metadata.name : ''"
-    # Absent and empty are the same, neither approves anything.
+    # An empty annotation approves nothing.
     - name: approved
       expression: "object.metadata.?annotations[?'ledger.backups.cozystack.io/approve-release'].orValue('')"
     - name: approvedBefore
@@ -167,27 +167,27 @@ spec:
       message: approving a release needs the verb write-off
       messageExpression: >-
         request.userInfo.username + ' may not approve a release in BackupStore ' + variables.name
-        + ': the annotation ledger.backups.cozystack.io/approve-release stops charging for everything the listing'
-        + ' misses, so writing it needs the verb write-off. If the store is described wrongly, correct that instead. Ask'
-        + ' someone who has the role holdfast-accountant to do it, or an administrator to bind that role to you. Whether'
-        + ' you may is answered by: kubectl auth can-i write-off backupstores.ledger.backups.cozystack.io/'
-        + variables.name
+        + ': the annotation ledger.backups.cozystack.io/approve-release frees the quota of all backups missing from'
+        + ' the bucket, so it needs the verb write-off. Correct the BackupStore if it is misconfigured, or ask a '
+        + 'user with the ClusterRole holdfast-accountant. Check your access with: kubectl auth can-i write-off '
+        + 'backupstores.ledger.backups.cozystack.io/' + variables.name
     - expression: oldObject == null || object.spec == oldObject.spec || variables.create
       reason: Forbidden
-      message: changing what a store is needs the verb create on backupstores
+      message: changing the spec of a BackupStore needs the verb create on backupstores
       messageExpression: >-
         request.userInfo.username + ' may not change the spec of BackupStore ' + variables.name
-        + ': the operator signs in at its address with the Secret it names, so changing it needs the verb create on'
-        + ' backupstores. Ask an administrator. Whether you may is answered by: kubectl auth can-i create'
-        + ' backupstores.ledger.backups.cozystack.io'
+        + ': the operator uses the referenced Secret to authenticate to the endpoint, so a change needs the verb '
+        + 'create on backupstores. Ask an administrator. Check your access with: kubectl auth can-i create '
+        + 'backupstores.ledger.backups.cozystack.io'
     - expression: >-
         request.?subResource.orValue('') != 'status'
         || dyn(object).?status.orValue(null) == dyn(oldObject).?status.orValue(null)
       reason: Forbidden
-      message: only the operator writes what listings found
+      message: only the operator may write the status of a BackupStore
       messageExpression: >-
         request.userInfo.username + ' may not write the status of BackupStore ' + variables.name
-        + ': it is what listings found and what waits for an approval, and only Holdfast writes it. To have it listed'
-        + ' now, annotate it with ledger.backups.cozystack.io/list-requested-at. No role gives this right.'
+        + ': only Holdfast writes it.'
+        + ' No RBAC role allows this. To request a new listing, set the annotation '
+        + 'ledger.backups.cozystack.io/list-requested-at.'
 {{ include "holdfast.binding" (list . "holdfast-backup-stores") }}
 {{- end }}

@@ -1,6 +1,6 @@
 {{- if .Values.admissionPolicies.enabled }}
-# Retention that would prune many at once because its policy was edited waits for a person. Saying so needs the verb
-# acknowledge on that policy; all else on it may be edited without. Taking it back does not need it.
+# If a SnapshotPolicy edit would prune many snapshots, retention waits for approval. Approving needs the verb
+# acknowledge on the policy; other edits, including withdrawing the approval, do not.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -19,7 +19,7 @@ spec:
   variables:
     - name: name
       expression: "has(object.metadata.name) ? object.metadata.name : ''"
-    # Absent and empty are the same, neither allows anything.
+    # An empty annotation approves nothing.
     - name: allowed
       expression: "object.metadata.?annotations[?'kopiur.home-operations.com/allow-mass-prune'].orValue('')"
     - name: allowedBefore
@@ -32,13 +32,12 @@ spec:
         || authorizer.group('kopiur.home-operations.com').resource('snapshotpolicies')
         .namespace(request.namespace).name(variables.name).check('acknowledge').allowed()
       reason: Forbidden
-      message: allowing retention to prune many at once needs the verb acknowledge
+      message: approving a mass prune needs the verb acknowledge
       messageExpression: >-
         request.userInfo.username + ' may not allow SnapshotPolicy ' + request.namespace + '/' + variables.name
-        + ' to prune many Snapshots at once: the annotation kopiur.home-operations.com/allow-mass-prune lets retention'
-        + ' destroy what it holds back, so writing it needs the verb acknowledge. To keep the Snapshots instead, set'
-        + ' spec.retention so that it keeps them. Ask someone who has the role holdfast-approver to do it, or an'
-        + ' administrator to bind that role to you. Whether you may is answered by: kubectl auth can-i acknowledge'
-        + ' snapshotpolicies.kopiur.home-operations.com/' + variables.name + ' -n ' + request.namespace
+        + ' to prune many Snapshots at once: the annotation kopiur.home-operations.com/allow-mass-prune deletes '
+        + 'backup data, so it needs the verb acknowledge. Raise spec.retention to keep the Snapshots, or ask a user'
+        + ' with the ClusterRole holdfast-approver. Check your access with: kubectl auth can-i acknowledge '
+        + 'snapshotpolicies.kopiur.home-operations.com/' + variables.name + ' -n ' + request.namespace
 {{ include "holdfast.binding" (list . "holdfast-mass-prune") }}
 {{- end }}

@@ -1,7 +1,6 @@
 {{- if .Values.admissionPolicies.enabled }}
-# What lets a wave go: the acknowledgement, a weaker threshold, deleting with the namespace. Each needs the verb
-# acknowledge on that repository; all else on it may be edited without. A new repository counts as changed from the
-# defaults, or deleting one and making it anew would be a way around.
+# Approving a mass deletion or weakening deletion protection needs the verb acknowledge on the repository. A new
+# repository is compared with the defaults, so recreating one does not bypass the check.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -17,40 +16,40 @@ spec:
         operations: [CREATE, UPDATE]
         resources: [repositories, clusterrepositories]
   variables:
-    - name: place
+    - name: ns
       expression: "has(request.namespace) ? request.namespace : ''"
     - name: name
       expression: "has(object.metadata.name) ? object.metadata.name : ''"
     - name: resource
       expression: request.resource.resource
-    - name: may
+    - name: authorized
       expression: >-
         authorizer.group('kopiur.home-operations.com').resource(variables.resource)
-        .namespace(variables.place).name(variables.name).check('acknowledge').allowed()
+        .namespace(variables.ns).name(variables.name).check('acknowledge').allowed()
     - name: repository
       expression: >-
-        (variables.place == '' ? 'ClusterRepository ' : 'Repository ' + variables.place + '/') + variables.name
+        (variables.ns == '' ? 'ClusterRepository ' : 'Repository ' + variables.ns + '/') + variables.name
     - name: hint
       expression: >-
-        ' Ask someone who has the role holdfast-approver to do it, or an administrator to bind that role to you.'
-        + ' Whether you may is answered by: kubectl auth can-i acknowledge ' + variables.resource
+        ' Ask a user with the ClusterRole holdfast-approver.'
+        + ' Check your access with: kubectl auth can-i acknowledge ' + variables.resource
         + '.kopiur.home-operations.com/' + variables.name
-        + (variables.place == '' ? '' : ' -n ' + variables.place)
-    # The annotation; absent and empty are the same, neither covers anything.
+        + (variables.ns == '' ? '' : ' -n ' + variables.ns)
+    # An empty annotation approves nothing.
     - name: acknowledgement
       expression: "object.metadata.?annotations[?'kopiur.home-operations.com/allow-mass-deletion'].orValue('')"
     - name: acknowledgementBefore
       expression: >-
         oldObject == null ? ''
         : oldObject.metadata.?annotations[?'kopiur.home-operations.com/allow-mass-deletion'].orValue('')
-    # The other annotation: what was let go and is not remembered is adopted with a weaker word than it had.
+    # Resumes adoption although a retained snapshot may lose its Retain policy or pin.
     - name: accepted
       expression: "object.metadata.?annotations[?'kopiur.home-operations.com/accept-incomplete-memory'].orValue('')"
     - name: acceptedBefore
       expression: >-
         oldObject == null ? ''
         : oldObject.metadata.?annotations[?'kopiur.home-operations.com/accept-incomplete-memory'].orValue('')
-    # The threshold; absent is 10, 0 is no breaker.
+    # The threshold defaults to 10; 0 disables protection.
     - name: protection
       expression: dyn(object.spec).?deletionProtection.orValue(null)
     - name: protectionBefore
@@ -63,7 +62,7 @@ spec:
       expression: >-
         variables.protectionBefore == null || variables.protectionBefore.?threshold.orValue(null) == null
         ? 10 : int(variables.protectionBefore.threshold)
-    # The sliding window; absent is none.
+    # The sliding window is off by default.
     - name: window
       expression: "variables.protection == null ? null : variables.protection.?slidingWindow.orValue(null)"
     - name: windowBefore
@@ -75,57 +74,53 @@ spec:
   validations:
     - expression: >-
         variables.acknowledgement == '' || variables.acknowledgement == variables.acknowledgementBefore
-        || variables.may
+        || variables.authorized
       reason: Forbidden
       message: acknowledging a mass deletion on a repository needs the verb acknowledge
       messageExpression: >-
         request.userInfo.username + ' may not acknowledge a mass deletion on ' + variables.repository
-        + ': the annotation kopiur.home-operations.com/allow-mass-deletion lets held deletions destroy data, so'
-        + ' writing it needs the verb acknowledge. To keep the data of a Snapshot instead, annotate that Snapshot with'
-        + ' kopiur.home-operations.com/skip-snapshot-cleanup.' + variables.hint
+        + ': the annotation kopiur.home-operations.com/allow-mass-deletion deletes backup data, so it needs the '
+        + 'verb acknowledge. To keep the data of a Snapshot instead, annotate the Snapshot with '
+        + 'kopiur.home-operations.com/skip-snapshot-cleanup.' + variables.hint
     - expression: >-
         variables.accepted == '' || variables.accepted == variables.acceptedBefore
-        || variables.may
+        || variables.authorized
       reason: Forbidden
-      message: accepting an incomplete memory on a repository needs the verb acknowledge
+      message: resuming adoption with an incomplete record of retained snapshots needs the verb acknowledge
       messageExpression: >-
-        request.userInfo.username + ' may not accept an incomplete memory on ' + variables.repository
-        + ': the annotation kopiur.home-operations.com/accept-incomplete-memory has snapshots adopted that may have been'
-        + ' kept on purpose, so writing it needs the verb acknowledge.' + variables.hint
+        request.userInfo.username + ' may not resume adoption on ' + variables.repository
+        + ': the annotation kopiur.home-operations.com/accept-incomplete-memory lets policies adopt and prune '
+        + 'snapshots that may have been retained deliberately, so it needs the verb acknowledge.' + variables.hint
     - expression: >-
         variables.threshold == variables.thresholdBefore
         || (variables.threshold != 0
         && (variables.thresholdBefore == 0 || variables.threshold < variables.thresholdBefore))
-        || variables.may
+        || variables.authorized
       reason: Forbidden
       message: a weaker threshold on a repository needs the verb acknowledge
       messageExpression: >-
-        request.userInfo.username
-        + (oldObject == null ? ' may not create ' + variables.repository + ' with the threshold '
-        : ' may not change the threshold of ' + variables.repository + ' to ')
-        + string(variables.threshold) + ', which protects less than '
+        request.userInfo.username + (oldObject == null ? ' may not create ' : ' may not update ') + variables.repository
+        + ' with the threshold ' + string(variables.threshold) + ', which protects less than '
         + (oldObject == null ? 'the default ' : '') + string(variables.thresholdBefore)
-        + ' (0 is no breaker at all): weakening spec.deletionProtection needs the verb acknowledge. Leave it as it is,'
-        + ' or make it stricter.' + variables.hint
+        + ' (0 disables protection): weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
     - expression: >-
         variables.windowBefore == null
         || (variables.window != null
         && int(variables.window.threshold) <= int(variables.windowBefore.threshold)
         && duration(string(variables.window.duration)) >= duration(string(variables.windowBefore.duration)))
-        || variables.may
+        || variables.authorized
       reason: Forbidden
       message: a weaker slidingWindow on a repository needs the verb acknowledge
       messageExpression: >-
-        request.userInfo.username + ' may not take away, shorten or raise spec.deletionProtection.slidingWindow of '
-        + variables.repository + ': weakening spec.deletionProtection needs the verb acknowledge. Leave it as it is, or'
-        + ' make it stricter.' + variables.hint
+        request.userInfo.username + ' may not remove, shorten or raise spec.deletionProtection.slidingWindow of '
+        + variables.repository + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
     - expression: >-
-        variables.onNamespaceDelete != 'Delete' || variables.onNamespaceDeleteBefore == 'Delete' || variables.may
+        variables.onNamespaceDelete != 'Delete' || variables.onNamespaceDeleteBefore == 'Delete' || variables.authorized
       reason: Forbidden
       message: setting onNamespaceDelete to Delete on a repository needs the verb acknowledge
       messageExpression: >-
         request.userInfo.username + ' may not set spec.onNamespaceDelete to Delete on ' + variables.repository
-        + ': deleting a namespace would then delete the data of its Snapshots, so setting it needs the verb'
-        + ' acknowledge. Leave it at Orphan.' + variables.hint
+        + ': deleting a namespace would then delete its backup data, so this needs the verb acknowledge.'
+        + variables.hint
 {{ include "holdfast.binding" (list . "holdfast-protection") }}
 {{- end }}

@@ -1,8 +1,7 @@
 {{- if .Values.features.credentialProjection.enabled }}
-# Copies of credentials need the right to write Secrets in every namespace, and RBAC cannot say which. This does: outside
-# its own namespace the operator writes only what carries the labels of its copies, before and after, so that it neither
-# takes a Secret over nor deletes one, and makes no Secret that Kubernetes would read or fill. Whoever else writes Secrets
-# is not even looked at.
+# Credential projection needs permission to write Secrets in every namespace, which RBAC cannot narrow. Outside its
+# own namespace, this policy limits the operator to Opaque Secrets that have the projection labels before and after
+# the write. Other users are not affected.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -24,28 +23,27 @@ spec:
     - name: elsewhere
       expression: request.namespace != '{{ .Release.Namespace }}'
   variables:
-    - name: doing
+    - name: verb
       expression: "{'CREATE': 'create', 'UPDATE': 'change', 'DELETE': 'delete'}[request.operation]"
     - name: copies
       expression: >-
-        [dyn(oldObject), dyn(object)].all(one, one == null
-        || (one.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'holdfast'
-        && one.metadata.?labels[?'kopiur.home-operations.com/creds-scope'].orValue('') == 'cr'))
+        [dyn(oldObject), dyn(object)].all(secret, secret == null
+        || (secret.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'holdfast'
+        && secret.metadata.?labels[?'kopiur.home-operations.com/creds-scope'].orValue('') == 'cr'))
   validations:
     - expression: variables.copies
       reason: Forbidden
       message: outside its namespace the operator writes only copies of credentials
       messageExpression: >-
-        request.userInfo.username + ' may not ' + variables.doing + ' Secret ' + request.namespace + '/' + request.name
-        + ': outside its own namespace it writes only copies of credentials, which carry the labels'
-        + ' app.kubernetes.io/managed-by=holdfast and kopiur.home-operations.com/creds-scope=cr before and after. Report'
-        + ' this: it is not what a copy needs.'
+        request.userInfo.username + ' may not ' + variables.verb + ' Secret ' + request.namespace + '/' + request.name
+        + ': outside its own namespace the operator writes only copies of credentials, labelled '
+        + 'app.kubernetes.io/managed-by=holdfast and kopiur.home-operations.com/creds-scope=cr. Report this as a '
+        + 'Holdfast bug.'
     - expression: object == null || dyn(object).?type.orValue('Opaque') == 'Opaque'
       reason: Forbidden
-      message: a copy of credentials is of type Opaque
+      message: a copy of credentials must be of type Opaque
       messageExpression: >-
-        request.userInfo.username + ' may not ' + variables.doing + ' Secret ' + request.namespace + '/' + request.name
-        + ': a copy of credentials is of type Opaque, and Kubernetes reads or fills the others itself. Report this: it is'
-        + ' not what a copy needs.'
+        request.userInfo.username + ' may not ' + variables.verb + ' Secret ' + request.namespace + '/' + request.name
+        + ': a copy of credentials must be of type Opaque. Report this as a Holdfast bug.'
 {{ include "holdfast.binding" (list . "holdfast-secrets") }}
 {{- end }}

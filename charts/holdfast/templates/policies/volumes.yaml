@@ -1,7 +1,6 @@
 {{- if .Values.admissionPolicies.enabled }}
-# The operator hands a volume that it filled over to the claim that asked for it, and needs the right to patch volumes
-# for that. It uses it for nothing else: only a volume of a claim that was made to be filled, only within a namespace,
-# and only whose it is.
+# The volume populator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
+# policy limits the operator's patch permission to those volumes, within one namespace.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -30,18 +29,18 @@ spec:
   validations:
     - expression: variables.within && variables.before.startsWith('holdfast-prime-')
       reason: Forbidden
-      message: the operator changes only volumes that it filled
+      message: the operator may change only volumes that it populated
       messageExpression: >-
         request.userInfo.username + ' may not change PersistentVolume ' + object.metadata.name
-        + ': it hands over only volumes of claims whose name begins with holdfast-prime-, within their namespace. Report'
-        + ' this: it is not what a restore does.'
+        + ': the operator may only rebind volumes of PVCs named holdfast-prime-*, within their namespace. Report '
+        + 'this as a Holdfast bug.'
     - expression: >-
         object.spec.persistentVolumeReclaimPolicy == oldObject.spec.persistentVolumeReclaimPolicy
         && object.spec.accessModes == oldObject.spec.accessModes
       reason: Forbidden
-      message: the operator changes only whose a volume is
+      message: the operator may not change the reclaim policy or access modes of a volume
       messageExpression: >-
         request.userInfo.username + ' may not change PersistentVolume ' + object.metadata.name
-        + ' but for whose it is: its reclaim policy and its access modes stay. Report this: it is not what a restore does.'
+        + ': rebinding must keep the reclaim policy and access modes. Report this as a Holdfast bug.'
 {{ include "holdfast.binding" (list . "holdfast-volumes") }}
 {{- end }}

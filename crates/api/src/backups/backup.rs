@@ -1,4 +1,5 @@
-//! Backup: the record of one result. The ledger looks at it (`docs/design.md` 4.1).
+//! Cozystack's Backup resource, which records a completed backup. Quota accounting reads its location and
+//! size (`docs/design.md` 4.1).
 
 use super::{FreeForm, NameRef, TypedRef, empty_is_absent};
 use jiff::Timestamp;
@@ -8,10 +9,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The result of one run.
-///
-/// **It has no status subresource**: a plain create or update stores the status, whoever may write Backups may write
-/// sizes, and a patch of `/status` is answered 404.
+/// Backup records the result of a BackupJob. It has no status subresource, so any user who can write a Backup
+/// can also set its status.
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "backups.cozystack.io",
@@ -24,26 +23,26 @@ use std::collections::BTreeMap;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupSpec {
-    /// What was backed up.
+    /// Application that was backed up.
     pub application_ref: TypedRef,
-    /// The Plan behind the job.
+    /// Plan that scheduled the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_ref: Option<NameRef>,
-    /// What ran.
+    /// Strategy that produced the backup.
     pub strategy_ref: TypedRef,
-    /// When. Required by the platform; a decision does not need it.
+    /// Time the backup was taken.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub taken_at: Option<Timestamp>,
-    /// What the driver notes for its own restores.
+    /// Driver-specific data needed for restores.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub driver_metadata: BTreeMap<String, String>,
 }
 
-/// State of a Backup, written by whoever created it.
+/// Status of a Backup, written by its creator.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStatus {
-    /// In practice `Ready` from the start. Whatever it says, bytes may exist.
+    /// Pending, Ready or Failed. A Backup can occupy storage in any phase.
     #[serde(
         default,
         deserialize_with = "empty_is_absent",
@@ -51,27 +50,27 @@ pub struct BackupStatus {
     )]
     #[schemars(with = "Option<String>")]
     pub phase: Option<BackupPhase>,
-    /// What lies in storage.
+    /// Stored data, as reported by the driver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub artifact: Option<BackupArtifact>,
-    /// What the driver needs for a restore.
+    /// Driver-specific description of the resources to restore.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub underlying_resources: Option<FreeForm>,
-    /// Conditions.
+    /// Latest observations of the object's state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }
 
-/// What lies in storage, as the driver says.
+/// Stored data, as reported by the driver.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupArtifact {
-    /// Where; some drivers make one up.
+    /// Location of the data. Some drivers report a synthetic URI.
     pub uri: String,
-    /// A claim: anyone who may write Backups may write it. Zero and absent both mean unknown.
+    /// Reported size in bytes, which is not verified. Zero or unset means unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
-    /// Checksum.
+    /// Checksum of the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checksum: Option<String>,
 }
@@ -85,7 +84,7 @@ pub enum BackupPhase {
     Ready,
     /// Not usable.
     Failed,
-    /// A word we do not know.
+    /// An unrecognized phase.
     #[serde(other)]
     Unknown,
 }

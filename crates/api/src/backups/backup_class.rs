@@ -1,4 +1,4 @@
-//! BackupClass: which strategy backs up which kind of application.
+//! Cozystack's BackupClass resource, which selects a backup strategy for each application kind.
 
 use super::TypedRef;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -7,7 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Maps kinds of applications to strategies. Cluster-scoped.
+/// BackupClass maps application kinds to backup strategies.
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "backups.cozystack.io",
@@ -19,14 +19,14 @@ use std::collections::BTreeMap;
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupClassSpec {
-    /// The first entry that matches an application counts.
+    /// Strategies by application kind. The first matching entry applies.
     #[serde(default)]
     pub strategies: Vec<BackupClassStrategy>,
 }
 
 impl BackupClassSpec {
-    /// The strategy for an application: the first entry whose group and kind match, as the platform resolves it.
-    /// `None`: the platform fails the job for good.
+    /// Returns the first strategy that matches the application's group and kind. Without a match, Cozystack
+    /// fails the BackupJob permanently.
     #[must_use]
     pub fn strategy_for(&self, application: &TypedRef) -> Option<&TypedRef> {
         self.strategies
@@ -43,11 +43,11 @@ impl BackupClassSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupClassStrategy {
-    /// The strategy. A foreign group is left to whoever serves it.
+    /// Strategy to use. Strategies in other API groups are handled by their own controllers.
     pub strategy_ref: TypedRef,
-    /// For which applications.
+    /// Application kind that this entry applies to.
     pub application: ApplicationSelector,
-    /// What the strategy's templates read.
+    /// Parameters passed to the strategy's templates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, String>,
 }
@@ -56,10 +56,10 @@ pub struct BackupClassStrategy {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApplicationSelector {
-    /// API group; absent means `apps.cozystack.io`.
+    /// API group of the application. Defaults to `apps.cozystack.io`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_group: Option<String>,
-    /// Kind.
+    /// Kind of the application.
     pub kind: String,
 }
 
@@ -72,11 +72,11 @@ impl ApplicationSelector {
     }
 }
 
-/// State of a BackupClass.
+/// Observed state of a BackupClass.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupClassStatus {
-    /// Conditions.
+    /// Latest observations of the object's state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

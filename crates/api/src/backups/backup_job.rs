@@ -1,4 +1,5 @@
-//! BackupJob: the request for one backup. The gate looks at it (`docs/design.md` 4.4).
+//! Cozystack's BackupJob resource, which requests one backup. The quota admission webhook admits or rejects
+//! it (`docs/design.md` 4.4).
 
 use super::{NameRef, TypedRef, empty_is_absent};
 use jiff::Timestamp;
@@ -7,7 +8,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A request for one backup of one application.
+/// BackupJob requests one backup of an application.
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "backups.cozystack.io",
@@ -24,21 +25,21 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupJobSpec {
-    /// The Plan that made it.
+    /// Plan that created this BackupJob.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan_ref: Option<NameRef>,
-    /// What is backed up. Mutable: the gate looks at changes too.
+    /// Application to back up. Changing it is subject to quota admission.
     pub application_ref: TypedRef,
-    /// Which BackupClass says how. Immutable.
+    /// BackupClass that selects the strategy. Immutable.
     #[schemars(length(min = 1))]
     pub backup_class_name: String,
 }
 
-/// State of a BackupJob.
+/// Observed state of a BackupJob.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupJobStatus {
-    /// Absent and empty are the same: no controller has taken it up, and maybe none ever will.
+    /// Pending, Running, Succeeded or Failed. Empty until a controller picks up the BackupJob.
     #[serde(
         default,
         deserialize_with = "empty_is_absent",
@@ -46,16 +47,16 @@ pub struct BackupJobStatus {
     )]
     #[schemars(with = "Option<String>")]
     pub phase: Option<JobPhase>,
-    /// The Backup that records its result.
+    /// Backup that records the result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ref: Option<NameRef>,
-    /// When the run began.
+    /// Time the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
-    /// When it ended.
+    /// Time the backup finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Timestamp>,
-    /// Why it failed.
+    /// Human-readable cause of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// `Ready`, with reasons such as `BackupClassNotFound`.
@@ -66,21 +67,21 @@ pub struct BackupJobStatus {
 /// Phase of a BackupJob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, JsonSchema)]
 pub enum JobPhase {
-    /// Taken up, not begun.
+    /// Picked up by a controller but not started.
     Pending,
-    /// Under way.
+    /// In progress.
     Running,
     /// A Backup records the result.
     Succeeded,
-    /// Failed; the driver's own run may go on all the same.
+    /// Failed. The driver's own operation may still be running.
     Failed,
-    /// A word we do not know: as if it were under way.
+    /// An unrecognized phase, treated as running.
     #[serde(other)]
     Unknown,
 }
 
 impl JobPhase {
-    /// Whether the platform has done with the job.
+    /// Whether the phase is final.
     #[must_use]
     pub fn is_over(self) -> bool {
         match self {

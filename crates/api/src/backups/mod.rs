@@ -1,10 +1,9 @@
-//! `backups.cozystack.io/v1alpha1`: the platform's backup kinds, as it has them (`docs/design.md` section 4).
+//! Cozystack's backup resources (`backups.cozystack.io/v1alpha1`), which Holdfast reads to enforce storage
+//! quota.
 //!
-//! **Promises.** Whatever the API server stores of these kinds decodes: absent status, an empty phase, fields and
-//! phases we do not know. What is absent is `None`, never a default that looks like knowledge.
-//!
-//! **Assumes.** The platform owns these definitions. Ours ([`crate::crd::platform`]) are for development and for
-//! clusters without the platform.
+//! Every stored object must deserialize, even with no status, an empty phase or unknown fields. Missing
+//! values become `None` rather than a default. Cozystack owns the CRDs; [`crate::crd::cozystack`] builds
+//! copies for clusters without it.
 
 mod backup;
 mod backup_class;
@@ -24,21 +23,21 @@ use crate::names;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Reference to an object of a group, by kind and name.
+/// Reference to an object by API group, kind and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TypedRef {
-    /// API group. Of an application, absent means `apps.cozystack.io`.
+    /// API group of the referent. For applications, defaults to `apps.cozystack.io`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_group: Option<String>,
-    /// Kind.
+    /// Kind of the referent.
     pub kind: String,
-    /// Name.
+    /// Name of the referent.
     pub name: String,
 }
 
 impl TypedRef {
-    /// The group of an application: absent and empty mean `apps.cozystack.io`, as the platform reads it.
+    /// The application's API group. Unset or empty means `apps.cozystack.io`.
     #[must_use]
     pub fn application_group(&self) -> &str {
         match self.api_group.as_deref() {
@@ -58,15 +57,15 @@ impl From<&TypedRef> for holdfast_core::quota::Application {
     }
 }
 
-/// Reference to an object of the same namespace.
+/// Reference to an object in the same namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct NameRef {
-    /// Name; the platform allows an empty one.
+    /// Name of the referent. May be empty.
     #[serde(default)]
     pub name: String,
 }
 
-/// A value that is the platform's business: kept as it is, never looked into.
+/// An arbitrary JSON object that Holdfast preserves without interpreting.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FreeForm(pub serde_json::Value);
@@ -83,7 +82,7 @@ impl JsonSchema for FreeForm {
     }
 }
 
-/// Reads `""` as absent: the platform's statuses start with an empty phase.
+/// Deserializes `""` as `None`, because Cozystack's statuses start with an empty phase.
 pub(crate) fn empty_is_absent<'de, D, T>(deserializer: D) -> Result<Option<T>, D::Error>
 where
     D: Deserializer<'de>,
@@ -92,6 +91,6 @@ where
     let text: Option<String> = Option::deserialize(deserializer)?;
     match text.as_deref() {
         None | Some("") => Ok(None),
-        Some(word) => T::deserialize(serde::de::value::StrDeserializer::<D::Error>::new(word)).map(Some),
+        Some(value) => T::deserialize(serde::de::value::StrDeserializer::<D::Error>::new(value)).map(Some),
     }
 }

@@ -1,4 +1,4 @@
-//! Plan: when the platform makes BackupJobs.
+//! Cozystack's Plan resource, which creates BackupJobs on a schedule.
 
 use super::TypedRef;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -6,7 +6,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A schedule of BackupJobs for one application.
+/// Plan creates BackupJobs for an application on a schedule.
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "backups.cozystack.io",
@@ -22,11 +22,11 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct PlanSpec {
-    /// What is backed up.
+    /// Application to back up.
     pub application_ref: TypedRef,
-    /// Which BackupClass says how. The platform accepts an empty one here and refuses the BackupJobs it leads to.
+    /// BackupClass that selects the strategy. If empty, the resulting BackupJobs are rejected.
     pub backup_class_name: String,
-    /// When.
+    /// Schedule on which BackupJobs are created.
     pub schedule: PlanSchedule,
 }
 
@@ -34,19 +34,19 @@ pub struct PlanSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlanSchedule {
-    /// `cron` or empty.
+    /// Schedule type: `cron` or empty.
     #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]
     pub type_: Option<String>,
-    /// Five fields, or a word such as `@daily`.
+    /// Five-field cron expression, or a macro such as `@daily`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cron: Option<String>,
 }
 
-/// State of a Plan.
+/// Observed state of a Plan.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlanStatus {
-    /// The platform writes one of type `Error` only.
+    /// Conditions of the Plan. Cozystack sets only `Error`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

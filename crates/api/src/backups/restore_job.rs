@@ -1,4 +1,4 @@
-//! RestoreJob: never refused by Account (`docs/design.md` section 4).
+//! Cozystack's RestoreJob resource, which restores a Backup. Storage quota never blocks a restore.
 
 use super::{FreeForm, JobPhase, NameRef, TypedRef, empty_is_absent};
 use jiff::Timestamp;
@@ -7,7 +7,7 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A request to bring one Backup back.
+/// RestoreJob requests the restore of a Backup.
 #[derive(Debug, Clone, PartialEq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "backups.cozystack.io",
@@ -21,21 +21,21 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreJobSpec {
-    /// Which Backup.
+    /// Backup to restore.
     pub backup_ref: NameRef,
-    /// Where to; absent: in place.
+    /// Application to restore into. Defaults to the original application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub target_application_ref: Option<TypedRef>,
-    /// The driver's own options.
+    /// Driver-specific options.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub options: Option<FreeForm>,
 }
 
-/// State of a RestoreJob.
+/// Observed state of a RestoreJob.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RestoreJobStatus {
-    /// Absent and empty are the same.
+    /// Pending, Running, Succeeded or Failed. Empty until a controller picks up the RestoreJob.
     #[serde(
         default,
         deserialize_with = "empty_is_absent",
@@ -43,16 +43,16 @@ pub struct RestoreJobStatus {
     )]
     #[schemars(with = "Option<String>")]
     pub phase: Option<JobPhase>,
-    /// When it began.
+    /// Time the restore started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
-    /// When it ended.
+    /// Time the restore finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub completed_at: Option<Timestamp>,
-    /// Why it failed.
+    /// Human-readable cause of a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
-    /// Conditions.
+    /// Latest observations of the object's state.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

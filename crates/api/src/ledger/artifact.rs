@@ -1,4 +1,4 @@
-//! Artifact: the record of one thing that occupies storage, or of a run that may come to.
+//! The Artifact resource: a quota accounting record for one stored backup, or for a running BackupJob.
 
 use crate::backups::TypedRef;
 use jiff::Timestamp;
@@ -6,12 +6,9 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The record of one thing that occupies storage.
-///
-/// The spec never changes and says what the record is for: with [`ArtifactSpec::job`] alone, a run that was
-/// admitted; with [`ArtifactSpec::key`] or [`ArtifactSpec::backup_uid`], something in storage. Everything that
-/// changes is in the status, which is written by a second request: a record without one is read as just admitted,
-/// or as attributed with an unknown size.
+/// Artifact records stored backup data, or a running BackupJob, that counts against a namespace's quota. The
+/// operator manages Artifacts. The spec is immutable: `key` or `backupUid` identifies stored data, and `job`
+/// alone identifies a running backup. An Artifact without a status counts with an unknown size.
 #[derive(Debug, Clone, PartialEq, Eq, Default, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "ledger.backups.cozystack.io",
@@ -35,31 +32,31 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactSpec {
-    /// The namespace that is charged. One that is made again under the same name inherits its records.
+    /// Namespace that is charged. A recreated namespace inherits the Artifacts of the same name.
     #[schemars(length(min = 1, max = 63))]
     pub namespace: String,
-    /// Who wrote the bytes. Absent only while a run's strategy is not known.
+    /// Strategy that wrote the data. Unset if a running backup's strategy is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strategy: Option<ArtifactStrategy>,
-    /// Where the bytes are: a bucket, a server, an operator's namespace. Goes with a key.
+    /// Storage location, such as a bucket or server. Set together with `key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 2048))]
     pub place: Option<String>,
-    /// What they are called there. Several Backups with one key are one artifact.
+    /// Identifier of the data within `place`. Backups with the same key share one Artifact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 2048))]
     pub key: Option<String>,
-    /// In place of a key, when the driver names none: the UID of the Backup, or of the run that made the bytes.
+    /// UID of the Backup or BackupJob, used if the driver reports no key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
     pub backup_uid: Option<String>,
-    /// The Backup for which the record was first written.
+    /// Backup for which this Artifact was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded_for: Option<RecordedBackup>,
-    /// The run that was admitted.
+    /// BackupJob that was admitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<ArtifactJob>,
-    /// What was backed up.
+    /// Application that was backed up.
     pub application_ref: TypedRef,
 }
 
@@ -67,14 +64,14 @@ pub struct ArtifactSpec {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactStrategy {
-    /// API group.
+    /// API group of the strategy.
     #[serde(default)]
     #[schemars(length(max = 253))]
     pub api_group: String,
-    /// Kind.
+    /// Kind of the strategy.
     #[schemars(length(min = 1, max = 63))]
     pub kind: String,
-    /// Name; no part of the artifact's identity.
+    /// Name of the strategy. Informational only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253))]
     pub name: Option<String>,
@@ -84,16 +81,16 @@ pub struct ArtifactStrategy {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordedBackup {
-    /// UID.
+    /// UID of the Backup.
     #[schemars(length(min = 1, max = 128))]
     pub uid: String,
-    /// Name.
+    /// Name of the Backup.
     #[schemars(length(max = 253))]
     pub name: String,
-    /// When the API server created it.
+    /// Creation time of the Backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
-    /// The largest size it has claimed; a claim that shrinks does not lower the charge.
+    /// Largest size that the Backup has reported, in bytes. Reporting less does not lower the charge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub claimed_bytes: Option<i64>,
@@ -103,85 +100,86 @@ pub struct RecordedBackup {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactJob {
-    /// UID.
+    /// UID of the BackupJob.
     #[schemars(length(min = 1, max = 128))]
     pub uid: String,
-    /// Name.
+    /// Name of the BackupJob.
     #[schemars(length(max = 253))]
     pub name: String,
-    /// When the API server created it.
+    /// Creation time of the BackupJob.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_at: Option<Timestamp>,
 }
 
-/// What a record says now. Written by the operator alone.
+/// Accounting state of an Artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactStatus {
-    /// Where the record is in its life.
+    /// InFlight: the backup is running. Attributed: a Backup refers to the data. PendingPurge: deletion is
+    /// unconfirmed. Retained: the data outlived its Backups. Released and WrittenOff: no longer charged.
     #[serde(default)]
     pub state: ArtifactState,
-    /// Why it is in this state: one word, the same in events, metrics and the docs.
+    /// Machine-readable reason for the state, also used in events and metrics.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
-    /// The reason as a sentence.
+    /// Human-readable reason for the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// UID of the namespace when it was last seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace_uid: Option<String>,
-    /// What is charged, for people: `48Mi`, or `unknown`.
+    /// Charged size for display, such as `48Mi`, or `unknown`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
-    /// What is charged, in bytes. Absent: unknown, and counted as unreported.
+    /// Charged size in bytes. Unset if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub size_bytes: Option<i64>,
-    /// Who says so.
+    /// Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing) or `unknown`.
     #[serde(default)]
     pub size_source: SizeSource,
-    /// What the driver could do when the record was written.
+    /// Capabilities of the driver when the Artifact was written.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub capabilities: Option<CapabilityWords>,
-    /// Who said so.
+    pub capabilities: Option<ArtifactCapabilities>,
+    /// Source of the capabilities: the built-in table or an annotation on the strategy.
     #[serde(default)]
     pub capabilities_from: CapabilitiesFrom,
-    /// The Backups that refer to it, the newest 100.
+    /// The newest 100 Backups that refer to the data.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100))]
     pub backups: Vec<RecordedBackup>,
-    /// How many Backups refer to it.
+    /// Number of Backups that refer to the data.
     #[serde(default)]
     #[schemars(range(min = 0))]
     pub backup_count: u32,
-    /// Another namespace has a record of the same place and key; it is charged in both.
+    /// Whether another namespace is also charged for the same place and key.
     #[serde(default)]
     pub shared_across_namespaces: bool,
-    /// Who wrote it off.
+    /// User who wrote off the Artifact.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub written_off_by: Option<String>,
-    /// When what happened.
+    /// Times of lifecycle events.
     #[serde(default)]
     pub times: ArtifactTimes,
-    /// What listings of the store have seen of it.
+    /// Result of looking for the data in BackupStore listings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listing: Option<ArtifactListing>,
 }
 
-/// Where a record is in its life (`docs/design.md` 4.1).
+/// Lifecycle state of an Artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 pub enum ArtifactState {
-    /// A run was admitted; the gate counts it beside `used`.
+    /// The BackupJob is running. Admission counts it in addition to `used`.
     InFlight,
-    /// A Backup refers to it. Charged.
+    /// A Backup refers to the data. Charged.
     Attributed,
-    /// Its Backups are gone and its deletion was asked for. Charged until that is proven.
+    /// Deletion of the data was requested. Charged until confirmed.
     PendingPurge,
-    /// Its Backups are gone and its bytes are not. Charged.
+    /// The Backups were deleted but the data remains. Charged.
     Retained,
-    /// Its bytes are gone. Not charged.
+    /// The data was deleted. Not charged.
     Released,
-    /// An administrator decided not to charge it. The bytes may be there.
+    /// An administrator waived the charge. The data may remain.
     WrittenOff,
     /// Written by a newer version, or not written yet. In the schema, because a default has to be.
     #[default]
@@ -189,7 +187,7 @@ pub enum ArtifactState {
     Unknown,
 }
 
-/// Who says how large an artifact is.
+/// Source of an artifact's size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum SizeSource {
@@ -197,13 +195,13 @@ pub enum SizeSource {
     Claim,
     /// A listing of the store.
     Measured,
-    /// Nobody.
+    /// The size is unknown.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
-/// Who says what a driver can do.
+/// Source of a driver's capabilities.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum CapabilitiesFrom {
@@ -211,84 +209,84 @@ pub enum CapabilitiesFrom {
     BuiltIn,
     /// The annotation on the strategy.
     Annotation,
-    /// Nobody: the careful values.
+    /// Undeclared; conservative defaults apply.
     #[default]
     #[serde(other)]
     Unknown,
 }
 
-/// What a driver can do (`docs/design.md` 4.2). A word we do not know means the careful value.
+/// Capabilities of a backup driver. Unrecognized values fall back to conservative defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct CapabilityWords {
-    /// `none`, `recordOnly`, `requested`, `confirmed`.
+pub struct ArtifactCapabilities {
+    /// Effect of deleting a Backup on its data: `none`, `recordOnly`, `requested` or `confirmed`.
     #[serde(default)]
     #[schemars(length(max = 32))]
     pub deletion: String,
-    /// `none`, `driver`, `measured`.
+    /// How sizes are obtained: `none`, `driver` or `measured`.
     #[serde(default)]
     #[schemars(length(max = 32))]
     pub size: String,
-    /// `none`, `driver`, `driverOnNextRun`, `ttl`.
+    /// How old data is pruned: `none`, `driver`, `driverOnNextRun` or `ttl`.
     #[serde(default)]
     #[schemars(length(max = 32))]
     pub pruning: String,
-    /// `unique`, `shared`, `unknown`.
+    /// Whether each Backup has its own data: `unique`, `shared` or `unknown`.
     #[serde(default)]
     #[schemars(length(max = 32))]
     pub identity: String,
-    /// Whether bytes are added after the Backup is there.
+    /// Whether the data keeps growing after the Backup is ready.
     #[serde(default)]
     pub grows_after_ready: bool,
-    /// `no`, `listing`, `operatorCR`.
+    /// How stored data can be listed: `no`, `listing` or `operatorCR`.
     #[serde(default)]
     #[schemars(length(max = 32))]
     pub enumerable: String,
 }
 
-/// When what happened, by our own clock unless said otherwise.
+/// Times of lifecycle events, by the operator's clock unless noted.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactTimes {
-    /// The record was first written.
+    /// Time the Artifact was created.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recorded_at: Option<Timestamp>,
-    /// The run was admitted.
+    /// Time the BackupJob was admitted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub admitted_at: Option<Timestamp>,
-    /// The run began, as its BackupJob says.
+    /// Start time reported by the BackupJob.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_at: Option<Timestamp>,
-    /// The first Backup was seen.
+    /// Time the first Backup was observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub attributed_at: Option<Timestamp>,
-    /// The newest Backup was seen.
+    /// Time the newest Backup was observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_backup_at: Option<Timestamp>,
-    /// The last Backup went.
+    /// Time the last Backup was deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted_at: Option<Timestamp>,
-    /// The bytes were proven gone, or the record was written off.
+    /// Time the data was confirmed deleted or written off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub released_at: Option<Timestamp>,
-    /// A listing last found it.
+    /// Time a listing last contained the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_seen_in_listing: Option<Timestamp>,
 }
 
-/// What listings of one store have seen of an artifact.
+/// Result of looking for an artifact in one BackupStore's listings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ArtifactListing {
-    /// The BackupStore.
+    /// Name of the BackupStore.
     #[schemars(length(max = 253))]
     pub store: String,
-    /// When the last listing began whose answer stands here; none counts twice.
+    /// Start time of the last listing applied, which prevents counting a listing twice.
     pub judged: Timestamp,
-    /// Complete listings in a row that missed it.
+    /// Consecutive complete listings that did not contain the data.
     #[serde(default)]
     pub missed: u32,
-    /// A complete listing has found it.
+    /// Whether any complete listing has contained the data.
     #[serde(default)]
     pub found: bool,
 }

@@ -1,32 +1,32 @@
-//! Between the object and the record that decisions are made on: one translation for the operator and the CLI.
+//! Converts between Artifact objects and the `Record` type that quota accounting works on.
 //!
-//! **Promises.** What is written is read back as the same record (of more than 100 Backups, the newest 100). An
-//! object without a status, or with one that a newer version wrote, becomes a record that is charged or left alone,
-//! never one that is released.
+//! Conversion round-trips, except that only the newest 100 Backups are stored. A missing or unrecognized
+//! status never frees quota.
 
 use super::artifact::{
-    Artifact, ArtifactJob, ArtifactListing, ArtifactSpec, ArtifactState, ArtifactStatus, ArtifactStrategy,
-    ArtifactTimes, CapabilitiesFrom, CapabilityWords, RecordedBackup, SizeSource,
+    Artifact, ArtifactCapabilities, ArtifactJob, ArtifactListing, ArtifactSpec, ArtifactState,
+    ArtifactStatus, ArtifactStrategy, ArtifactTimes, CapabilitiesFrom, RecordedBackup, SizeSource,
 };
 use crate::backups::TypedRef;
 use crate::names;
 use holdfast_core::quota::amount;
 use holdfast_core::quota::capability::{
-    CAREFUL, Capabilities, DeclaredBy, Deletion, Enumerable, IdentityKind, InForce, Pruning, SizeReport,
+    CONSERVATIVE, Capabilities, DeclaredBy, Deletion, EffectiveCapabilities, Enumerable, IdentityKind,
+    Pruning, SizeReport,
 };
 use holdfast_core::quota::record::{
     Application, BackupEntry, JobEntry, ListingEntry, Reason, Record, Size, SizeSource as Source, State,
     Subject, Times,
 };
-use holdfast_core::quota::{Identity, Location, StrategyKind, Thing};
+use holdfast_core::quota::{ArtifactId, Identity, Location, StrategyKind};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use std::collections::BTreeMap;
 
-/// Backups that a status names; one of them is enough to see that all are gone.
-const BACKUPS_TOLD: usize = 100;
+/// Maximum length of `status.backups`.
+const MAX_LISTED_BACKUPS: usize = 100;
 
-/// The object of a record: what is created (spec and labels), and the status that is written after it.
+/// Builds the Artifact for a record. The caller writes the status in a second request.
 #[must_use]
 pub fn artifact(record: &Record) -> Artifact {
     let identity = record.subject.identity();
@@ -53,9 +53,9 @@ pub fn artifact(record: &Record) -> Artifact {
             }),
             place: location.map(|at| at.place.clone()),
             key: location.map(|at| at.key.clone()),
-            backup_uid: identity.and_then(|identity| match &identity.thing {
-                Thing::OfBackup(uid) => Some(uid.clone()),
-                Thing::At(_) => None,
+            backup_uid: identity.and_then(|identity| match &identity.artifact_id {
+                ArtifactId::BackupUid(uid) => Some(uid.clone()),
+                ArtifactId::At(_) => None,
             }),
             recorded_for: newest.map(recorded),
             job: record.job.as_ref().map(|job| ArtifactJob {
@@ -85,7 +85,7 @@ pub fn status(record: &Record) -> ArtifactStatus {
         identity,
         grows_after_ready,
         enumerable,
-    } = record.in_force.capabilities;
+    } = record.effective.capabilities;
     ArtifactStatus {
         state: match record.state {
             State::InFlight => ArtifactState::InFlight,
@@ -97,7 +97,7 @@ pub fn status(record: &Record) -> ArtifactStatus {
             State::Unknown => ArtifactState::Unknown,
         },
         reason: Some(record.reason.as_str().to_owned()),
-        message: Some(record.reason.sentence().to_owned()),
+        message: Some(record.reason.message().to_owned()),
         namespace_uid: record.namespace_uid.clone(),
         size: Some(
             record
@@ -111,7 +111,7 @@ pub fn status(record: &Record) -> ArtifactStatus {
             Source::Measured => SizeSource::Measured,
             Source::Unknown => SizeSource::Unknown,
         },
-        capabilities: Some(CapabilityWords {
+        capabilities: Some(ArtifactCapabilities {
             deletion: deletion.as_str().to_owned(),
             size: size.as_str().to_owned(),
             pruning: pruning.as_str().to_owned(),
@@ -119,13 +119,17 @@ pub fn status(record: &Record) -> ArtifactStatus {
             grows_after_ready,
             enumerable: enumerable.as_str().to_owned(),
         }),
-        capabilities_from: match record.in_force.from {
+        capabilities_from: match record.effective.from {
             DeclaredBy::BuiltIn => CapabilitiesFrom::BuiltIn,
             DeclaredBy::Annotation => CapabilitiesFrom::Annotation,
             DeclaredBy::Unknown | DeclaredBy::Unwritten => CapabilitiesFrom::Unknown,
         },
         backup_count: u32::try_from(backups.len()).unwrap_or(u32::MAX),
-        backups: backups.into_iter().take(BACKUPS_TOLD).map(recorded).collect(),
+        backups: backups
+            .into_iter()
+            .take(MAX_LISTED_BACKUPS)
+            .map(recorded)
+            .collect(),
         shared_across_namespaces: record.shared_across_namespaces,
         written_off_by: record.written_off_by.clone(),
         times: {
@@ -164,21 +168,21 @@ fn recorded((uid, entry): (&String, &BackupEntry)) -> RecordedBackup {
         uid: uid.clone(),
         name: entry.name.clone(),
         created_at: entry.created_at,
-        claimed_bytes: entry.claimed,
+        claimed_bytes: entry.reported,
     }
 }
 
-/// The record of an object, whatever its status says.
+/// Reads the record from an Artifact, even if the status is missing or unrecognized.
 #[must_use]
 pub fn record(artifact: &Artifact) -> Record {
     let spec = &artifact.spec;
     let created = artifact.metadata.creation_timestamp.as_ref().map(|time| time.0);
     let subject = subject(spec);
-    let is_written = artifact.status.is_some();
+    let has_status = artifact.status.is_some();
     let status = artifact
         .status
         .clone()
-        .unwrap_or_else(|| unwritten(spec, &subject, created));
+        .unwrap_or_else(|| assumed_status(spec, &subject, created));
     let (state, reason) = state(&status);
     Record {
         name: artifact.metadata.name.clone().unwrap_or_default(),
@@ -192,12 +196,12 @@ pub fn record(artifact: &Artifact) -> Record {
                 SizeSource::Unknown => Source::Unknown,
             },
         },
-        in_force: InForce {
+        effective: EffectiveCapabilities {
             capabilities: capabilities(status.capabilities.as_ref()),
             from: match status.capabilities_from {
                 CapabilitiesFrom::BuiltIn => DeclaredBy::BuiltIn,
                 CapabilitiesFrom::Annotation => DeclaredBy::Annotation,
-                CapabilitiesFrom::Unknown if is_written => DeclaredBy::Unknown,
+                CapabilitiesFrom::Unknown if has_status => DeclaredBy::Unknown,
                 CapabilitiesFrom::Unknown => DeclaredBy::Unwritten,
             },
         },
@@ -208,7 +212,7 @@ pub fn record(artifact: &Artifact) -> Record {
                 let entry = BackupEntry {
                     name: backup.name,
                     created_at: backup.created_at,
-                    claimed: backup.claimed_bytes,
+                    reported: backup.claimed_bytes,
                 };
                 (backup.uid, entry)
             })
@@ -259,19 +263,19 @@ fn subject(spec: &ArtifactSpec) -> Subject {
         group: strategy.api_group.clone(),
         kind: strategy.kind.clone(),
     });
-    let thing = match (&spec.key, &spec.backup_uid) {
-        (Some(key), _) => Some(Thing::At(Location {
+    let artifact_id = match (&spec.key, &spec.backup_uid) {
+        (Some(key), _) => Some(ArtifactId::At(Location {
             place: spec.place.clone().unwrap_or_default(),
             key: key.clone(),
         })),
-        (None, Some(uid)) => Some(Thing::OfBackup(uid.clone())),
+        (None, Some(uid)) => Some(ArtifactId::BackupUid(uid.clone())),
         (None, None) => None,
     };
-    match (thing, strategy) {
-        (Some(thing), Some(strategy)) => Subject::Artifact(Identity {
+    match (artifact_id, strategy) {
+        (Some(artifact_id), Some(strategy)) => Subject::Artifact(Identity {
             namespace: spec.namespace.clone(),
             strategy,
-            thing,
+            artifact_id,
         }),
         (Some(_) | None, strategy) => Subject::Run {
             namespace: spec.namespace.clone(),
@@ -280,8 +284,8 @@ fn subject(spec: &ArtifactSpec) -> Subject {
     }
 }
 
-/// The status of a record whose second write never came.
-fn unwritten(spec: &ArtifactSpec, subject: &Subject, created: Option<Timestamp>) -> ArtifactStatus {
+/// The status to assume for an Artifact whose status was never written.
+fn assumed_status(spec: &ArtifactSpec, subject: &Subject, created: Option<Timestamp>) -> ArtifactStatus {
     let times = ArtifactTimes {
         recorded_at: created,
         ..ArtifactTimes::default()
@@ -309,7 +313,7 @@ fn unwritten(spec: &ArtifactSpec, subject: &Subject, created: Option<Timestamp>)
                 .as_str()
                 .to_owned(),
             ),
-            // What it claims has not been counted: the size was to come with the status.
+            // The reported size was lost with the status, so it has not been charged yet.
             backups: spec
                 .recorded_for
                 .iter()
@@ -328,7 +332,7 @@ fn unwritten(spec: &ArtifactSpec, subject: &Subject, created: Option<Timestamp>)
     }
 }
 
-/// A state, or a reason, of a newer version makes the whole a thing to leave alone.
+/// An unrecognized state or reason yields `Unknown`, which stays charged and is never modified.
 fn state(status: &ArtifactStatus) -> (State, Reason) {
     let state = match status.state {
         ArtifactState::InFlight => State::InFlight,
@@ -345,16 +349,16 @@ fn state(status: &ArtifactStatus) -> (State, Reason) {
     }
 }
 
-fn capabilities(words: Option<&CapabilityWords>) -> Capabilities {
-    let Some(words) = words else {
-        return CAREFUL;
+fn capabilities(stored: Option<&ArtifactCapabilities>) -> Capabilities {
+    let Some(stored) = stored else {
+        return CONSERVATIVE;
     };
     Capabilities {
-        deletion: Deletion::parse(&words.deletion).unwrap_or(CAREFUL.deletion),
-        size: SizeReport::parse(&words.size).unwrap_or(CAREFUL.size),
-        pruning: Pruning::parse(&words.pruning).unwrap_or(CAREFUL.pruning),
-        identity: IdentityKind::parse(&words.identity).unwrap_or(CAREFUL.identity),
-        grows_after_ready: words.grows_after_ready,
-        enumerable: Enumerable::parse(&words.enumerable).unwrap_or(CAREFUL.enumerable),
+        deletion: Deletion::parse(&stored.deletion).unwrap_or(CONSERVATIVE.deletion),
+        size: SizeReport::parse(&stored.size).unwrap_or(CONSERVATIVE.size),
+        pruning: Pruning::parse(&stored.pruning).unwrap_or(CONSERVATIVE.pruning),
+        identity: IdentityKind::parse(&stored.identity).unwrap_or(CONSERVATIVE.identity),
+        grows_after_ready: stored.grows_after_ready,
+        enumerable: Enumerable::parse(&stored.enumerable).unwrap_or(CONSERVATIVE.enumerable),
     }
 }

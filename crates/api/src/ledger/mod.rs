@@ -1,8 +1,8 @@
-//! `ledger.backups.cozystack.io/v1alpha1`: our own kinds of Account, both cluster-scoped so that they outlive the
-//! namespaces they are about (`docs/design.md` 4.1).
+//! Resources of the ledger, Holdfast's record of the backup storage that each namespace uses
+//! (`ledger.backups.cozystack.io/v1alpha1`, `docs/design.md` 4.1).
 //!
-//! **Promises.** Tenants need no right on them. A record that was created and never got its status still says what
-//! it is for (see [`ArtifactSpec`]).
+//! Artifact and BackupStore are cluster-scoped, so they outlive tenant namespaces and tenants need no access
+//! to them.
 
 mod artifact;
 pub mod convert;
@@ -10,8 +10,8 @@ pub mod scope;
 mod store;
 
 pub use artifact::{
-    Artifact, ArtifactJob, ArtifactListing, ArtifactSpec, ArtifactState, ArtifactStatus, ArtifactStrategy,
-    ArtifactTimes, CapabilitiesFrom, CapabilityWords, RecordedBackup, SizeSource,
+    Artifact, ArtifactCapabilities, ArtifactJob, ArtifactListing, ArtifactSpec, ArtifactState,
+    ArtifactStatus, ArtifactStrategy, ArtifactTimes, CapabilitiesFrom, RecordedBackup, SizeSource,
 };
 pub use store::{
     ApprovedRelease, BackupStore, BackupStoreSpec, BackupStoreStatus, CompleteListing, ListingProgress,

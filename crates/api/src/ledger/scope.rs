@@ -1,18 +1,18 @@
-//! What a listing of a BackupStore covers: one reading of its spec for the operator and the CLI.
+//! Derives from a BackupStore's spec which bucket, key prefix and backup strategies its S3 listings cover.
 
 use super::store::BackupStore;
-use holdfast_core::quota::enumerate::{Layout, LayoutError, Scope};
+use holdfast_core::quota::inventory::{Layout, LayoutError, Scope};
 
-/// The place of what a store holds, as records name it.
+/// The value of an Artifact's `spec.place` for data in `bucket`.
 #[must_use]
 pub fn place(bucket: &str) -> String {
     format!("s3://{bucket}")
 }
 
-/// What a listing of the store covers.
+/// Returns the scope of the store's listings.
 ///
 /// # Errors
-/// [`LayoutError`]: the layout cannot be read.
+/// If `spec.layout` is invalid.
 pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
     let layout = &store.spec.layout;
     Ok(Scope {
@@ -30,7 +30,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_store_covers_its_bucket_below_its_prefix() {
+    fn scope_covers_bucket_below_prefix() {
         let mut store: BackupStore = serde_json::from_value(json!({
             "apiVersion": "ledger.backups.cozystack.io/v1alpha1", "kind": "BackupStore",
             "metadata": { "name": "shared" },
@@ -41,7 +41,7 @@ mod tests {
             },
         }))
         .expect("a BackupStore");
-        let covered = scope(&store).expect("it can be read");
+        let covered = scope(&store).expect("a valid layout");
         assert_eq!(covered.place, "s3://shared-archive");
         assert_eq!(covered.prefix, "tenants/");
         assert_eq!(covered.layout.namespace_of("tenant-a/x.db"), Some("tenant-a"));

@@ -1,4 +1,5 @@
-//! BackupStore: an object store that is listed to measure what drivers do not report (`docs/design.md` 4.5).
+//! The BackupStore resource: an S3 bucket that the operator lists to measure backup sizes and detect deleted
+//! backups (`docs/design.md` 4.5).
 
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -6,7 +7,8 @@ use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// An object store, and how its keys map to namespaces and artifacts.
+/// BackupStore describes an S3 bucket that the operator lists periodically to measure backup storage per
+/// namespace.
 #[derive(Debug, Clone, PartialEq, Eq, CustomResource, Serialize, Deserialize, JsonSchema)]
 #[kube(
     group = "ledger.backups.cozystack.io",
@@ -25,41 +27,37 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStoreSpec {
-    /// The bucket.
+    /// Name of the bucket.
     #[schemars(length(min = 3, max = 63))]
     pub bucket: String,
-    /// Only keys that begin with this are listed. Empty: the whole bucket. Ends with `/` unless empty.
+    /// Key prefix to list, ending with `/`. Defaults to the whole bucket.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 1024))]
     pub prefix: String,
     /// URL of the S3 server, e.g. `https://s3.example.org`.
     #[schemars(length(min = 1, max = 2048))]
     pub endpoint: String,
-    /// Region; absent: `us-east-1`.
+    /// S3 region. Defaults to `us-east-1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub region: Option<String>,
-    /// The bucket stands in the path, not in the host name. Default true: most servers of one's own want it.
-    #[serde(default = "yes")]
+    /// Use path-style addressing, which most self-hosted servers require. Defaults to true.
+    #[serde(default = "crate::shared::default_true")]
     pub force_path_style: bool,
-    /// Certificates that the server's is checked against, besides the system's.
+    /// CA certificates to trust in addition to the system's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_bundle: Option<StoreCaBundle>,
-    /// What to sign in with. Rights to list are enough.
+    /// S3 credentials. List permission is sufficient.
     pub credentials: StoreCredentials,
-    /// Pause between two listings (`30m`, `6h`; 1 minute to 7 days).
+    /// Time between listings, from `1m` to `168h`. Defaults to `6h`.
     #[serde(default = "six_hours")]
     #[schemars(length(max = 32))]
     pub interval: String,
     /// How keys map to namespaces and artifacts.
     pub layout: StoreLayout,
-    /// No listings while true.
+    /// Suspends listings.
     #[serde(default)]
     pub suspend: bool,
-}
-
-fn yes() -> bool {
-    true
 }
 
 fn six_hours() -> String {
@@ -70,15 +68,17 @@ fn six_hours() -> String {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StoreLayout {
-    /// Segments joined by `/`: words that have to be there, `{namespace}`, `{application}`, `{any}`, and at the end
-    /// `{artifact...}` for the rest of the key. Example: `{namespace}/{application}/{artifact...}`.
+    /// Key pattern below the prefix. Each segment is a literal, `{namespace}`, `{application}` or `{any}`;
+    /// the last must be `{artifact...}`, which matches the rest of the key. Example:
+    /// `{namespace}/{application}/{artifact...}`.
     #[schemars(length(min = 1, max = 512))]
     pub path: String,
-    /// The namespace of everything in the store, when the path has no `{namespace}`.
+    /// Namespace that owns all objects. Required if `path` has no `{namespace}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
-    /// The strategy kinds whose records a listing may release. Empty: every kind with a key in this bucket.
+    /// Strategy kinds whose Artifacts are released when missing from listings. Defaults to all kinds with
+    /// keys in this bucket.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 64), inner(length(min = 1, max = 63)))]
     pub strategy_kinds: Vec<String>,
@@ -91,11 +91,11 @@ pub struct StoreCaBundle {
     /// The Secret's name.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace; absent: the operator's.
+    /// Namespace of the Secret. Defaults to the operator's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
-    /// The key that holds the certificates, PEM.
+    /// Key that holds the PEM certificates.
     #[serde(default = "crate::shared::ca_key")]
     #[schemars(length(min = 1, max = 253))]
     pub key: String,
@@ -108,7 +108,7 @@ pub struct StoreCredentials {
     /// The Secret's name.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Its namespace; absent: the operator's.
+    /// Namespace of the Secret. Defaults to the operator's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -130,136 +130,136 @@ fn secret_key() -> String {
     "AWS_SECRET_ACCESS_KEY".to_owned()
 }
 
-/// What listings have found.
+/// Results of listing the bucket.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupStoreStatus {
-    /// `Ready` and its kin, `Versioned`.
+    /// Ready, Reconciling, Stalled and Versioned conditions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
-    /// Generation that this status describes.
+    /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
-    /// The last listing that reached the end.
+    /// Last complete listing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_complete_listing: Option<CompleteListing>,
-    /// When the last attempt ended, whole or not.
+    /// Time the last listing ended, successfully or not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_attempt_at: Option<Timestamp>,
-    /// Attempts in a row that did not reach the end.
+    /// Consecutive failed listings.
     #[serde(default)]
     pub failures: u32,
-    /// Why the last one did not.
+    /// Error of the last listing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,
-    /// When the next one is due.
+    /// Time the next listing is due.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_listing_at: Option<Timestamp>,
-    /// How far the listing under way is.
+    /// Progress of the running listing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub progress: Option<ListingProgress>,
-    /// Bytes that no record explains, by namespace: the largest 100.
+    /// Storage that belongs to no Artifact, for the 100 namespaces with the most.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 100))]
     pub unaccounted: Vec<UnaccountedBytes>,
-    /// The sum of what no record explains in all other namespaces; absent: every one is named above.
+    /// Total for the namespaces omitted from `unaccounted`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unaccounted_elsewhere: Option<UnaccountedElsewhere>,
-    /// The bucket keeps old versions, which listings do not see. Absent: not known.
+    /// Whether the bucket keeps old object versions, which are not measured. Unset if unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versioned: Option<bool>,
-    /// A release that waits for an administrator.
+    /// Artifacts missing from the bucket that stay charged until an administrator approves their release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pending_release: Option<PendingRelease>,
-    /// The release that an administrator allowed last.
+    /// Last release that an administrator approved.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_release: Option<ApprovedRelease>,
 }
 
-/// Bytes that no record explains, in namespaces that are not named.
+/// Total unaccounted storage of the namespaces not listed individually.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UnaccountedElsewhere {
-    /// How many objects.
+    /// Number of objects.
     #[schemars(range(min = 0))]
     pub objects: i64,
-    /// Their bytes.
+    /// Total size in bytes.
     #[schemars(range(min = 0))]
     pub bytes: i64,
 }
 
-/// A listing that reached the end.
+/// Summary of a complete listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CompleteListing {
-    /// When it began: only records that are older may be released on its account.
+    /// Time the listing started. It can release only Artifacts older than this.
     pub started_at: Timestamp,
-    /// When it ended.
+    /// Time the listing finished.
     pub completed_at: Timestamp,
-    /// Objects it saw.
+    /// Number of objects.
     #[schemars(range(min = 0))]
     pub objects: i64,
-    /// Their bytes.
+    /// Total size in bytes.
     #[schemars(range(min = 0))]
     pub bytes: i64,
 }
 
-/// How far a listing is.
+/// Progress of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ListingProgress {
-    /// When it began.
+    /// Time the listing started.
     pub started_at: Timestamp,
-    /// The last key it saw; it goes on after this one.
+    /// Key after which the listing resumes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_key: Option<String>,
-    /// Objects so far.
+    /// Objects listed so far.
     #[serde(default)]
     #[schemars(range(min = 0))]
     pub objects: i64,
-    /// Bytes so far.
+    /// Bytes listed so far.
     #[serde(default)]
     #[schemars(range(min = 0))]
     pub bytes: i64,
 }
 
-/// Bytes that no record explains.
+/// Storage that belongs to no Artifact.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UnaccountedBytes {
-    /// The namespace that the layout reads from the keys; empty: keys that fit no layout.
+    /// Namespace derived from the keys. Empty for keys that do not match the layout.
     pub namespace: String,
-    /// Objects.
+    /// Number of objects.
     #[schemars(range(min = 0))]
     pub objects: i64,
-    /// Bytes.
+    /// Total size in bytes.
     #[schemars(range(min = 0))]
     pub bytes: i64,
 }
 
-/// A release that waits for an administrator, because it is large for its scope (`docs/design.md` 4.1).
+/// An unusually large release of quota that awaits an administrator's approval.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PendingRelease {
-    /// Stands for exactly these records; approving it approves no others.
+    /// Value for the `approve-release` annotation. Identifies exactly this set of Artifacts.
     pub token: String,
-    /// Records.
+    /// Number of Artifacts.
     pub records: u32,
-    /// Bytes they are charged with.
+    /// Bytes charged for these Artifacts.
     #[schemars(range(min = 0))]
     pub bytes: i64,
-    /// Since when.
+    /// Time the release started waiting.
     pub since: Timestamp,
-    /// Why it waits: one word.
+    /// Machine-readable reason why approval is required.
     pub reason: String,
 }
 
-/// A release that an administrator allowed.
+/// A release that an administrator approved.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ApprovedRelease {
-    /// Its token.
+    /// Token that was approved.
     pub token: String,
-    /// When it was carried out.
+    /// Time the release was applied.
     pub at: Timestamp,
 }

@@ -1,377 +1,223 @@
-//! The same refusals as in the API server, for objects that got past it (older definitions, a restored etcd).
+//! Validates specs in the operator, because a stored object may never have passed the current CRDs (for example
+//! after an upgrade or an etcd restore).
 //!
-//! **Promises.** Specs are taken apart without `..`, so a new field does not compile unseen. An empty answer
-//! means the operator acts on every field that is set.
+//! Each function evaluates the CRD's own rules and returns no violations for a valid spec. Add new rules to
+//! [`crate::crd::rules`]; this module adds only the checks that the CRDs do not express.
 
-mod backend;
-mod maintenance;
-mod mover;
-mod policy;
-mod repository;
-mod restore;
-mod schedule;
+mod schema;
 
-pub use maintenance::maintenance;
-pub use policy::policy;
-pub use repository::{cluster_repository, repository};
-pub use restore::restore;
-pub use schedule::{schedule, snapshot};
+use self::schema::SpecSchema;
+use crate::crd::{self, rules};
+use crate::mover::MoverDefaults;
+use crate::repository::IdentityDefaults;
+use crate::shared::duration;
+use crate::{
+    ClusterRepositorySpec, MaintenanceSpec, RepositorySpec, RestoreSpec, SnapshotPolicySpec,
+    SnapshotScheduleSpec, SnapshotSpec,
+};
+use holdfast_core::identity;
+use std::sync::LazyLock;
 
-use crate::shared::{AdoptionMode, LabelOperator, LabelRequirement, LabelSelector, NotYet};
-use crate::snapshot::FailurePolicy;
-use crate::unsupported::Unsupported;
-
-/// One refusal: begins with the field's path, ends with what to do.
+/// A validation error. The message starts with the path of the offending field.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal(pub String);
+pub struct Violation(pub String);
 
-impl std::fmt::Display for Refusal {
+impl std::fmt::Display for Violation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-#[derive(Default)]
-struct Refusals(Vec<Refusal>);
-
-impl Refusals {
-    fn say(&mut self, text: impl Into<String>) {
-        self.0.push(Refusal(text.into()));
+/// Validates a Repository.
+#[must_use]
+pub fn repository(spec: &RepositorySpec) -> Vec<Violation> {
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::repository()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    violations.check_repository(spec);
+    // A ClusterRepository always uses `cluster`, to map hostnames to namespaces.
+    if spec.identity_defaults.as_ref().is_some_and(cluster_is_unused) {
+        violations.add(
+            "spec.identityDefaults.cluster has no effect, because hostnameExpr is set and neither expression \
+             uses cluster: remove the field, or use cluster in an expression",
+        );
     }
-
-    /// Refuses a field of the table when it is set.
-    fn not_yet(&mut self, table: &[Unsupported], path: &str, value: Option<&NotYet>) {
-        if value.is_some() {
-            self.not_supported(table, path);
-        }
-    }
-
-    /// The same for one that is known to be set.
-    fn not_supported(&mut self, table: &[Unsupported], path: &str) {
-        match table.iter().find(|u| u.path() == path) {
-            Some(row) => self.say(row.message()),
-            None => self.say(format!(
-                "{path} is not supported by this release: remove the field"
-            )),
-        }
-    }
+    violations.0
 }
 
-fn selector_into(no: &mut Refusals, path: &str, selector: &LabelSelector) {
-    let LabelSelector {
-        match_labels: _,
-        match_expressions,
-    } = selector;
-    for LabelRequirement {
-        key: _,
-        operator,
-        values,
-    } in match_expressions
-    {
-        let needs = match operator {
-            LabelOperator::In | LabelOperator::NotIn => true,
-            LabelOperator::Exists | LabelOperator::DoesNotExist => false,
-            LabelOperator::Unknown => {
-                no.say(format!(
-                    "{path}.matchExpressions[].operator has a value of a newer release: update Holdfast"
-                ));
-                continue;
+/// Validates a ClusterRepository.
+#[must_use]
+pub fn cluster_repository(spec: &ClusterRepositorySpec) -> Vec<Violation> {
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::cluster_repository()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    violations.check_repository(&spec.repository);
+    violations.0
+}
+
+/// Validates a SnapshotPolicy.
+#[must_use]
+pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::policy()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    // The CEL patterns cover neither the length in bytes nor Unicode whitespace and control characters.
+    if let Some(names) = &spec.identity {
+        for (name, message) in [
+            (&names.username, rules::USERNAME),
+            (&names.hostname, rules::HOSTNAME),
+        ] {
+            if name
+                .as_deref()
+                .is_some_and(|name| identity::check_name(name).is_err())
+            {
+                violations.add(message);
             }
+        }
+    }
+    violations.0
+}
+
+/// Validates a SnapshotSchedule in `namespace`, if known. `holdfast_core` parses the cron fields and time zone.
+#[must_use]
+pub fn schedule(spec: &SnapshotScheduleSpec, namespace: Option<&str>) -> Vec<Violation> {
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::schedule()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    if let Some(policy) = &spec.policy_ref {
+        violations.check_namespace("spec.policyRef", policy.namespace.as_deref(), namespace);
+    }
+    violations.0
+}
+
+/// Validates a Snapshot in `namespace`, if known.
+#[must_use]
+pub fn snapshot(spec: &SnapshotSpec, namespace: Option<&str>) -> Vec<Violation> {
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::snapshot()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    if let Some(policy) = &spec.policy_ref {
+        violations.check_namespace("spec.policyRef", policy.namespace.as_deref(), namespace);
+    }
+    violations.0
+}
+
+/// Validates a Restore in `namespace`, if known.
+#[must_use]
+pub fn restore(spec: &RestoreSpec, namespace: Option<&str>) -> Vec<Violation> {
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::restore()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    if let Some(snapshot) = &spec.source.snapshot_ref {
+        violations.check_namespace(
+            "spec.source.snapshotRef",
+            snapshot.namespace.as_deref(),
+            namespace,
+        );
+    }
+    if let Some(policy) = &spec.source.from_policy {
+        violations.check_namespace("spec.source.fromPolicy", policy.namespace.as_deref(), namespace);
+    }
+    if let Some(pvc) = &spec.target.pvc_ref {
+        violations.check_namespace("spec.target.pvcRef", pvc.namespace.as_deref(), namespace);
+    }
+    let timeout = spec
+        .policy
+        .as_ref()
+        .and_then(|policy| policy.wait_timeout.as_deref());
+    violations.check_duration("spec.policy.waitTimeout", timeout);
+    violations.0
+}
+
+/// Validates a Maintenance.
+#[must_use]
+pub fn maintenance(spec: &MaintenanceSpec) -> Vec<Violation> {
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::maintenance()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    violations.0
+}
+
+struct Violations(Vec<Violation>);
+
+impl Violations {
+    /// Adds a violation unless a CEL rule has already reported it.
+    fn add(&mut self, message: impl Into<String>) {
+        let violation = Violation(message.into());
+        if !self.0.contains(&violation) {
+            self.0.push(violation);
+        }
+    }
+
+    fn check_repository(&mut self, spec: &RepositorySpec) {
+        self.check_affinity("spec.moverDefaults", spec.mover_defaults.as_ref());
+        if let Some(filesystem) = &spec.backend.filesystem
+            && (!filesystem.path.starts_with('/') || filesystem.path.split('/').any(|part| part == ".."))
+        {
+            self.add("spec.backend.filesystem.path must be absolute and without '..'");
+        }
+        let refresh = spec
+            .catalog
+            .as_ref()
+            .and_then(|catalog| catalog.refresh_interval.as_deref());
+        self.check_duration("spec.catalog.refreshInterval", refresh);
+        let probe = spec
+            .health
+            .as_ref()
+            .and_then(|health| health.probe.as_ref()?.interval.as_deref());
+        self.check_duration("spec.health.probe.interval", probe);
+        let epoch = spec
+            .parameters
+            .as_ref()
+            .and_then(|p| p.epoch.as_ref()?.min_duration.as_deref());
+        self.check_duration("spec.parameters.epoch.minDuration", epoch);
+        let Some(defaults) = &spec.identity_defaults else {
+            return;
         };
-        if needs == values.is_empty() {
-            no.say(format!(
-                "{path}.matchExpressions[].values is for operators In and NotIn, which need it"
+        for (field, expression) in [
+            ("hostnameExpr", &defaults.hostname_expr),
+            ("usernameExpr", &defaults.username_expr),
+        ] {
+            if let Some(Err(error)) = expression.as_deref().map(identity::expression::check) {
+                self.add(format!("spec.identityDefaults.{field} {error}"));
+            }
+        }
+        if defaults
+            .cluster
+            .as_deref()
+            .is_some_and(|name| !identity::is_cluster(name))
+        {
+            self.add(rules::CLUSTER);
+        }
+    }
+
+    /// In process, a CEL rule without an upper bound accepts a duration that overflows.
+    fn check_duration(&mut self, path: &str, text: Option<&str>) {
+        let reported = self.0.iter().any(|violation| violation.0.starts_with(path));
+        if !reported && text.is_some_and(|text| duration(text).is_none()) {
+            self.add(format!("{path} is too large"));
+        }
+    }
+
+    /// The CRDs omit the large schema of a pod's affinity.
+    fn check_affinity(&mut self, path: &str, settings: Option<&MoverDefaults>) {
+        if let Some(error) = settings.and_then(|settings| settings.affinity.as_ref()?.validation_error()) {
+            self.add(format!("{path}.affinity is not a valid pod affinity: {error}"));
+        }
+    }
+
+    /// CEL rules in a CRD cannot read `metadata.namespace`.
+    fn check_namespace(&mut self, path: &str, referenced: Option<&str>, own: Option<&str>) {
+        if let (Some(referenced), Some(own)) = (referenced, own)
+            && referenced != own
+        {
+            self.add(format!(
+                "{path}.namespace is {referenced}, but this object is in {own}: cross-namespace references \
+                 are not supported by this release; put both objects in the same namespace"
             ));
         }
     }
 }
 
-fn adoption_into(no: &mut Refusals, at: &str, mode: Option<AdoptionMode>) {
-    match mode {
-        None | Some(AdoptionMode::Adopt | AdoptionMode::Ignore) => {}
-        Some(AdoptionMode::Unknown) => {
-            no.say(format!("{at} has a value of a newer release: update Holdfast"))
-        }
-    }
-}
-
-/// A reference that spells out a namespace: only the object's own. The definitions cannot compare the two. `own` is absent
-/// where it is not known, as in a manifest that does not say it.
-fn own_namespace_into(no: &mut Refusals, at: &str, named: Option<&str>, own: Option<&str>) {
-    if let (Some(named), Some(own)) = (named, own)
-        && named != own
-    {
-        no.say(format!(
-            "{at}.namespace is {named}, and this object is in {own}: a reference to another namespace is not supported by this release, put the two into one"
-        ));
-    }
-}
-
-fn failure_policy_into(no: &mut Refusals, table: &[Unsupported], at: &str, policy: Option<&FailurePolicy>) {
-    let Some(FailurePolicy {
-        backoff_limit: _,
-        active_deadline_seconds: _,
-        pod_startup_deadline_seconds,
-    }) = policy
-    else {
-        return;
-    };
-    let path = format!("{at}.podStartupDeadlineSeconds");
-    no.not_yet(table, &path, pod_startup_deadline_seconds.as_ref());
-}
-
-/// A whole number above zero with a suffix that Kubernetes knows, or none.
-fn is_size(text: &str) -> bool {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let suffix = &text[digits.len()..];
-    let known = ["", "Ki", "Mi", "Gi", "Ti", "Pi", "k", "M", "G", "T", "P"];
-    known.contains(&suffix)
-        && !digits.is_empty()
-        && !digits.starts_with('0')
-        && digits.bytes().all(|b| b.is_ascii_digit())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::policy::SnapshotPolicySpec;
-    use crate::repository::{ClusterRepositorySpec, RepositorySpec};
-    use crate::unsupported::{self, Shape};
-    use serde_json::{Value, json};
-
-    /// Sets `path` in a valid object and returns what the validator says.
-    pub(super) fn with(base: &Value, path: &str, value: Value) -> Value {
-        let mut object = base.clone();
-        let mut node = &mut object;
-        for part in path.split('.').skip(1) {
-            let (name, item) = (part.trim_end_matches("[]"), part.ends_with("[]"));
-            if node.get(name).is_none() || node[name].is_null() {
-                node[name] = json!({});
-            }
-            node = &mut node[name];
-            if item {
-                node = &mut node[0];
-            }
-        }
-        *node = value;
-        object
-    }
-
-    #[test]
-    fn identities_and_copies_of_credentials_are_judged_by_their_words() {
-        let said = |spec: Value| -> Vec<String> {
-            let spec: SnapshotPolicySpec = serde_json::from_value(spec).expect("decodes");
-            policy(&spec).into_iter().map(|refusal| refusal.0).collect()
-        };
-        let base = json!({
-            "repository": { "kind": "ClusterRepository", "name": "r" }, "sources": [{ "pvc": { "name": "c" } }],
-            "credentialProjection": { "enabled": true }, "identity": { "username": "Ops Team", "hostname": "shop.lab" },
-        });
-        assert_eq!(said(base.clone()), Vec::<String>::new());
-        for (path, value, sentence) in [
-            (
-                "spec.identity.username",
-                json!("a@b"),
-                crate::crd::rules::USERNAME,
-            ),
-            (
-                "spec.identity.hostname",
-                json!("a\tb"),
-                crate::crd::rules::HOSTNAME,
-            ),
-            (
-                "spec.repository.kind",
-                json!("Repository"),
-                crate::crd::rules::PROJECTION,
-            ),
-        ] {
-            assert_eq!(said(with(&base, path, value)), [sentence]);
-        }
-        let repository = |defaults: Value| -> Vec<String> {
-            let spec = json!({
-                "backend": { "filesystem": { "volume": { "pvc": { "name": "c" } } } },
-                "encryption": { "passwordSecretRef": { "name": "s" } }, "identityDefaults": defaults,
-            });
-            let spec: RepositorySpec = serde_json::from_value(spec).expect("decodes");
-            super::repository(&spec)
-                .into_iter()
-                .map(|refusal| refusal.0)
-                .collect()
-        };
-        let good = json!({ "usernameExpr": "namespace + '-' + policyName", "hostnameExpr": "namespace" });
-        assert_eq!(repository(good), Vec::<String>::new());
-        // Where it does nothing it is refused: a host name is said by an expression, and none names it.
-        for (username, hostname, does) in [
-            (None, None, true),
-            (Some("policyName"), None, true),
-            (None, Some("namespace + '.' + cluster"), true),
-            (Some("policyName + cluster"), Some("namespace"), true),
-            (None, Some("namespace"), false),
-            (Some("labels.cluster"), Some("'cluster'"), false),
-        ] {
-            let defaults = json!({ "usernameExpr": username, "hostnameExpr": hostname, "cluster": "lab" });
-            let said = repository(defaults.clone());
-            let refused = said
-                .iter()
-                .any(|no| no.starts_with("spec.identityDefaults.cluster has no effect"));
-            assert_eq!(
-                (said.len(), refused),
-                if does { (0, false) } else { (1, true) },
-                "{said:?}"
-            );
-            let cluster: ClusterRepositorySpec = serde_json::from_value(json!({
-                "backend": { "filesystem": { "volume": { "pvc": { "name": "c" } } } },
-                "encryption": { "passwordSecretRef": { "name": "s", "namespace": "n" } },
-                "identityDefaults": defaults, "allowedNamespaces": { "list": ["a"] },
-            }))
-            .expect("decodes");
-            assert_eq!(
-                super::cluster_repository(&cluster),
-                [],
-                "there it says which host names are a namespace's"
-            );
-        }
-        assert_eq!(
-            repository(json!({ "cluster": "Lab.one" })),
-            [crate::crd::rules::CLUSTER]
-        );
-        let bad = repository(json!({ "usernameExpr": "namespace +", "hostnameExpr": "host" }));
-        assert!(
-            bad[0].starts_with("spec.identityDefaults.hostnameExpr names host"),
-            "{bad:?}"
-        );
-        assert!(
-            bad[1].starts_with("spec.identityDefaults.usernameExpr is not CEL"),
-            "{bad:?}"
-        );
-    }
-
-    fn check<T: serde::de::DeserializeOwned>(
-        base: &Value,
-        table: &[Unsupported],
-        validate: impl Fn(&T) -> Vec<Refusal>,
-    ) {
-        let good: T = serde_json::from_value(base.clone()).expect("valid");
-        assert_eq!(validate(&good), vec![], "the base object must be accepted");
-        for row in table {
-            let mut base = base.clone();
-            if row.parent.starts_with("spec.backend.s3") {
-                base["backend"] = json!({ "s3": { "bucket": "b", "auth": {} } });
-            }
-            if row.field == "timezone" {
-                base = with(&base, row.parent, json!({ "cron": "0 3 * * *" }));
-            }
-            let value = match row.shape {
-                Shape::Object => json!({ "x": 1 }),
-                Shape::Objects => json!([{ "x": 1 }]),
-                Shape::Strings => json!(["x"]),
-                Shape::String => json!("x"),
-                Shape::Integer => json!(1),
-                Shape::Boolean => json!(true),
-            };
-            let bad: T = serde_json::from_value(with(&base, &row.path(), value)).expect("decodes");
-            assert_eq!(validate(&bad), vec![Refusal(row.message())], "{}", row.path());
-        }
-    }
-
-    #[test]
-    fn every_row_of_the_table_is_refused_by_its_name() {
-        let repo = json!({
-            "engine": "Kopia",
-            "backend": {"filesystem": {"path": "/", "volume": {"pvc": {"name": "repo"}}}},
-            "encryption": {"passwordSecretRef": {"name": "s"}},
-        });
-        check(&repo, unsupported::REPOSITORY, repository);
-        let mut cluster = repo;
-        cluster["encryption"]["passwordSecretRef"]["namespace"] = json!("holdfast-system");
-        cluster["allowedNamespaces"] = json!({"selector": {"matchLabels": {"a": "b"}}});
-        check(&cluster, unsupported::REPOSITORY, cluster_repository);
-        check(&cluster, unsupported::CLUSTER_REPOSITORY, cluster_repository);
-        let p = json!({"repository": {"name": "r"}, "sources": [{"pvc": {"name": "data"}}]});
-        check(&p, unsupported::POLICY, policy);
-        let s = json!({"policyRef": {"name": "p"}, "schedule": {"cron": "0 * * * *"}});
-        check(&s, unsupported::SCHEDULE, |s| schedule(s, None));
-        check(&json!({"policyRef": {"name": "p"}}), unsupported::SNAPSHOT, |s| {
-            snapshot(s, None)
-        });
-        let m = json!({ "repository": { "name": "r" } });
-        check(&m, unsupported::MAINTENANCE, maintenance);
-        for (base, other) in [
-            (restore_from("snapshotRef", "pvcRef"), ["fromPolicy", "pvcRef"]),
-            (restore_from("fromPolicy", "pvcRef"), ["snapshotRef", "pvcRef"]),
-            (restore_from("identity", "populator"), ["Ref", "fromPolicy"]),
-        ] {
-            let rows = unsupported::RESTORE.iter().copied();
-            let rows = rows.filter(|row| {
-                let in_other = other.iter().any(|o| row.parent.contains(o));
-                !in_other || row.parent == "spec.target.pvcRef" && base["target"]["pvcRef"].is_object()
-            });
-            let rows: Vec<Unsupported> = rows.collect();
-            check(&base, &rows, |r| restore(r, None));
-        }
-    }
-
-    /// A Restore that is accepted.
-    pub(super) fn restore_from(source: &str, target: &str) -> Value {
-        let mut spec = match source {
-            "snapshotRef" => json!({ "source": { "snapshotRef": { "name": "s" } } }),
-            "fromPolicy" => json!({ "source": { "fromPolicy": { "name": "p" } } }),
-            _ => json!({
-                "source": { "identity": { "username": "p", "hostname": "n" } },
-                "repository": { "name": "r" },
-            }),
-        };
-        spec["target"] = match target {
-            "pvc" => json!({ "pvc": { "name": "c" } }),
-            "pvcRef" => json!({ "pvcRef": { "name": "c" } }),
-            _ => json!({ "populator": {} }),
-        };
-        spec
-    }
-
-    #[test]
-    fn a_reference_may_spell_out_the_own_namespace_and_no_other() {
-        let said = |kind: &str, spec: Value, own: Option<&str>| {
-            let read = |spec| serde_json::from_value(spec).expect("decodes");
-            let refusals = match kind {
-                "Snapshot" => snapshot(&read(spec), own),
-                "SnapshotSchedule" => schedule(&serde_json::from_value(spec).expect("decodes"), own),
-                _ => restore(&serde_json::from_value(spec).expect("decodes"), own),
-            };
-            refusals.into_iter().map(|r| r.0).collect::<Vec<_>>()
-        };
-        let named = json!({ "name": "x", "namespace": "apps" });
-        let to = json!({ "pvcRef": { "name": "x" } });
-        for (kind, spec, at) in [
-            ("Snapshot", json!({ "policyRef": named }), "spec.policyRef"),
-            (
-                "SnapshotSchedule",
-                json!({ "policyRef": named, "schedule": { "cron": "0 3 * * *" } }),
-                "spec.policyRef",
-            ),
-            (
-                "Restore",
-                json!({ "source": { "snapshotRef": named }, "target": to }),
-                "spec.source.snapshotRef",
-            ),
-            (
-                "Restore",
-                json!({ "source": { "fromPolicy": named }, "target": to }),
-                "spec.source.fromPolicy",
-            ),
-            (
-                "Restore",
-                json!({ "source": { "fromPolicy": { "name": "x" } }, "target": { "pvcRef": named } }),
-                "spec.target.pvcRef",
-            ),
-        ] {
-            assert_eq!(said(kind, spec.clone(), Some("apps")), [""; 0], "{at}");
-            assert_eq!(said(kind, spec.clone(), None), [""; 0], "{at}");
-            let refused = said(kind, spec, Some("shop"));
-            assert!(
-                refused[0].starts_with(&format!("{at}.namespace is apps")),
-                "{refused:?}"
-            );
-        }
-    }
+fn cluster_is_unused(defaults: &IdentityDefaults) -> bool {
+    let mut expressions = defaults.hostname_expr.iter().chain(&defaults.username_expr);
+    defaults.cluster.is_some()
+        && defaults.hostname_expr.is_some()
+        && !expressions.any(|text| identity::expression::references_variable(text, "cluster"))
 }

@@ -1,6 +1,5 @@
-//! The numbered cases of how deletions are decided: each has a test that carries its number.
-//!
-//! Promise: a case without a test, or a test with a number that is no case, is named.
+//! Checks that every numbered snapshot-deletion test case has a test named `case_NN_…`, and that no test uses
+//! an unknown number.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,16 +7,16 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
 
-/// The cases; numbers that are absent were never given. 75 and 76 need a cluster with nodes: they are scenarios.
+/// The case numbers. Gaps were never assigned.
 const CASES: &[u32] = &[
     1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14, 15, 16, 17, 18, 19, 20, 21, 22, 24, 25, 26, 27, 28, 29, 30,
     31, 32, 33, 34, 35, 36, 38, 39, 40, 41, 43, 44, 45, 47, 48, 49, 50, 51, 53, 54, 55, 56, 58, 59, 60, 61,
     62, 64, 65, 66, 67, 68, 69, 70, 72, 73, 74, 75, 76, 77, 78, 79, 80, 82, 83, 84, 85, 87,
 ];
-/// Those of them that only a cluster with nodes can show.
+/// Cases that need a cluster with nodes and are covered by end-to-end tests.
 const SCENARIOS: &[u32] = &[75, 76];
 
-/// Every case has a test named `case_NN_…` (several numbers may stand in one name).
+/// Fails if a case has no test. A test name may contain several case numbers.
 pub fn every_case_has_a_test(workspace: &Path) -> Result<()> {
     let mut named = BTreeSet::new();
     each_source(&workspace.join("crates"), &mut |_, text| {
@@ -26,20 +25,20 @@ pub fn every_case_has_a_test(workspace: &Path) -> Result<()> {
     compare(&named)
 }
 
-/// Shows every Rust file below a folder.
-pub fn each_source(folder: &Path, each: &mut impl FnMut(&Path, &str)) -> Result<()> {
-    let mut folders = vec![folder.to_path_buf()];
-    while let Some(folder) = folders.pop() {
+/// Calls `visit` with the path and text of every Rust file below `directory`.
+pub fn each_source(directory: &Path, visit: &mut impl FnMut(&Path, &str)) -> Result<()> {
+    let mut directories = vec![directory.to_path_buf()];
+    while let Some(directory) = directories.pop() {
         let entries =
-            fs::read_dir(&folder).with_context(|| format!("{} cannot be read", folder.display()))?;
+            fs::read_dir(&directory).with_context(|| format!("{} cannot be read", directory.display()))?;
         for entry in entries {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|ext| ext == "rs") {
                 let text = fs::read_to_string(&path)
                     .with_context(|| format!("{} cannot be read", path.display()))?;
-                each(&path, &text);
+                visit(&path, &text);
             }
         }
     }
@@ -58,9 +57,9 @@ fn compare(named: &BTreeSet<u32>) -> Result<()> {
             list(untested)
         );
     }
-    let strangers: Vec<u32> = named.iter().filter(|n| !CASES.contains(n)).copied().collect();
-    if !strangers.is_empty() {
-        bail!("tests are named after {}, which are no cases", list(strangers));
+    let unknown: Vec<u32> = named.iter().filter(|n| !CASES.contains(n)).copied().collect();
+    if !unknown.is_empty() {
+        bail!("tests refer to unknown cases {}", list(unknown));
     }
     Ok(())
 }
@@ -85,20 +84,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_read_from_names_of_tests_alone() {
+    fn case_numbers_come_from_function_names() {
         let text = "fn case_05_x() {}\n    async fn case_29_30_y_7() {}\n// fn case_99_z\nlet case_4_a = 1;";
         assert_eq!(numbers(text), [5, 29, 30]);
     }
 
     #[test]
-    fn a_case_without_a_test_and_a_number_without_a_case_are_named() {
+    fn untested_and_unknown_cases_are_reported() {
         let mut all: BTreeSet<u32> = CASES.iter().copied().filter(|n| !SCENARIOS.contains(n)).collect();
         compare(&all).expect("all are there");
         all.remove(&17);
         let error = compare(&all).expect_err("17 is missing").to_string();
         assert!(error.contains("17"), "{error}");
         all.extend([17, 13]);
-        let error = compare(&all).expect_err("13 is none").to_string();
+        let error = compare(&all).expect_err("13 is not a case").to_string();
         assert!(error.contains("13"), "{error}");
     }
 }

@@ -1,19 +1,19 @@
-//! The examples are what this release accepts.
-//!
-//! Promise: each object of ours in `examples/` passes the validators, and none of its fields is unknown.
+//! Checks that the Holdfast manifests in `examples/` are valid and have no unknown fields.
 
 use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use holdfast_api::written;
+use holdfast_api::manifest;
 use serde_json::Value;
 
-/// Fails with a sentence unless every object of ours in `examples/` is what this release accepts; returns how many.
+/// Validates the Holdfast objects in `examples/` and returns their number.
 pub fn examples_are_accepted(workspace: &Path) -> Result<usize> {
-    let folder = workspace.join("examples");
+    let directory = workspace.join("examples");
     let mut number = 0;
-    for entry in fs::read_dir(&folder).with_context(|| format!("{} cannot be read", folder.display()))? {
+    for entry in
+        fs::read_dir(&directory).with_context(|| format!("{} cannot be read", directory.display()))?
+    {
         let path = entry?.path();
         if path.extension().is_none_or(|extension| extension != "yaml") {
             continue;
@@ -22,23 +22,23 @@ pub fn examples_are_accepted(workspace: &Path) -> Result<usize> {
         for document in text.split("\n---\n") {
             let object: Value = serde_saphyr::from_str(document)
                 .with_context(|| format!("{} is not YAML", path.display()))?;
-            if written::is_ours(&object) {
-                accepted(&object).with_context(|| path.display().to_string())?;
+            if manifest::is_backup_resource(&object) {
+                validate(&object).with_context(|| path.display().to_string())?;
                 number += 1;
             }
         }
     }
     if number == 0 {
-        bail!("{} has no object of ours", folder.display());
+        bail!("{} contains no Holdfast objects", directory.display());
     }
     Ok(number)
 }
 
-fn accepted(object: &Value) -> Result<()> {
-    let refusals = written::refusals(object)?;
-    if !refusals.is_empty() {
-        let sentences: Vec<String> = refusals.iter().map(ToString::to_string).collect();
-        bail!("it would be refused: {}", sentences.join("; "));
+fn validate(object: &Value) -> Result<()> {
+    let violations = manifest::violations(object)?;
+    if !violations.is_empty() {
+        let messages: Vec<String> = violations.iter().map(ToString::to_string).collect();
+        bail!("invalid manifest: {}", messages.join("; "));
     }
     Ok(())
 }
@@ -49,9 +49,9 @@ mod tests {
     use holdfast_api::names;
 
     #[test]
-    fn a_refused_and_a_misspelt_field_are_found() {
+    fn unsupported_and_unknown_fields_are_reported() {
         let policy = |spec: Value| {
-            accepted(
+            validate(
                 &serde_json::json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotPolicy",
                 "metadata": { "name": "x" }, "spec": spec }),
             )

@@ -1,9 +1,8 @@
-//! The fields that a spec may have: each is refused by name, or has a test that fails when it is ignored.
+//! Checks that every spec field of the backup CRDs is either rejected as unsupported or mapped to an existing
+//! test in `dev/fields.json`.
 //!
-//! Promise: a field of the definitions that is in neither list is named; so is an entry whose field is gone or refused,
-//! and one whose test is not there. `dev/fields.json` says which test it is, reviewed by people: that the test would fail
-//! is what they vouch for. Where one test ends at what the mover is told and another begins there, both are named, with a
-//! comma between them. Kinds that share a part of their spec, in one type, share the entries.
+//! Reviewers must confirm that the test fails if the field is ignored. An entry may list several tests, and a
+//! section several kinds, separated by commas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,12 +12,11 @@ use anyhow::{Context as _, Result, bail};
 use holdfast_api::unsupported::{self, Unsupported};
 use serde_json::Value;
 
-/// What the fields are shown by: kinds, field, `file::function`, and another.
+/// Maps kinds and field paths to tests (`file::function`).
 const LIST: &str = "dev/fields.json";
-/// The definitions.
-const DEFINITIONS: &str = "charts/holdfast/templates/crds";
+const CRDS: &str = "charts/holdfast/templates/crds";
 
-/// The kinds and what is refused of them.
+/// Kind, plural and unsupported fields.
 const KINDS: &[(&str, &str, &[&[Unsupported]])] = &[
     ("Repository", "repositories", &[unsupported::REPOSITORY]),
     (
@@ -33,23 +31,28 @@ const KINDS: &[(&str, &str, &[&[Unsupported]])] = &[
     ("Maintenance", "maintenances", &[unsupported::MAINTENANCE]),
 ];
 
-/// A kind and a path in it.
+/// A kind and a field path.
 type Field = (String, String);
 
-/// Every field of the kinds of Protect is refused, or has a test that exists.
+/// Fails on a supported field without a test, a stale entry or a missing test.
 pub fn every_field_has_a_test(workspace: &Path) -> Result<()> {
     let text = fs::read_to_string(workspace.join(LIST)).with_context(|| format!("{LIST} cannot be read"))?;
     let listed = entries(&text)?;
     let mut accepted = BTreeSet::new();
-    for (kind, plural, refused) in KINDS {
-        let path = workspace.join(DEFINITIONS).join(format!("{plural}.yaml"));
+    for (kind, plural, rejected) in KINDS {
+        let path = workspace.join(CRDS).join(format!("{plural}.yaml"));
         let text = fs::read_to_string(&path).with_context(|| format!("{} cannot be read", path.display()))?;
-        // The lines of Helm carry no field.
+        // Drop the Helm directives.
         let lines: Vec<&str> = text.lines().filter(|line| !line.contains("{{")).collect();
-        let definition: Value = serde_saphyr::from_str(&lines.join("\n"))
+        let crd: Value = serde_saphyr::from_str(&lines.join("\n"))
             .with_context(|| format!("{} is not YAML", path.display()))?;
-        let refused: BTreeSet<String> = refused.iter().copied().flatten().map(Unsupported::path).collect();
-        accepted.extend(leaves(&definition, &refused).map(|path| ((*kind).to_owned(), path)));
+        let rejected: BTreeSet<String> = rejected
+            .iter()
+            .copied()
+            .flatten()
+            .map(Unsupported::path)
+            .collect();
+        accepted.extend(leaves(&crd, &rejected).map(|path| ((*kind).to_owned(), path)));
     }
     compare(&accepted, &listed.keys().cloned().collect())?;
     for ((kind, path), tests) in &listed {
@@ -60,10 +63,10 @@ pub fn every_field_has_a_test(workspace: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The entries of the list: what stands for several kinds is one of each.
+/// Parses the list into one entry per kind and field.
 fn entries(text: &str) -> Result<BTreeMap<Field, String>> {
     let list: BTreeMap<String, BTreeMap<String, String>> =
-        serde_json::from_str(text).with_context(|| format!("{LIST} is not what it should be"))?;
+        serde_json::from_str(text).with_context(|| format!("{LIST} is malformed"))?;
     let mut entries = BTreeMap::new();
     for (kinds, fields) in list {
         for kind in kinds.split(", ") {
@@ -78,26 +81,26 @@ fn entries(text: &str) -> Result<BTreeMap<Field, String>> {
     Ok(entries)
 }
 
-/// The paths below `spec` that have nothing below them and are not refused, in every version.
-fn leaves(definition: &Value, refused: &BTreeSet<String>) -> impl Iterator<Item = String> {
+/// The supported leaf paths below `spec`, across all versions.
+fn leaves(crd: &Value, rejected: &BTreeSet<String>) -> impl Iterator<Item = String> {
     let mut found = BTreeSet::new();
-    for version in definition["spec"]["versions"].as_array().into_iter().flatten() {
+    for version in crd["spec"]["versions"].as_array().into_iter().flatten() {
         let spec = &version["schema"]["openAPIV3Schema"]["properties"]["spec"];
-        collect(spec, "spec", refused, &mut found);
+        collect(spec, "spec", rejected, &mut found);
     }
     found.into_iter()
 }
 
-fn collect(schema: &Value, path: &str, refused: &BTreeSet<String>, found: &mut BTreeSet<String>) {
-    if refused.contains(path) {
+fn collect(schema: &Value, path: &str, rejected: &BTreeSet<String>, found: &mut BTreeSet<String>) {
+    if rejected.contains(path) {
         return;
     }
     if let Some(properties) = schema["properties"].as_object() {
         for (name, schema) in properties {
-            collect(schema, &format!("{path}.{name}"), refused, found);
+            collect(schema, &format!("{path}.{name}"), rejected, found);
         }
     } else if schema["items"].is_object() {
-        collect(&schema["items"], &format!("{path}[]"), refused, found);
+        collect(&schema["items"], &format!("{path}[]"), rejected, found);
     } else {
         found.insert(path.to_owned());
     }
@@ -114,21 +117,22 @@ fn compare(accepted: &BTreeSet<Field>, listed: &BTreeSet<Field>) -> Result<()> {
     let untested: Vec<&Field> = accepted.difference(listed).collect();
     if !untested.is_empty() {
         bail!(
-            "accepted and without a test: {}. Refuse them, or name in {LIST} the test that fails when they are ignored",
+            "fields without a test: {}. Mark them as unsupported, or add a test that fails when they \
+             are ignored to {LIST}",
             names(untested)
         );
     }
-    let gone: Vec<&Field> = listed.difference(accepted).collect();
-    if !gone.is_empty() {
+    let stale: Vec<&Field> = listed.difference(accepted).collect();
+    if !stale.is_empty() {
         bail!(
-            "{LIST} has {}, which no definition accepts: remove them",
-            names(gone)
+            "{LIST} lists {}, which no CRD accepts: remove these entries",
+            names(stale)
         );
     }
     Ok(())
 }
 
-/// Whether there is a test of that name in that file: `crates/…/file.rs::function`.
+/// Fails unless the test `crates/…/file.rs::function` exists.
 pub fn exists(workspace: &Path, test: &str) -> Result<()> {
     let (file, function) = test
         .split_once("::")
@@ -140,17 +144,17 @@ pub fn exists(workspace: &Path, test: &str) -> Result<()> {
     Ok(())
 }
 
-/// Whether `text` has a function of this name with the attribute of a test above it.
+/// Whether `text` defines `function` with a test attribute.
 fn is_test(text: &str, function: &str) -> bool {
     let lines: Vec<&str> = text.lines().map(str::trim_start).collect();
     lines.iter().enumerate().any(|(at, line)| {
         let line = line.strip_prefix("pub ").unwrap_or(line);
         let name = line.strip_prefix("async ").unwrap_or(line).strip_prefix("fn ");
-        let is_it = name
+        let matches = name
             .and_then(|name| name.strip_prefix(function))
             .is_some_and(|rest| rest.starts_with('('));
         let above = lines.iter().take(at).rev();
-        is_it
+        matches
             && above
                 .take_while(|line| line.starts_with("#[") || line.starts_with("//"))
                 .any(|line| line.starts_with("#[test") || line.starts_with("#[tokio::test"))
@@ -167,8 +171,8 @@ mod tests {
     }
 
     #[test]
-    fn what_has_nothing_below_it_is_a_field_and_what_is_refused_is_none() {
-        let definition = json!({ "spec": { "versions": [{ "schema": { "openAPIV3Schema": { "properties": {
+    fn leaves_exclude_unsupported_fields() {
+        let crd = json!({ "spec": { "versions": [{ "schema": { "openAPIV3Schema": { "properties": {
             "status": { "properties": { "phase": { "type": "string" } } },
             "spec": { "properties": {
                 "suspend": { "type": "boolean" },
@@ -178,8 +182,8 @@ mod tests {
                 "server": { "properties": { "port": { "type": "integer" } } },
             } },
         } } } }] } });
-        let refused = ["spec.sources[].nfs", "spec.server"].map(str::to_owned).into();
-        let found: Vec<String> = leaves(&definition, &refused).collect();
+        let rejected = ["spec.sources[].nfs", "spec.server"].map(str::to_owned).into();
+        let found: Vec<String> = leaves(&crd, &rejected).collect();
         assert_eq!(
             found,
             [
@@ -192,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_without_a_test_and_an_entry_without_a_field_are_named() {
+    fn untested_fields_and_stale_entries_are_reported() {
         let both: BTreeSet<Field> = [field("spec.a"), field("spec.b")].into();
         let one: BTreeSet<Field> = [field("spec.a")].into();
         compare(&both, &both).expect("all are there");
@@ -203,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_of_several_kinds_are_of_each_and_none_is_said_twice() {
+    fn entries_expand_per_kind_and_reject_duplicates() {
         let one = entries(r#"{ "A, B": { "spec.x": "f::t" } }"#).expect("a list");
         let kinds: Vec<&str> = one.keys().map(|(kind, _)| kind.as_str()).collect();
         assert_eq!(kinds, ["A", "B"]);
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_function_that_is_a_test_counts() {
+    fn only_test_functions_count() {
         let text = "#[test]\nfn one() {}\n#[tokio::test]\n/// Why.\nasync fn two() {}\nfn helper() {}\n// fn three()\n";
         assert!(is_test(text, "one") && is_test(text, "two"));
         for none in ["helper", "three", "on", "one_more"] {

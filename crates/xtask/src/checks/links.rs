@@ -1,50 +1,45 @@
-//! The links of the documentation lead somewhere.
-//!
-//! Promise: the file of every relative link exists, and so does the heading, if it names one.
+//! Checks that every relative link in the Markdown documentation points to an existing file and heading.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 
-/// Fails with a sentence if a relative link of a Markdown file of the checkout leads nowhere.
-pub fn links_lead_somewhere(workspace: &Path) -> Result<()> {
+/// Fails with a list of the broken relative links.
+pub fn links_resolve(workspace: &Path) -> Result<()> {
     let mut files = Vec::new();
-    for place in ["README.md", "CONTRIBUTING.md", "docs", "examples", "charts"] {
-        markdown(&workspace.join(place), &mut files)?;
+    for root in ["README.md", "CONTRIBUTING.md", "docs", "examples", "charts"] {
+        markdown(&workspace.join(root), &mut files)?;
     }
     let mut broken = Vec::new();
     for file in files {
         let text = fs::read_to_string(&file)?;
         for link in relative_links(&text) {
-            if !leads_somewhere(&file, link) {
-                let shown = file.strip_prefix(workspace).unwrap_or(&file).display();
-                broken.push(format!("{link} in {shown}"));
+            if !resolves(&file, link) {
+                let relative = file.strip_prefix(workspace).unwrap_or(&file).display();
+                broken.push(format!("{link} in {relative}"));
             }
         }
     }
     if !broken.is_empty() {
-        bail!(
-            "links that lead nowhere: {}; correct or remove them",
-            broken.join(", ")
-        );
+        bail!("broken links: {}; correct or remove them", broken.join(", "));
     }
     Ok(())
 }
 
-/// All Markdown files at or below `place`.
-fn markdown(place: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    if place.is_dir() {
-        for entry in fs::read_dir(place)? {
+/// Collects the Markdown files at or below `root`.
+fn markdown(root: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    if root.is_dir() {
+        for entry in fs::read_dir(root)? {
             markdown(&entry?.path(), files)?;
         }
-    } else if place.extension().is_some_and(|extension| extension == "md") {
-        files.push(place.to_path_buf());
+    } else if root.extension().is_some_and(|extension| extension == "md") {
+        files.push(root.to_path_buf());
     }
     Ok(())
 }
 
-/// The targets of inline links that are neither addresses nor mail.
+/// The targets of inline links that have no URL scheme.
 fn relative_links(text: &str) -> Vec<&str> {
     text.match_indices("](")
         .filter_map(|(start, open)| text[start + open.len()..].split([')', '\n']).next())
@@ -52,7 +47,7 @@ fn relative_links(text: &str) -> Vec<&str> {
         .collect()
 }
 
-fn leads_somewhere(file: &Path, link: &str) -> bool {
+fn resolves(file: &Path, link: &str) -> bool {
     let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
     let target = match path {
         "" => file.to_path_buf(),
@@ -68,7 +63,7 @@ fn leads_somewhere(file: &Path, link: &str) -> bool {
     })
 }
 
-/// The anchor that a heading gets.
+/// The URL fragment generated for a heading.
 fn anchor_of(heading: &str) -> String {
     heading
         .trim_start_matches('#')
@@ -85,19 +80,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_link_that_leads_nowhere_is_found() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let page = folder.path().join("docs/page.md");
-        fs::create_dir_all(folder.path().join("docs")).expect("made");
+    fn broken_links_are_reported() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let page = directory.path().join("docs/page.md");
+        fs::create_dir_all(directory.path().join("docs")).expect("made");
         let good = "# The `page`: one\n[a](page.md) [b](../docs/page.md#the-page-one) [c](#the-page-one) [d](https://x.y)";
         fs::write(&page, good).expect("written");
         for other in ["README.md", "CONTRIBUTING.md", "examples.md", "charts.md"] {
-            fs::write(folder.path().join(other), "").expect("written");
+            fs::write(directory.path().join(other), "").expect("written");
         }
-        links_lead_somewhere(folder.path()).expect("all lead somewhere");
+        links_resolve(directory.path()).expect("no broken links");
         fs::write(&page, format!("{good} [e](gone.md) [f](#gone)")).expect("written");
-        let error = links_lead_somewhere(folder.path())
-            .expect_err("two lead nowhere")
+        let error = links_resolve(directory.path())
+            .expect_err("two broken links")
             .to_string();
         assert!(
             error.contains("gone.md in docs/page.md, #gone in docs/page.md"),

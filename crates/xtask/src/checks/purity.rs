@@ -1,7 +1,5 @@
-//! `holdfast-core` and `holdfast-api` stay what they are.
-//!
-//! Promise: `holdfast-core` depends on no client and no runtime and reads no clock, file, network or environment;
-//! `holdfast-api` has no client. Time and facts come in as arguments (`docs/design.md` section 2).
+//! Checks that `holdfast-core` performs no I/O and reads no clock, and that neither it nor `holdfast-api`
+//! depends on a Kubernetes client or async runtime (`docs/design.md` section 2).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use super::cargo;
 use crate::sh;
 
-/// Packages that would make `holdfast-core` more than a decision.
+/// Forbidden dependencies of `holdfast-core`.
 const NOT_IN_CORE: &[&str] = &[
     "axum",
     "hyper",
@@ -25,7 +23,7 @@ const NOT_IN_CORE: &[&str] = &[
     "tokio",
 ];
 
-/// Packages that would make `holdfast-api` more than a description.
+/// Forbidden dependencies of `holdfast-api`.
 const NOT_IN_API: &[&str] = &[
     "hyper",
     "kube-client",
@@ -35,8 +33,8 @@ const NOT_IN_API: &[&str] = &[
     "tokio",
 ];
 
-/// What reads a clock or the world. Each is looked for as a whole path.
-const READS: &[&str] = &[
+/// Rust paths that read a clock or perform I/O.
+const IMPURE_PATHS: &[&str] = &[
     "Timestamp::now",
     "Zoned::now",
     "TimeZone::system",
@@ -50,42 +48,43 @@ const READS: &[&str] = &[
     "std::thread",
 ];
 
-/// Fails with a sentence if `holdfast-core` is not pure.
+/// Fails if `holdfast-core` has a forbidden dependency, reads a clock or performs I/O.
 pub fn core_is_pure(workspace: &Path) -> Result<()> {
     no_such_dependency(workspace, "holdfast-core", NOT_IN_CORE)?;
-    let folder = workspace.join("crates/core/src");
+    let directory = workspace.join("crates/core/src");
     let mut found = Vec::new();
     let mut files = Vec::new();
-    sources(&folder, &mut files)?;
+    sources(&directory, &mut files)?;
     if files.is_empty() {
-        bail!("{} has no source to check", folder.display());
+        bail!("{} has no source to check", directory.display());
     }
     for file in files {
         let text = fs::read_to_string(&file)?;
-        let shown = file.strip_prefix(workspace).unwrap_or(&file).display();
+        let relative = file.strip_prefix(workspace).unwrap_or(&file).display();
         found.extend(
-            reads(&text)
+            impure_uses(&text)
                 .into_iter()
-                .map(|(line, what)| format!("{shown}:{line} uses {what}")),
+                .map(|(line, item)| format!("{relative}:{line} uses {item}")),
         );
     }
     if !found.is_empty() {
         bail!(
-            "holdfast-core must not read clocks, files, the network or the environment: {}; take what is needed as an argument",
+            "holdfast-core must not read clocks, files, the network or the environment: {}; pass the \
+             value as an argument",
             found.join(", ")
         );
     }
     Ok(())
 }
 
-/// Fails with a sentence if `holdfast-api` has a client.
+/// Fails if `holdfast-api` depends on a client or runtime.
 pub fn api_has_no_client(workspace: &Path) -> Result<()> {
     no_such_dependency(workspace, "holdfast-api", NOT_IN_API)
 }
 
 fn no_such_dependency(workspace: &Path, package: &str, forbidden: &[&str]) -> Result<()> {
     let tree = sh::run(
-        &format!("list what {package} depends on"),
+        &format!("list the dependencies of {package}"),
         cargo()
             .args([
                 "tree",
@@ -100,7 +99,8 @@ fn no_such_dependency(workspace: &Path, package: &str, forbidden: &[&str]) -> Re
     let found = forbidden_in(&tree, forbidden);
     if !found.is_empty() {
         bail!(
-            "{package} must not depend on {}: find the way with `cargo tree -p {package} -i {}` and move what needs it to another crate",
+            "{package} must not depend on {}: trace it with `cargo tree -p {package} -i {}` and move \
+             the code that needs it to another crate",
             found.join(", "),
             found[0]
         );
@@ -118,33 +118,34 @@ fn forbidden_in<'a>(tree: &str, forbidden: &[&'a str]) -> Vec<&'a str> {
         .collect()
 }
 
-/// Line and name of everything in `source` that reads a clock or the world, comments apart.
-fn reads(source: &str) -> Vec<(usize, &'static str)> {
+/// Line number and path of each impure call in `source`, ignoring comments.
+fn impure_uses(source: &str) -> Vec<(usize, &'static str)> {
     let mut found = Vec::new();
     for (number, line) in source.lines().enumerate() {
         let code = line.split("//").next().unwrap_or_default();
-        for what in READS {
-            if contains_path(code, what) {
-                found.push((number + 1, *what));
+        for item in IMPURE_PATHS {
+            if contains_path(code, item) {
+                found.push((number + 1, *item));
             }
         }
     }
     found
 }
 
-/// Whether `what` stands in `code` as a whole name, not as part of a longer one.
-fn contains_path(code: &str, what: &str) -> bool {
+/// Whether `item` occurs in `code` other than as part of a longer identifier.
+fn contains_path(code: &str, item: &str) -> bool {
     let part = |c: char| c.is_alphanumeric() || c == '_';
-    code.match_indices(what).any(|(start, _)| {
+    code.match_indices(item).any(|(start, _)| {
         let before = code[..start].chars().next_back();
-        let after = code[start + what.len()..].chars().next();
+        let after = code[start + item.len()..].chars().next();
         !before.is_some_and(part) && !after.is_some_and(part)
     })
 }
 
-/// All Rust files at or below `folder`.
-fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
-    let entries = fs::read_dir(folder).with_context(|| format!("{} cannot be read", folder.display()))?;
+/// Collects the Rust files below `directory`.
+fn sources(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+    let entries =
+        fs::read_dir(directory).with_context(|| format!("{} cannot be read", directory.display()))?;
     for entry in entries {
         let path = entry?.path();
         if path.is_dir() {
@@ -161,24 +162,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_in_the_source_is_found_with_its_line() {
+    fn clock_reads_are_reported_with_line_numbers() {
         let bad = "use jiff::Timestamp;\nfn f() -> Timestamp {\n    Timestamp::now()\n}\n\
                    let t = std::time::Instant::now();\nuse std::time::{Duration, SystemTime};\n";
         assert_eq!(
-            reads(bad),
+            impure_uses(bad),
             [(3, "Timestamp::now"), (5, "Instant"), (6, "SystemTime")]
         );
     }
 
     #[test]
-    fn words_in_comments_and_longer_names_are_not_clocks() {
+    fn comments_and_longer_identifiers_are_ignored() {
         let good = "// Instant and SystemTime are not for here\nlet instantly = InstantNoodles::new();\n\
                     /// never calls Timestamp::now\nfn at(now: Timestamp) {}\n";
-        assert_eq!(reads(good), []);
+        assert_eq!(impure_uses(good), []);
     }
 
     #[test]
-    fn a_client_among_the_dependencies_is_found() {
+    fn forbidden_dependencies_are_found() {
         let tree =
             "holdfast-core v0.1.0 (/x)\ntokio v1.54.1\ntokio-util v0.7.1\nkube v5.0.0\nserde v1.0.229 (*)\n";
         assert_eq!(forbidden_in(tree, NOT_IN_CORE), ["kube", "tokio"]);
@@ -189,15 +190,15 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_with_a_clock_fails_and_says_where() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let inner = folder.path().join("deletion");
+    fn subdirectories_are_searched() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let inner = directory.path().join("deletion");
         fs::create_dir_all(&inner).expect("made");
         fs::write(inner.join("wave.rs"), "let now = Timestamp::now();").expect("written");
         let mut files = Vec::new();
-        sources(folder.path(), &mut files).expect("read");
+        sources(directory.path(), &mut files).expect("read");
         assert_eq!(files.len(), 1);
         let text = fs::read_to_string(&files[0]).expect("read");
-        assert_eq!(reads(&text), [(1, "Timestamp::now")]);
+        assert_eq!(impure_uses(&text), [(1, "Timestamp::now")]);
     }
 }

@@ -1,4 +1,4 @@
-//! The page of refused fields, from the tables the definitions are made from.
+//! Generates the reference page that lists unsupported API fields and CRD validation rules.
 
 use std::path::PathBuf;
 
@@ -6,27 +6,26 @@ use holdfast_api::unsupported::{self, Unsupported};
 
 use super::{Generated, MARKDOWN_HEAD, cell};
 
-/// No rule of a definition: those see the spec alone (`holdfast_api::validate`).
+/// Checked by `holdfast_api::validate`, not by a CRD rule.
 const OTHER_NAMESPACE: &str = "
-The API server cannot compare a reference with the object's own namespace, so the operator does, and says it in the
-object's conditions: `spec.policyRef`, `spec.source.snapshotRef`, `spec.source.fromPolicy` and `spec.target.pvcRef` do not
-name another namespace.
+`spec.policyRef`, `spec.source.snapshotRef`, `spec.source.fromPolicy` and `spec.target.pvcRef` must not refer to another
+namespace. The API server cannot check this, so the operator reports it in the object's conditions.
 ";
 
 /// `docs/reference/unsupported-fields.md`.
 pub fn page() -> Generated {
     let mut text = format!(
-        "{MARKDOWN_HEAD}# Fields that this release refuses
+        "{MARKDOWN_HEAD}# Unsupported fields
 
-Every field of the interface is known. One that is not supported yet is refused when the object is applied, with a
-sentence that names it; none is accepted and ignored.
+Holdfast does not implement these fields of Kopiur's API. The API server rejects an object that sets one, with an
+error that names the field.
 "
     );
     let kinds: [(&str, &str, &[Unsupported]); 7] = [
         ("Repository", "", unsupported::REPOSITORY),
         (
             "ClusterRepository",
-            "What a Repository refuses.\n",
+            "The same as for Repository. Additional fields:\n\n",
             unsupported::CLUSTER_REPOSITORY,
         ),
         ("SnapshotPolicy", "", unsupported::POLICY),
@@ -46,7 +45,7 @@ sentence that names it; none is accepted and ignored.
             text.push_str(&format!("| `{}` | {} |\n", field.path(), cell(field.instead)));
         }
     }
-    text.push_str("\n## Rules\n\nObjects are also refused by these rules, in these words:\n\n");
+    text.push_str("\n## Rules\n\nThe CRDs' validation rules report these errors:\n\n");
     for (kind, message) in rules() {
         text.push_str(&format!("- {kind}: {}\n", cell(message)));
     }

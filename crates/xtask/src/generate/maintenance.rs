@@ -1,30 +1,32 @@
-//! The page of the reasons of a Maintenance, from the enum that decisions are told in.
-//!
-//! Promise: every reason has a heading of its own, so that its word is an anchor.
+//! Generates the reference page of condition reasons for Maintenance objects.
 
 use std::path::PathBuf;
 
-use holdfast_core::maintenance::{Means, Reason, provide};
+use holdfast_core::maintenance::{Reason, ReasonClass, managed};
 
 use super::{Generated, MARKDOWN_HEAD};
 
 /// `docs/reference/maintenance-reasons.md`.
 pub fn page() -> Generated {
     let mut text = format!(
-        "{MARKDOWN_HEAD}# Reasons of a Maintenance
+        "{MARKDOWN_HEAD}# Maintenance reasons
 
-One word for each: the reason of the conditions `Ready`, `Reconciling` and `Stalled`, of the events, and a heading on
-this page. How maintenance works as a whole is in [maintenance.md](../maintenance.md).
+Reasons of events and of the `Ready`, `Reconciling` and `Stalled` conditions. See [Maintenance](../maintenance.md) for
+the settings.
 "
     );
     for (means, title, intro) in [
-        (Means::Ready, "It is Ready", "It runs, or runs when it is due."),
         (
-            Means::Reconciling,
-            "It waits",
-            "What it needs is not there, or a due run is put off. It goes on by itself.",
+            ReasonClass::Ready,
+            "Ready",
+            "Maintenance is running or scheduled.",
         ),
-        (Means::Stalled, "It is Stalled", "A person has to act."),
+        (
+            ReasonClass::Reconciling,
+            "Waiting",
+            "A prerequisite is missing or a run is postponed. Maintenance resumes automatically.",
+        ),
+        (ReasonClass::Stalled, "Stalled", "User action is required."),
     ] {
         text.push_str(&format!("\n## {title}\n\n{intro}\n"));
         for reason in Reason::ALL.into_iter().filter(|r| r.means() == means) {
@@ -32,10 +34,10 @@ this page. How maintenance works as a whole is in [maintenance.md](../maintenanc
         }
     }
     text.push_str(
-        "\n## Of a repository\n\nReasons of the condition `MaintenanceConfigured` of a Repository or ClusterRepository: whether a \
-         Maintenance is of it, and why the operator makes none.\n",
+        "\n## On the repository\n\nReasons of a Repository's or ClusterRepository's \
+         `MaintenanceConfigured` condition.\n",
     );
-    for reason in provide::Reason::ALL {
+    for reason in managed::Reason::ALL {
         text.push_str(&format!("\n### {}\n\n{}\n", reason.as_str(), reason.meaning()));
     }
     Generated {
@@ -51,10 +53,18 @@ mod tests {
     #[test]
     fn every_reason_has_one_heading() {
         let page = page().content;
-        let of_repositories = provide::Reason::ALL.map(provide::Reason::as_str);
-        for word in Reason::ALL.map(Reason::as_str).into_iter().chain(of_repositories) {
-            let heading = format!("### {word}");
-            assert_eq!(page.lines().filter(|line| *line == heading).count(), 1, "{word}");
+        let repository_reasons = managed::Reason::ALL.map(managed::Reason::as_str);
+        for reason in Reason::ALL
+            .map(Reason::as_str)
+            .into_iter()
+            .chain(repository_reasons)
+        {
+            let heading = format!("### {reason}");
+            assert_eq!(
+                page.lines().filter(|line| *line == heading).count(),
+                1,
+                "{reason}"
+            );
         }
     }
 }

@@ -1,138 +1,154 @@
-//! Dashboards and alerts: files of the chart, and the page about the alerts.
-//!
-//! Promise: one table for the rules that the chart installs and for the page that explains them; each alert has a
-//! runbook. That every metric and label in them is one that the operator exports, and that every expression can be
-//! read, is tested beside the operator (`crates/operator/tests/monitoring.rs`).
+//! Generates the alerts reference page from the chart's Prometheus rule files, and tests the runbook links and
+//! dashboard layouts. The operator's `monitoring` tests check the queries against the exported metrics.
 
-mod alerts;
-mod dashboards;
-
+use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
-use serde_json::{Value, json};
+use anyhow::{Context, Result};
+use serde::Deserialize;
 
-use self::alerts::Alert;
 use super::{Generated, MARKDOWN_HEAD, cell};
 
-/// Where the chart's templates read the rules. Nothing else is in there.
+/// Directory of the Prometheus rule files.
 pub const ALERTS: &str = "charts/holdfast/alerts";
-/// Where the chart's templates read the dashboards. Nothing else is in there.
+/// Directory of the Grafana dashboards.
 pub const DASHBOARDS: &str = "charts/holdfast/dashboards";
-/// Where the runbooks are.
-const RUNBOOKS: &str = "docs/runbooks";
 
-/// Every file.
-pub fn files() -> Result<Vec<Generated>> {
-    let mut files = Vec::new();
-    for group in alerts::GROUPS {
-        let rules = json!([{ "name": format!("holdfast-{}", group.name), "rules": rules(group.alerts) }]);
-        files.push(Generated {
-            path: Path::new(ALERTS).join(format!("{}.yaml", group.name)),
-            content: format!(
-                "# Made by `cargo xtask generate`. Do not edit.\n{}",
-                serde_saphyr::to_string(&rules)?
-            ),
-        });
-    }
-    for (name, dashboard) in dashboards::all() {
-        files.push(Generated {
-            path: Path::new(DASHBOARDS).join(format!("{name}.json")),
-            content: format!("{}\n", serde_json::to_string_pretty(&dashboard)?),
-        });
-    }
-    files.push(page());
-    Ok(files)
+#[derive(Deserialize)]
+struct Group {
+    name: String,
+    rules: Vec<serde_json::Value>,
 }
 
-fn rules(alerts: &[Alert]) -> Vec<Value> {
-    let rule = |alert: &Alert| {
-        json!({
-            "alert": alert.name,
-            "expr": alert.expr.trim(),
-            "for": alert.lasting,
-            "labels": { "severity": alert.severity },
-            "annotations": {
-                "summary": alert.summary,
-                "description": alert.description,
-                "runbook_url": format!("{RUNBOOKS}/{}.md", alert.runbook),
-            },
-        })
-    };
-    alerts.iter().map(rule).collect()
+/// Paths of all rule files and dashboards.
+pub fn sources(workspace: &Path) -> Result<Vec<PathBuf>> {
+    Ok([
+        files(&workspace.join(ALERTS))?,
+        files(&workspace.join(DASHBOARDS))?,
+    ]
+    .concat())
+}
+
+fn files(directory: &Path) -> Result<Vec<PathBuf>> {
+    let entries = fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
+    let mut paths = entries
+        .map(|entry| Ok(entry?.path()))
+        .collect::<Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
+}
+
+fn groups(workspace: &Path) -> Result<Vec<Group>> {
+    let mut groups = Vec::new();
+    for path in files(&workspace.join(ALERTS))? {
+        let parsed = serde_saphyr::from_str::<Vec<Group>>(&fs::read_to_string(&path)?);
+        groups.extend(parsed.with_context(|| format!("cannot parse {}", path.display()))?);
+    }
+    Ok(groups)
 }
 
 /// `docs/reference/alerts.md`.
-fn page() -> Generated {
-    let mut text = format!(
+pub fn page(workspace: &Path) -> Result<Generated> {
+    let mut content = format!(
         "{MARKDOWN_HEAD}# Alerts
 
-What the chart's PrometheusRule has (`monitoring.prometheusRule.enabled`), and what to do about each. The rules of
-Account are there only if the accounting is on. They need the metrics of every replica: the leader alone tells figures.
+The chart installs these alerts with `monitoring.prometheusRule.enabled`. Each links to its runbook. The quota alerts
+require `quota.accounting`. Scrape every replica; only the leader reports values.
 "
     );
-    for group in alerts::GROUPS {
-        text.push_str(&format!(
-            "\n## {}\n\n| alert | severity | when | lasting |\n|---|---|---|---|\n",
-            group.title
+    for Group { name, rules } in groups(workspace)? {
+        content.push_str(&format!(
+            "\n## {name}\n\n| Alert | Severity | For | Description |\n|---|---|---|---|\n"
         ));
-        for alert in group.alerts {
-            text.push_str(&format!(
-                "| [{}](../runbooks/{}.md) | {} | {} | {} |\n",
-                alert.name,
-                alert.runbook,
-                alert.severity,
-                cell(alert.when),
-                alert.lasting
+        for rule in rules {
+            let field = |pointer| {
+                let value = rule.pointer(pointer).and_then(|value| value.as_str());
+                value.with_context(|| format!("alert {} has no {pointer}", rule["alert"]))
+            };
+            content.push_str(&format!(
+                "| [{}](../{}) | {} | {} | {} |\n",
+                field("/alert")?,
+                field("/annotations/runbook_url")?.trim_start_matches("docs/"),
+                field("/labels/severity")?,
+                field("/for")?,
+                cell(field("/annotations/description")?),
             ));
         }
     }
-    Generated {
-        path: PathBuf::from("docs/reference/alerts.md"),
-        content: text,
-    }
+    Ok(Generated {
+        path: "docs/reference/alerts.md".into(),
+        content,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Value;
     use std::collections::BTreeSet;
 
+    fn workspace() -> PathBuf {
+        crate::paths::workspace().expect("a checkout")
+    }
+
+    fn alerts() -> impl Iterator<Item = Value> {
+        groups(&workspace())
+            .expect("rule files")
+            .into_iter()
+            .flat_map(|group| group.rules)
+    }
+
     #[test]
-    fn every_alert_has_a_runbook_that_names_it_and_every_runbook_an_alert() {
-        let workspace = crate::paths::workspace().expect("a checkout");
-        let mut told = BTreeSet::new();
-        for alert in alerts::GROUPS.iter().flat_map(|group| group.alerts) {
-            let path = workspace.join(RUNBOOKS).join(format!("{}.md", alert.runbook));
-            let text = std::fs::read_to_string(&path).expect(alert.runbook);
+    fn alerts_and_runbooks_refer_to_each_other() {
+        let mut linked = BTreeSet::new();
+        for alert in alerts() {
+            let name = alert["alert"].as_str().expect("a name");
+            let runbook = alert["annotations"]["runbook_url"].as_str().expect(name);
+            let path = workspace().join(runbook);
+            let text = fs::read_to_string(&path).expect(runbook);
             assert!(
-                text.contains(&format!("`{}`", alert.name)),
-                "{} does not name {}",
-                path.display(),
-                alert.name
+                text.contains(&format!("`{name}`")),
+                "{runbook} does not mention {name}"
             );
-            told.insert(format!("{}.md", alert.runbook));
+            linked.insert(path);
         }
-        for entry in std::fs::read_dir(workspace.join(RUNBOOKS)).expect("runbooks") {
-            let name = entry
-                .expect("an entry")
-                .file_name()
-                .into_string()
-                .expect("a name");
-            assert!(told.contains(&name), "no alert leads to {name}");
+        for path in files(&workspace().join("docs/runbooks")).expect("runbooks") {
+            assert!(linked.contains(&path), "no alert links to {}", path.display());
         }
     }
 
     #[test]
-    fn names_are_unique_within_a_dimension_and_severities_are_known() {
-        let mut seen = BTreeSet::new();
-        for alert in alerts::GROUPS.iter().flat_map(|group| group.alerts) {
-            assert!(seen.insert(alert.expr), "{} is there twice", alert.name);
+    fn alerts_are_unique_and_have_known_severities() {
+        let mut expressions = BTreeSet::new();
+        for alert in alerts() {
             assert!(
-                ["info", "warning", "critical"].contains(&alert.severity),
-                "{}",
-                alert.name
+                expressions.insert(alert["expr"].to_string()),
+                "duplicate: {alert}"
             );
+            assert!(
+                matches!(
+                    alert["labels"]["severity"].as_str(),
+                    Some("info" | "warning" | "critical")
+                ),
+                "{alert}"
+            );
+        }
+    }
+
+    #[test]
+    fn dashboard_panels_fit_the_grid_without_overlap() {
+        for path in files(&workspace().join(DASHBOARDS)).expect("dashboards") {
+            let dashboard: Value = serde_json::from_slice(&fs::read(path).expect("readable")).expect("JSON");
+            let mut occupied = BTreeSet::new();
+            for panel in dashboard["panels"].as_array().expect("panels") {
+                let [x, y, w, h] = ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().expect(key));
+                assert!(x + w <= 24, "{} is too wide", panel["title"]);
+                for column in x..x + w {
+                    for row in y..y + h {
+                        assert!(occupied.insert((column, row)), "{} overlaps", panel["title"]);
+                    }
+                }
+            }
         }
     }
 }

@@ -1,7 +1,5 @@
-//! The page of conditions and reasons, from the enums in which the deletion decision is told.
-//!
-//! Promise: every reason has a heading of its own, so that its word is an anchor. The matches have no catch-all: a
-//! new reason does not compile until the page can say what it means.
+//! Generates the reference page of status conditions and snapshot deletion reasons. The matches are
+//! exhaustive, so a new reason does not compile until it is documented.
 
 use std::path::PathBuf;
 
@@ -19,15 +17,14 @@ pub fn page() -> Generated {
     let mut text = format!(
         "{MARKDOWN_HEAD}# Conditions and reasons
 
-One word for each reason. The same word is the condition's reason, the event's reason, the metric's label and a heading.
-On this page are the conditions, and the reasons of deletions; [deletion-protection.md](../deletion-protection.md) has how deletion works as a whole.
-The other reasons are on pages of their own: of a [repository](repository-reasons.md), a
-[SnapshotPolicy](policy-reasons.md), a [SnapshotSchedule](schedule-reasons.md), a [backup](backup-reasons.md), a
-[Restore](restore-reasons.md), a [Maintenance](maintenance-reasons.md), and of the [account](account-reasons.md) of storage.
+This page lists all status conditions and the reasons of [snapshot deletions](../deletion-protection.md). Conditions,
+events and metric labels use the same reasons. Other pages list the reasons for [repositories](repository-reasons.md),
+[policies](policy-reasons.md), [schedules](schedule-reasons.md), [backups](backup-reasons.md),
+[restores](restore-reasons.md), [maintenance](maintenance-reasons.md) and [quota](quota-reasons.md).
 
 ## Conditions
 
-| condition | on | what `True` means |
+| Condition | Kinds | Meaning when `True` |
 |---|---|---|
 "
     );
@@ -36,44 +33,45 @@ The other reasons are on pages of their own: of a [repository](repository-reason
     }
     section(
         &mut text,
-        "Held: a person has to look first",
-        "Reason of `DeletionHeld`. Nothing is deleted, and it stays so until someone decides.",
+        "Held for approval",
+        "Reason of `DeletionHeld`. The data is kept until a user decides.",
         HeldReason::ALL.iter().map(|r| (r.reason(), held(*r))),
     );
     section(
         &mut text,
         "Waiting: `DeletionBlocked`",
-        "The deletion has not ended and the breaker is not why. Each says what ends it.",
+        "The deletion is waiting, but needs no approval.",
         every_wait().into_iter().map(|w| (w.reason(), wait(w))),
     );
     section(
         &mut text,
-        "Ended: there was nothing to delete",
-        "The finalizer is released.",
+        "Finished: nothing to delete",
+        "The finalizer is removed.",
         ReleaseReason::ALL.iter().map(|r| (r.reason(), release(*r))),
     );
     section(
         &mut text,
-        "Ended: the repository was not contacted",
-        "The finalizer is released and the data stays where it is.",
+        "Finished: data orphaned",
+        "The finalizer is removed without contacting the repository.",
         OrphanReason::ALL.iter().map(|r| (r.reason(), orphan(*r))),
     );
     section(
         &mut text,
-        "Ended: the data was kept",
-        "The finalizer is released; a scan of the repository finds the snapshot again.",
+        "Finished: data retained",
+        "The finalizer is removed. The next repository scan rediscovers the snapshot.",
         RetainReason::ALL.iter().map(|r| (r.reason(), retain(*r))),
     );
     section(
         &mut text,
-        "Deleted: why that was allowed",
-        "The snapshot is deleted from the repository, and the finalizer is released when a new listing no longer has it.",
+        "Finished: data deleted",
+        "The snapshot is deleted from the repository. The finalizer is removed once a new listing \
+         confirms the deletion.",
         DeleteReason::ALL.iter().map(|r| (r.reason(), delete(*r))),
     );
     section(
         &mut text,
         "A delete Job was withdrawn",
-        "No container of it had started. Its members are decided anew.",
+        "The Job was cancelled before any container started. Its Snapshots are evaluated again.",
         Withdraw::ALL.iter().map(|r| (r.reason(), withdraw(*r))),
     );
     Generated {
@@ -89,8 +87,8 @@ pub(super) fn section(
     reasons: impl IntoIterator<Item = (&'static str, String)>,
 ) {
     text.push_str(&format!("\n## {title}\n\n{intro}\n"));
-    for (word, meaning) in reasons {
-        text.push_str(&format!("\n### {word}\n\n{meaning}\n"));
+    for (reason, meaning) in reasons {
+        text.push_str(&format!("\n### {reason}\n\n{meaning}\n"));
     }
 }
 
@@ -100,14 +98,14 @@ const CONDITIONS: [(&str, &str, &str); 30] = [
     (
         conditions::READY,
         "all kinds",
-        "The object does what its spec asks for.",
+        "The object has reached its desired state.",
     ),
-    (conditions::RECONCILING, "all kinds", "Work is under way."),
     (
-        conditions::STALLED,
+        conditions::RECONCILING,
         "all kinds",
-        "Nothing will change until a person acts.",
+        "Reconciliation is in progress.",
     ),
+    (conditions::STALLED, "all kinds", "Progress requires user action."),
     (
         conditions::BOOTSTRAPPED,
         REPOSITORIES,
@@ -116,151 +114,187 @@ const CONDITIONS: [(&str, &str, &str); 30] = [
     (
         conditions::MASS_DELETION_HELD,
         REPOSITORIES,
-        "A wave of deletions is held: as many as the threshold are pending (ThresholdExceeded), or with those carried out lately as many as slidingWindow.threshold (SlidingWindowExceeded). The message carries the command that releases it. It never makes the repository unready.",
+        "Deletions are held because the pending ones reached the threshold (ThresholdExceeded), or \
+         the pending and recent ones reached slidingWindow.threshold (SlidingWindowExceeded). The \
+         message has the approval command. The repository stays Ready.",
     ),
     (
         conditions::DELETED_SNAPSHOTS_REAPPEARED,
         REPOSITORIES,
-        "Snapshots that a delete Job had proven gone are in the repository again. Fewer than the threshold are deleted again; as many or more are held until a person acknowledges them, because the bucket may have been rolled back. The message says how many, and the command.",
+        "Snapshots reappeared after their deletion was confirmed. Below the threshold they are \
+         deleted again. Otherwise they are held for approval, because the bucket may have been rolled \
+         back.",
     ),
     (
         conditions::DELETION_JOBS_FAILING,
         REPOSITORIES,
-        "Delete Jobs cannot start or connect, for the reason given. They are tried again by themselves; it counts against no Snapshot.",
+        "Delete Jobs cannot start or connect. They are retried automatically, and the failures do not \
+         count against individual Snapshots.",
     ),
     (
         conditions::KEPT_MEMORY_INCOMPLETE,
         REPOSITORIES,
-        "Snapshots were let go while their data stays, and what they said of it could not be remembered (MemoryRefused), or the ConfigMaps that remember it were removed (MemoryLost). Nothing is adopted from the repository until a scan finds nothing in it that belongs to no object, or a person accepts it with the command in the message.",
+        "Adoption is paused because the record of retained snapshots could not be written \
+         (MemoryRefused) or its ConfigMaps were deleted (MemoryLost). It resumes when a scan finds no \
+         unmanaged snapshots or a user runs the command in the message.",
     ),
     (
         conditions::SHARED_REPOSITORY,
         REPOSITORIES,
-        "Other objects point to the same physical repository and share its wave (SamePhysicalRepository), or one of them lies below the prefix of a Kopia repository, which takes its folder for an object of its own (OverlappingPrefix).",
+        "Other objects point to the same physical repository, so their deletions are counted together \
+         (SamePhysicalRepository), or one repository is nested in a kopia repository's prefix \
+         (OverlappingPrefix).",
     ),
     (
         conditions::DELETION_HELD,
         "Snapshot",
-        "The breaker holds its deletion, and nothing else does.",
+        "The deletion is part of a mass deletion that awaits approval.",
     ),
     (
         conditions::DELETION_BLOCKED,
         "Snapshot",
-        "Its deletion waits, for the reason given and until what the message names. One whose data stays waits for that to be written down (MemoryNotWritten).",
+        "The deletion is waiting for the cause given in the message. MemoryNotWritten means that the \
+         operator must first record that the data is retained.",
     ),
     (
         conditions::MASS_PRUNE_HELD,
         "SnapshotPolicy",
-        "Retention would prune as many as the threshold at once because the policy was edited, or as many adopted ones, and waits. The message carries the command that lets it.",
+        "After a policy edit or an adoption, retention would prune at least as many snapshots as the \
+         threshold. The message has the approval command.",
     ),
     (
         conditions::IDENTITY_CHANGE_HELD,
         "SnapshotPolicy",
-        "The specs ask for another identity than the policy's snapshots bear. It goes on under that one; the message carries the command that lets the change.",
+        "A spec change would alter the snapshot identity. Backups keep the old identity until a user \
+         runs the command in the message.",
     ),
     (
         conditions::ADOPTION_CONTESTED,
         "SnapshotPolicy",
-        "Another policy claims the same identity, and the repository has snapshots of it that belong to no object: neither policy adopts them (IdentityShared). The message names the other one.",
+        "Another policy has the same identity, so neither adopts the matching discovered snapshots \
+         (IdentityShared). The message names the other policy.",
     ),
     (
         conditions::ADOPTION_HELD,
         "SnapshotPolicy",
-        "The repository has snapshots that belong to no object and are of what the policy backs up, and it adopts none of them: not everything that was let go is remembered (KeptMemoryIncomplete), an object has no status (StatusLost), or records a snapshot that is not there under its id (SnapshotNotIdentified). The message says what to do.",
+        "Matching snapshots are not adopted because the record of retained snapshots is incomplete \
+         (KeptMemoryIncomplete), a Snapshot has no status (StatusLost), or a Snapshot's ID is not in \
+         the repository (SnapshotNotIdentified).",
     ),
     (
         conditions::TIMEZONE_DEFAULT_AMBIGUOUS,
         "SnapshotSchedule",
-        "The repositories of the policies it selects disagree about `scheduleDefaults`: UTC without jitter counts where the schedule says nothing itself.",
+        "The repositories of the selected policies have conflicting `scheduleDefaults`. Unset fields \
+         fall back to UTC and no jitter.",
     ),
     (
         conditions::FANOUT_CAPPED,
         "SnapshotSchedule",
-        "It selects more policies than one schedule runs: its slots are passed over until it selects fewer.",
+        "The selector matches too many policies. Runs are skipped until it matches fewer.",
     ),
     (
         conditions::PINNED,
         "Snapshot",
-        "Its record in the repository says that it is to be kept: we wrote that (Pinned), or somebody else did (PinnedInRepository, which is never taken back here). Unknown while a Job is at it (PinJobRunning). False: nobody did (NotPinned), the last Job failed and the message says when it is tried again (PinJobFailed), another Snapshot records the same snapshot (SharedSnapshot), another pin Job runs on the repository (WaitingForPinJob), a delete Job does (DeletionsRunning), the repository is suspended (RepositorySuspended), or something that a mover needs is missing, in the words of a backup. Absent where nobody asked for a pin.",
+        "The snapshot is pinned in the repository by Holdfast (Pinned) or by another client \
+         (PinnedInRepository; Holdfast never removes such a pin). Unknown while a pin Job runs \
+         (PinJobRunning). False if it is not pinned (NotPinned), the Job failed and will be retried \
+         (PinJobFailed), another Snapshot refers to the same data (SharedSnapshot), or the Job cannot \
+         start yet (WaitingForPinJob, DeletionsRunning, RepositorySuspended, or a missing \
+         prerequisite). Absent if no pin was requested.",
     ),
     (
         conditions::VANISHED,
         "Snapshot",
-        "Its snapshot is not in the repository although nobody deleted it here. It no longer counts for retention.",
+        "The data is missing from the repository, although Holdfast did not delete it. Retention no \
+         longer counts the Snapshot.",
     ),
     (
         conditions::SECURITY_CONTEXT_COMPATIBLE,
         "Snapshot",
-        "False where its mover could not read everything and spec.errorHandling of the policy let it go on (SnapshotIncompleteUnreadableEntries): retention never keeps it instead of a whole one. Absent otherwise.",
+        "Only set to False, when unreadable files were skipped as spec.errorHandling allows \
+         (SnapshotIncompleteUnreadableEntries). Retention never prefers such a snapshot to a complete \
+         one.",
     ),
     (
         conditions::STATUS_LOST,
         "Snapshot",
-        "It was brought back without its status, so it is not run and nothing is deleted on its account until it has one.",
+        "The object was restored without its status. It neither runs a backup nor causes deletions \
+         until it has a status.",
     ),
     (
         conditions::CREDENTIALS_AVAILABLE,
         "Snapshot",
-        "The Secret and the ServiceAccount of its mover are there.",
+        "The backup Job's Secret and ServiceAccount exist.",
     ),
     (
         conditions::SOURCE_PVC_AVAILABLE,
         "Snapshot",
-        "The claim it backs up exists.",
+        "The source PVC exists.",
     ),
     (
         conditions::MOVER_PERMITTED,
         "Snapshot, Restore",
-        "The namespace agreed to the privileged mover that is asked for. False (PrivilegedMoverNotPermitted): it did not, and the message has the command by which it does. Absent where none is asked for.",
+        "The namespace allows the requested privileged mover. If False (PrivilegedMoverNotPermitted), \
+         the message has the command to allow it. Absent if no privileges were requested.",
     ),
     (
         conditions::RESTORE_REFERENT_AVAILABLE,
         "Restore",
-        "What its source and its target name is there.",
+        "The referenced source and target exist.",
     ),
     (
         conditions::BACKEND_REACHABLE,
         REPOSITORIES,
-        "The last probe reached the repository. False: it did not (BackendUnreachable), the object store did not take the keys (CredentialsRefused), it took longer than it may (ProbeDeadlineExceeded), or failed otherwise; status.health counts. As many failures in a row as spec.health.probe.failureThreshold make the repository Degraded, and one that succeeds ends that.",
+        "The last health probe succeeded. Reasons for False include BackendUnreachable, \
+         CredentialsRefused and ProbeDeadlineExceeded. After spec.health.probe.failureThreshold \
+         consecutive failures, the repository is Degraded until a probe succeeds.",
     ),
     (
         conditions::OWN_RETENTION,
         REPOSITORIES,
-        "The policies that a Kopia repository keeps in itself expire snapshots that this cluster took (ExpiresSnapshots): another program that takes a snapshot of the same source deletes older ones. Looked at with each probe; the message names a source and the command that switches it off. Absent otherwise.",
+        "kopia's own retention policies apply to this cluster's snapshots (ExpiresSnapshots), so \
+         another kopia client that backs up the same source would delete older ones. Checked on each \
+         probe. The message has the command to disable them.",
     ),
     (
         conditions::PARAMETERS_REFUSED,
         REPOSITORIES,
-        "The repository is connected and did not take what spec.parameters asks for (NotInForce): it stays as it is, and the message says why. Tried again with each probe. Absent otherwise.",
+        "spec.parameters could not be applied (NotInForce). The repository remains usable, and each \
+         probe retries.",
     ),
     (
         conditions::MAINTENANCE_CONFIGURED,
         REPOSITORIES,
-        "A Maintenance is of the repository, one that people made or the operator's own (spec.maintenance). Without one, what deletions leave is never freed; why there is none is among the [reasons of a Maintenance](maintenance-reasons.md).",
+        "A Maintenance refers to the repository. Without one, deleting snapshots never frees storage. \
+         See [Maintenance reasons](maintenance-reasons.md).",
     ),
     (
         conditions::LEASE_OWNED,
         "Maintenance",
-        "The repository says that this Maintenance maintains it. False: another does, and it is left to them. Absent where the format has no such record.",
+        "This Maintenance is the repository's maintenance owner. If False, maintenance is left to the \
+         other owner. Kopia only.",
     ),
 ];
 
 fn held(reason: HeldReason) -> String {
     match reason {
         HeldReason::MassDeletionBreaker => {
-            "As many deletions as `spec.deletionProtection.threshold` are pending on the repository, or were when this \
-             one was judged. Ends when a person acknowledges the wave with the command in the message, when the \
-             Snapshot gets the annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, when its policy no \
-             longer deletes, or with `threshold: 0` on every repository object concerned. Raising the threshold does \
-             not end it."
+            "Pending deletions reached the repository's `spec.deletionProtection.threshold`. The hold \
+             ends when a user runs the approval command in the message, the Snapshot gets the \
+             annotation `kopiur.home-operations.com/skip-snapshot-cleanup`, its deletion policy no \
+             longer deletes data, or every affected repository object has `threshold: 0`. Raising the \
+             threshold does not end the hold."
         }
     }
     .to_owned()
 }
 
 fn wait(wait: Wait) -> String {
-    let sentence = waiting(wait).replace(&Timestamp::UNIX_EPOCH.to_string(), "the time the message names");
-    // A field's name keeps its spelling.
+    let sentence = waiting(wait).replace(
+        &Timestamp::UNIX_EPOCH.to_string(),
+        "the time given in the message",
+    );
+    // Do not capitalize a field name.
     if let Some((field, rest)) = sentence.split_once(' ').filter(|(first, _)| first.contains('.')) {
         return format!("`{field}` {rest}.");
     }
@@ -275,7 +309,7 @@ fn wait(wait: Wait) -> String {
 fn release(reason: ReleaseReason) -> String {
     match reason {
         ReleaseReason::NothingRecorded => {
-            "No snapshot id was ever recorded for the object, and no mover of it could still record one."
+            "The Snapshot has no snapshot ID, and no running Job can still produce one."
         }
     }
     .to_owned()
@@ -285,16 +319,20 @@ fn orphan(reason: OrphanReason) -> String {
     match reason {
         OrphanReason::Skip => "The annotation `kopiur.home-operations.com/skip-snapshot-cleanup` is present.",
         OrphanReason::ApiGoingAway => {
-            "The definition of Snapshot itself is being deleted. Uninstalling is no wish to delete backups."
+            "The Snapshot CRD is being deleted. Uninstalling never deletes backups."
         }
         OrphanReason::NamespaceTerminating => {
-            "Its namespace is being deleted, and the repository's `spec.onNamespaceDelete` is not Delete."
+            "The Snapshot's namespace is being deleted, and the repository's `spec.onNamespaceDelete` \
+             is not Delete."
         }
         OrphanReason::NoPlaceToRun => {
-            "The namespace in which the delete Job would run is being deleted, or the operator's is not set."
+            "The delete Job's namespace is terminating, or the operator's namespace is not configured."
         }
         OrphanReason::Policy => "`spec.deletionPolicy` is Orphan.",
-        OrphanReason::RepositoryUnknown => "The repository object it belongs to does not exist any more, or the snapshot is not where its policy leads to and nothing recorded another place.",
+        OrphanReason::RepositoryUnknown => {
+            "The repository object no longer exists, or the Snapshot records no repository and its data \
+         is not in the policy's repository."
+        }
     }
     .to_owned()
 }
@@ -303,21 +341,23 @@ fn retain(reason: RetainReason) -> String {
     match reason {
         RetainReason::Policy => "The effective deletion policy is Retain.",
         RetainReason::ScheduleDelete => {
-            "The schedule that owns it is gone, was replaced or is being deleted, and `onScheduleDelete` is Retain, \
-             which is the default. Comes with the Warning event `SnapshotRetainedOnScheduleDelete`."
+            "The owning SnapshotSchedule was deleted or replaced, and `onScheduleDelete` is Retain \
+             (the default). Emits the Warning event `SnapshotRetainedOnScheduleDelete`."
         }
         RetainReason::PolicyDelete => {
-            "Its policy was deleted, and `onPolicyDelete` is Retain. Comes with a Warning event."
+            "The SnapshotPolicy was deleted, and `onPolicyDelete` is Retain. Emits a Warning event."
         }
         RetainReason::Unjustified => {
-            "Retention pruned it in favour of snapshots that are not in the repository any more, or it is pinned in the \
-             repository itself, so the prune is void. Comes with the Warning event `SnapshotPruneVoid`."
+            "The prune was cancelled because the snapshots that retention meant to keep are missing, \
+             or this snapshot is pinned in the repository. Emits the Warning event \
+             `SnapshotPruneVoid`."
         }
         RetainReason::ReplacedRun => {
-            "A run that `concurrencyPolicy: Replace` cancelled had finished all the same."
+            "The backup finished although `concurrencyPolicy: Replace` had cancelled it."
         }
         RetainReason::SharedSnapshot => {
-            "Another live Snapshot records the same snapshot; the last one decides."
+            "Another Snapshot object refers to the same data. The last one to be deleted determines \
+             the outcome."
         }
     }
     .to_owned()
@@ -325,23 +365,25 @@ fn retain(reason: RetainReason) -> String {
 
 fn delete(reason: DeleteReason) -> String {
     match reason {
-        DeleteReason::OwnPrune => "Freshly stamped by the operator's own retention or history limit.",
+        DeleteReason::OwnPrune => {
+            "The operator recently pruned the Snapshot, for retention or a history limit."
+        }
         DeleteReason::BelowThreshold => "Fewer deletions were pending than the threshold.",
         DeleteReason::BreakerDisabled => "`threshold: 0` on every repository object concerned.",
-        DeleteReason::Acknowledged => "A person acknowledged the wave, and the acknowledgement covers it.",
+        DeleteReason::Acknowledged => "A user's acknowledgement covers this deletion.",
     }
     .to_owned()
 }
 
 fn withdraw(reason: Withdraw) -> String {
     match reason {
-        Withdraw::NotStarted => "It did not start in time.",
-        Withdraw::MemberNotDeletable => "A member of it may no longer be deleted.",
+        Withdraw::NotStarted => "The Job did not start in time.",
+        Withdraw::MemberNotDeletable => "One of the Job's snapshots may no longer be deleted.",
     }
     .to_owned()
 }
 
-/// Every reason to wait, in the order of their enum.
+/// Every wait reason, in declaration order.
 fn every_wait() -> Vec<Wait> {
     let then = Timestamp::UNIX_EPOCH;
     let mut all = vec![Wait::ForeignManager];
@@ -351,7 +393,7 @@ fn every_wait() -> Vec<Wait> {
     all
 }
 
-/// The variant after `wait`; a chain, so that a new variant does not compile until it has its place.
+/// The variant after `wait`. The exhaustive match forces new variants to be listed.
 fn after(wait: Wait, then: Timestamp) -> Option<Wait> {
     Some(match wait {
         Wait::ForeignManager => Wait::CacheCold,
@@ -401,14 +443,13 @@ mod tests {
             .filter_map(|line| line.strip_prefix("### "))
             .collect();
         let distinct: BTreeSet<&str> = headings.iter().copied().collect();
-        assert_eq!(
-            headings.len(),
-            distinct.len(),
-            "a word stands for two reasons: {headings:?}"
-        );
+        assert_eq!(headings.len(), distinct.len(), "duplicate reason: {headings:?}");
         for wait in every_wait() {
             assert!(distinct.contains(wait.reason()), "{}", wait.reason());
         }
-        assert!(!page.contains("1970"), "a moment that stands for any moment");
+        assert!(
+            !page.contains("1970"),
+            "the placeholder timestamp leaked into the page"
+        );
     }
 }

@@ -1,34 +1,37 @@
-//! The page of the reasons of a Restore, from the enum that decisions are told in.
-//!
-//! Promise: every reason has a heading of its own, so that its word is an anchor.
+//! Generates the reference page of condition reasons for Restore objects.
 
 use std::path::PathBuf;
 
-use holdfast_core::restore::{Means, Reason};
+use holdfast_core::restore::{Reason, ReasonClass};
 
 use super::{Generated, MARKDOWN_HEAD};
 
 /// `docs/reference/restore-reasons.md`.
 pub fn page() -> Generated {
     let mut text = format!(
-        "{MARKDOWN_HEAD}# Reasons of a Restore
+        "{MARKDOWN_HEAD}# Restore reasons
 
-One word for each: the reason of the conditions `Ready`, `Reconciling` and `Stalled`, of the event at the end, and a
-heading on this page. How restoring works as a whole is in [restore.md](../restore.md).
+Reasons of the final event and of the `Ready`, `Reconciling` and `Stalled` conditions. See [Restore](../restore.md) for
+the settings.
 "
     );
     for (means, title, intro) in [
         (
-            Means::Waits,
-            "It waits",
-            "Phase Pending or Restoring. It goes on by itself when the wait is over.",
+            ReasonClass::Waiting,
+            "Waiting",
+            "Phase Pending or Restoring. The restore resumes automatically.",
         ),
-        (Means::Runs, "It runs", "Phase Resolving or Restoring."),
-        (Means::Done, "It is done", "Phase Completed."),
         (
-            Means::Failed,
-            "It failed",
-            "Phase Failed, with a Warning event. It is not tried again: make a new Restore, or with the target populator a new claim.",
+            ReasonClass::Running,
+            "In progress",
+            "Phase Resolving or Restoring.",
+        ),
+        (ReasonClass::Done, "Finished", "Phase Completed."),
+        (
+            ReasonClass::Failed,
+            "Failed",
+            "Phase Failed, with a Warning event. To retry, create a new Restore or, for a volume \
+             populator, a new PVC.",
         ),
     ] {
         text.push_str(&format!("\n## {title}\n\n{intro}\n"));

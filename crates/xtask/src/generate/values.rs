@@ -1,7 +1,5 @@
-//! The chart's README: its values, from the schema (what each does) and `values.yaml` (what it is by default).
-//!
-//! Promise: a value without a description, one in the schema without a default, or a default without a schema entry
-//! is an error that names it.
+//! Generates the chart's README from `values.schema.json` (descriptions) and `values.yaml` (defaults), and
+//! fails if the two files disagree.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,12 +23,12 @@ pub fn readme(workspace: &Path) -> Result<Generated> {
     let mut rows = Vec::new();
     walk(&schema, Some(&defaults), "", &mut rows)?;
     let mut text = format!(
-        "{MARKDOWN_HEAD}# Chart holdfast
+        "{MARKDOWN_HEAD}# Holdfast Helm chart
 
-Installs the Holdfast operator and its definitions into the release's namespace. How to install, upgrade and remove it
-is in [docs/install.md](../../docs/install.md). A value that is not in this table is refused.
+Installs the Holdfast operator and its CRDs. See the [installation guide](../../docs/install.md). Values that are not
+in this table are rejected. Values marked \"No effect\" are accepted for compatibility with Kopiur's chart.
 
-| value | default | what it does |
+| Value | Default | Description |
 |---|---|---|
 "
     );
@@ -61,12 +59,14 @@ fn walk(schema: &Value, defaults: Option<&Value>, path: &str, rows: &mut Vec<Row
     if !path.is_empty()
         && let Some(description) = described
     {
-        let Some(default) = defaults else {
+        // Ignored values have no default, so that the install notes can tell whether a user set them.
+        let unset = Value::from("");
+        let Some(default) = defaults.or(description.starts_with("No effect").then_some(&unset)) else {
             bail!("{path} is in values.schema.json but has no default in values.yaml: add one");
         };
         rows.push(Row {
             path: path.to_owned(),
-            default: shown(default),
+            default: format_default(default),
             description: description.to_owned(),
         });
         return Ok(());
@@ -75,7 +75,9 @@ fn walk(schema: &Value, defaults: Option<&Value>, path: &str, rows: &mut Vec<Row
         bail!("{path} has no description in values.schema.json: add one");
     };
     if schema["additionalProperties"] != Value::Bool(false) {
-        bail!("{path:?} would take misspelt values: set additionalProperties to false in values.schema.json");
+        bail!(
+            "{path:?} would accept misspelt values: set additionalProperties to false in values.schema.json"
+        );
     }
     for key in defaults
         .and_then(Value::as_object)
@@ -90,7 +92,7 @@ fn walk(schema: &Value, defaults: Option<&Value>, path: &str, rows: &mut Vec<Row
         }
     }
     for (key, child) in properties {
-        // Helm's own.
+        // Set by Helm.
         if path.is_empty() && key == "global" {
             continue;
         }
@@ -107,7 +109,7 @@ fn join(path: &str, key: &str) -> String {
     }
 }
 
-fn shown(default: &Value) -> String {
+fn format_default(default: &Value) -> String {
     match default.as_str() {
         Some("") => "none".to_owned(),
         Some(text) => format!("`{text}`"),
@@ -122,12 +124,12 @@ mod tests {
 
     fn error(schema: &Value, defaults: &Value) -> String {
         walk(schema, Some(defaults), "", &mut Vec::new())
-            .expect_err("must be refused")
+            .expect_err("must be rejected")
             .to_string()
     }
 
     #[test]
-    fn what_schema_and_defaults_do_not_both_have_is_refused_by_name() {
+    fn mismatch_between_schema_and_defaults_is_reported() {
         let schema = json!({ "additionalProperties": false, "properties": {
             "a": { "additionalProperties": false, "properties": { "b": { "description": "B." } } } } });
         let mut rows = Vec::new();
@@ -140,7 +142,8 @@ mod tests {
         assert!(error(&schema, &json!({ "a": { "b": 1, "c": 2 } })).contains("a.c is in values.yaml"));
         let open = json!({ "properties": { "a": { "description": "A." } } });
         assert!(error(&open, &json!({ "a": 1 })).contains("misspelt"));
-        let mute = json!({ "additionalProperties": false, "properties": { "a": { "type": "string" } } });
-        assert!(error(&mute, &json!({ "a": "" })).contains("a has no description"));
+        let undescribed =
+            json!({ "additionalProperties": false, "properties": { "a": { "type": "string" } } });
+        assert!(error(&undescribed, &json!({ "a": "" })).contains("a has no description"));
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! Assumes a helm program; no cluster.
 
+mod compatibility;
 mod monitoring;
 mod policies;
 mod quota;
@@ -119,6 +120,7 @@ pub fn check(workspace: &Path, helm: PathBuf) -> Outcome {
     outcome.check("features.credentialProjection.enabled", projection(&chart));
     outcome.check("crds.enabled and crds.keep", crd_switches(&chart));
     outcome.check("quota.*", quota::check(&chart));
+    outcome.check("Kopiur values", compatibility::check(&chart));
     outcome.check("monitoring", monitoring::check(workspace, &chart));
     outcome.check(
         "admissionPolicies.enabled",

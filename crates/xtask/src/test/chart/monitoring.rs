@@ -70,13 +70,13 @@ fn file(workspace: &Path, name: &str) -> Result<Vec<Value>> {
 fn rules_are_the_files(workspace: &Path, chart: &Chart) -> Result<()> {
     let on = "monitoring.prometheusRule.enabled=true";
     let mut wanted = file(workspace, "operator")?;
-    wanted.extend(file(workspace, "protect")?);
+    wanted.extend(file(workspace, "backup")?);
     let without = groups(&chart.render(&[on, "quota.accounting=false"])?)?;
     ensure!(
         without == wanted,
         "without accounting the groups are not those of operator and protect"
     );
-    wanted.extend(file(workspace, "account")?);
+    wanted.extend(file(workspace, "quota")?);
     let with = groups(&chart.render(&[on])?)?;
     ensure!(with == wanted, "the groups are not those of {ALERTS}");
     let enforced = groups(&chart.render(&[on, "quota.accounting=false", "quota.enforcement=true"])?)?;

@@ -63,7 +63,7 @@ pub fn check(chart: &Chart) -> Result<()> {
     }
 
     let asked = chart.render(&["quota.platformCRDs.install=true"])?;
-    let wanted: Vec<String> = holdfast_api::crd::platform()
+    let wanted: Vec<String> = holdfast_api::crd::cozystack()
         .iter()
         .filter_map(|definition| definition.metadata.name.clone())
         .collect();

@@ -1,6 +1,4 @@
-//! The manifests of the platform decode as they are, the odd shapes included.
-
-#![allow(clippy::unwrap_used)]
+//! Tests that Cozystack manifests, including unusual ones, deserialize without loss.
 
 use holdfast_api::backups::{Backup, BackupClass, BackupJob, BackupPhase, JobPhase, Plan, RestoreJob};
 use holdfast_api::strategies::{self, Altinity, CNPG, Etcd, FoundationDB, Job, MariaDB, MongoDB, Velero};
@@ -12,8 +10,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 fn documents() -> Vec<(String, Value)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/cozystack");
-    let mut files: Vec<_> = std::fs::read_dir(folder)
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/cozystack");
+    let mut files: Vec<_> = std::fs::read_dir(directory)
         .unwrap()
         .map(|e| e.unwrap().path())
         .collect();
@@ -28,53 +26,53 @@ fn documents() -> Vec<(String, Value)> {
     all
 }
 
-/// Decodes, writes again, and finds in it all that the manifest says.
-fn whole<K: DeserializeOwned + Serialize>(value: &Value) -> K {
+/// Deserializes `value` and asserts that serializing it again loses no field.
+fn round_trip<K: DeserializeOwned + Serialize>(value: &Value) -> K {
     let typed: K = serde_json::from_value(value.clone()).unwrap();
-    let again = serde_json::to_value(&typed).unwrap();
+    let serialized = serde_json::to_value(&typed).unwrap();
     for part in ["spec", "status"] {
-        assert_within(&value[part], &again[part], part);
+        assert_within(&value[part], &serialized[part], part);
     }
     typed
 }
 
-fn assert_within(wanted: &Value, found: &Value, path: &str) {
-    match (wanted, found) {
-        (Value::Object(wanted), Value::Object(found)) => {
-            for (key, value) in wanted {
+fn assert_within(expected: &Value, found: &Value, path: &str) {
+    match (expected, found) {
+        (Value::Object(expected), Value::Object(found)) => {
+            for (key, value) in expected {
                 let path = format!("{path}.{key}");
                 let found = found.get(key).unwrap_or_else(|| panic!("{path} is lost"));
                 assert_within(value, found, &path);
             }
         }
         (Value::Null, _) => {}
-        (wanted, found) => assert_eq!(wanted, found, "{path}"),
+        (expected, found) => assert_eq!(expected, found, "{path}"),
     }
 }
 
 #[test]
-fn every_manifest_of_a_kind_of_ours_decodes_without_loss() {
+fn every_fixture_round_trips() {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     for (file, value) in documents() {
         let version = value["apiVersion"].as_str().unwrap();
         let (group, _) = version.split_once('/').unwrap_or(("", version));
         let kind = value["kind"].as_str().unwrap();
         match (group, kind) {
-            (names::BACKUPS_GROUP, "Plan") => drop(whole::<Plan>(&value)),
-            (names::BACKUPS_GROUP, "BackupJob") => drop(whole::<BackupJob>(&value)),
-            (names::BACKUPS_GROUP, "Backup") => drop(whole::<Backup>(&value)),
-            (names::BACKUPS_GROUP, "BackupClass") => drop(whole::<BackupClass>(&value)),
-            (names::BACKUPS_GROUP, "RestoreJob") => drop(whole::<RestoreJob>(&value)),
-            (names::STRATEGY_GROUP, "Altinity") => drop(whole::<Altinity>(&value)),
-            (names::STRATEGY_GROUP, "CNPG") => drop(whole::<CNPG>(&value)),
-            (names::STRATEGY_GROUP, "Etcd") => drop(whole::<Etcd>(&value)),
-            (names::STRATEGY_GROUP, "FoundationDB") => drop(whole::<FoundationDB>(&value)),
-            (names::STRATEGY_GROUP, "Job") => drop(whole::<Job>(&value)),
-            (names::STRATEGY_GROUP, "MariaDB") => drop(whole::<MariaDB>(&value)),
-            (names::STRATEGY_GROUP, "MongoDB") => drop(whole::<MongoDB>(&value)),
-            (names::STRATEGY_GROUP, "Velero") => drop(whole::<Velero>(&value)),
+            (names::BACKUPS_GROUP, "Plan") => drop(round_trip::<Plan>(&value)),
+            (names::BACKUPS_GROUP, "BackupJob") => drop(round_trip::<BackupJob>(&value)),
+            (names::BACKUPS_GROUP, "Backup") => drop(round_trip::<Backup>(&value)),
+            (names::BACKUPS_GROUP, "BackupClass") => drop(round_trip::<BackupClass>(&value)),
+            (names::BACKUPS_GROUP, "RestoreJob") => drop(round_trip::<RestoreJob>(&value)),
+            (names::STRATEGY_GROUP, "Altinity") => drop(round_trip::<Altinity>(&value)),
+            (names::STRATEGY_GROUP, "CNPG") => drop(round_trip::<CNPG>(&value)),
+            (names::STRATEGY_GROUP, "Etcd") => drop(round_trip::<Etcd>(&value)),
+            (names::STRATEGY_GROUP, "FoundationDB") => drop(round_trip::<FoundationDB>(&value)),
+            (names::STRATEGY_GROUP, "Job") => drop(round_trip::<Job>(&value)),
+            (names::STRATEGY_GROUP, "MariaDB") => drop(round_trip::<MariaDB>(&value)),
+            (names::STRATEGY_GROUP, "MongoDB") => drop(round_trip::<MongoDB>(&value)),
+            (names::STRATEGY_GROUP, "Velero") => drop(round_trip::<Velero>(&value)),
             ("apps.cozystack.io", _) | ("", "ResourceQuota") => continue,
-            (group, kind) => panic!("{file}: nobody reads {group} {kind}"),
+            (group, kind) => panic!("{file}: unexpected kind {group} {kind}"),
         }
         *seen.entry(kind.to_owned()).or_default() += 1;
     }
@@ -89,7 +87,7 @@ fn every_manifest_of_a_kind_of_ours_decodes_without_loss() {
 }
 
 #[test]
-fn absent_status_an_empty_phase_and_unknown_words_decode() {
+fn missing_status_and_unknown_phases_deserialize() {
     let job = |status: Value| -> BackupJob {
         serde_json::from_value(serde_json::json!({
             "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "BackupJob", "metadata": { "name": "j" },
@@ -107,13 +105,13 @@ fn absent_status_an_empty_phase_and_unknown_words_decode() {
         phase(serde_json::json!({ "phase": "weird", "x": [] })),
         Some(JobPhase::Unknown)
     );
-    for (word, meant) in [
+    for (text, expected) in [
         ("Pending", JobPhase::Pending),
         ("Running", JobPhase::Running),
         ("Succeeded", JobPhase::Succeeded),
         ("Failed", JobPhase::Failed),
     ] {
-        assert_eq!(phase(serde_json::json!({ "phase": word })), Some(meant));
+        assert_eq!(phase(serde_json::json!({ "phase": text })), Some(expected));
     }
     assert_eq!(
         job(Value::Null).spec.application_ref.application_group(),
@@ -131,12 +129,12 @@ fn absent_status_an_empty_phase_and_unknown_words_decode() {
     assert_eq!(
         status.artifact.unwrap().size_bytes,
         Some(-7),
-        "as it is: the ledger judges it"
+        "sizes are validated by the ledger, not when deserializing"
     );
 }
 
 #[test]
-fn the_first_matching_entry_of_a_class_counts_and_an_absent_group_is_the_platforms() {
+fn backup_class_selects_first_matching_strategy() {
     let (_, value) = documents()
         .into_iter()
         .find(|(_, value)| value["metadata"]["name"] == "acme-standard")
@@ -158,26 +156,26 @@ fn the_first_matching_entry_of_a_class_counts_and_an_absent_group_is_the_platfor
 }
 
 #[test]
-fn a_backup_has_no_status_subresource_and_the_ledgers_kinds_have_one() {
-    for definition in crd::platform() {
-        let has = definition.spec.versions[0].subresources.is_some();
+fn only_backup_lacks_a_status_subresource() {
+    for resource in crd::cozystack() {
+        let has = resource.spec.versions[0].subresources.is_some();
         assert_eq!(
             has,
-            definition.spec.names.kind != "Backup",
+            resource.spec.names.kind != "Backup",
             "{}",
-            definition.spec.names.kind
+            resource.spec.names.kind
         );
     }
     for kind in ["Artifact", "BackupStore"] {
-        let definition = crd::all()
+        let resource = crd::all()
             .into_iter()
             .find(|c| c.spec.names.kind == kind)
             .unwrap();
-        assert!(definition.spec.versions[0].subresources.is_some(), "{kind}");
-        assert_eq!(definition.spec.scope, "Cluster", "{kind}");
-        assert_eq!(definition.spec.group, names::LEDGER_GROUP, "{kind}");
+        assert!(resource.spec.versions[0].subresources.is_some(), "{kind}");
+        assert_eq!(resource.spec.scope, "Cluster", "{kind}");
+        assert_eq!(resource.spec.group, names::LEDGER_GROUP, "{kind}");
     }
-    let plurals: Vec<String> = crd::platform()
+    let plurals: Vec<String> = crd::cozystack()
         .into_iter()
         .filter(|c| c.spec.group == names::STRATEGY_GROUP)
         .map(|c| c.spec.names.plural)
@@ -186,21 +184,24 @@ fn a_backup_has_no_status_subresource_and_the_ledgers_kinds_have_one() {
 }
 
 #[test]
-fn what_the_api_server_refuses_in_a_definition_is_not_in_ours() {
-    // Tried: a path of a selectable field begins with a dot, and a default is one of the words.
+fn crd_defaults_and_selectable_fields_are_valid() {
+    // The API server requires selectable paths to start with a dot, and defaults to be enum members.
     fn walk(node: &Value, path: &str) {
-        if let (Some(default), Some(words)) = (node.get("default"), node["enum"].as_array()) {
-            assert!(words.contains(default), "{path}: {default} is none of {words:?}");
+        if let (Some(default), Some(allowed)) = (node.get("default"), node["enum"].as_array()) {
+            assert!(
+                allowed.contains(default),
+                "{path}: {default} is none of {allowed:?}"
+            );
         }
         for (name, child) in node["properties"].as_object().into_iter().flatten() {
             walk(child, &format!("{path}.{name}"));
             walk(&child["items"], &format!("{path}.{name}[]"));
         }
     }
-    for definition in crd::all().iter().chain(&crd::platform()) {
-        let value = serde_json::to_value(definition).unwrap();
+    for resource in crd::all().iter().chain(&crd::cozystack()) {
+        let value = serde_json::to_value(resource).unwrap();
         let version = &value["spec"]["versions"][0];
-        walk(&version["schema"]["openAPIV3Schema"], &definition.spec.names.kind);
+        walk(&version["schema"]["openAPIV3Schema"], &resource.spec.names.kind);
         for field in version["selectableFields"].as_array().into_iter().flatten() {
             assert!(field["jsonPath"].as_str().unwrap().starts_with('.'), "{field}");
         }

@@ -1,6 +1,6 @@
 {{- if .Values.admissionPolicies.enabled }}
-# The stamp says that Holdfast itself pruned a Snapshot, and the breaker does not look at what carries it. Writing it
-# needs the verb prune on the Snapshot. Removing it does not: what carries none is judged with all the others.
+# The prune annotations mark a Snapshot as deleted by retention, which exempts it from mass-deletion protection.
+# Setting them needs the verb prune. Removing them is safe and needs no extra permission.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -17,7 +17,7 @@ spec:
         resources: [snapshots]
         scope: Namespaced
   matchConditions:
-    - name: carries-a-stamp
+    - name: has-prune-annotations
       expression: >-
         has(object.metadata.annotations)
         && ['kopiur.home-operations.com/pruned-by', 'kopiur.home-operations.com/pruned-at',
@@ -39,13 +39,12 @@ spec:
         || authorizer.group('kopiur.home-operations.com').resource('snapshots')
         .namespace(request.namespace).name(variables.name).check('prune').allowed()
       reason: Forbidden
-      message: writing the annotations of a prune on a Snapshot needs the verb prune
+      message: setting the prune annotations on a Snapshot needs the verb prune
       messageExpression: >-
         request.userInfo.username + ' may not mark Snapshot ' + request.namespace + '/' + variables.name
-        + ' as pruned by Holdfast: with the annotations kopiur.home-operations.com/pruned-by, pruned-at and pruned-kept its data'
-        + ' would be deleted past the breaker, so writing them needs the verb prune. Leave them as they are, or remove'
-        + ' them; to delete the Snapshot and its data, delete it without them. Whether you may is answered by:'
-        + ' kubectl auth can-i prune snapshots.kopiur.home-operations.com/' + variables.name
+        + ' as pruned by Holdfast: the annotations kopiur.home-operations.com/pruned-by, pruned-at and pruned-kept '
+        + 'bypass mass-deletion protection, so setting them needs the verb prune. Delete the Snapshot without them.'
+        + ' Check your access with: kubectl auth can-i prune snapshots.kopiur.home-operations.com/' + variables.name
         + ' -n ' + request.namespace
 {{ include "holdfast.binding" (list . "holdfast-stamp") }}
 {{- end }}

@@ -1,14 +1,13 @@
-//! Records survive being written and read, and doubt in what is read never frees anything.
-
-#![allow(clippy::unwrap_used)]
+//! Tests that quota records round-trip through Artifact objects, and that an unrecognized status never frees
+//! quota.
 
 use holdfast_api::ledger::convert::{artifact, record};
 use holdfast_api::ledger::{Artifact, ArtifactState, ArtifactStatus, BackupStoreSpec};
-use holdfast_core::quota::capability::{CAREFUL, in_force};
+use holdfast_core::quota::capability::{CONSERVATIVE, effective};
 use holdfast_core::quota::record::{
     Application, BackupEntry, JobEntry, ListingEntry, Reason, Record, Size, SizeSource, State, Subject, Times,
 };
-use holdfast_core::quota::{DeclaredBy, Identity, Location, StrategyKind, Thing};
+use holdfast_core::quota::{ArtifactId, DeclaredBy, Identity, Location, StrategyKind};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
@@ -18,25 +17,25 @@ fn t(n: i64) -> Timestamp {
     Timestamp::from_second(1_800_000_000 + n).unwrap()
 }
 
-fn identity(thing: Thing) -> Identity {
+fn identity(artifact_id: ArtifactId) -> Identity {
     Identity {
         namespace: "tenant-acme".into(),
         strategy: StrategyKind {
             group: GROUP.into(),
             kind: "Etcd".into(),
         },
-        thing,
+        artifact_id,
     }
 }
 
 fn keyed() -> Identity {
-    identity(Thing::At(Location {
+    identity(ArtifactId::At(Location {
         place: "s3://shared-archive".into(),
         key: "tenant-acme/control/a.db".into(),
     }))
 }
 
-/// A record in which every field says something.
+/// A record with every field set.
 fn full(subject: Subject, state: State, reason: Reason) -> Record {
     Record {
         name: match &subject {
@@ -50,13 +49,13 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             bytes: Some(48 << 20),
             source: SizeSource::Measured,
         },
-        in_force: in_force(GROUP, GROUP, "Etcd", Some(r#"{"deletion":"confirmed"}"#)).0,
+        effective: effective(GROUP, GROUP, "Etcd", Some(r#"{"deletion":"confirmed"}"#)).0,
         backups: BTreeMap::from([(
             "uid-a".into(),
             BackupEntry {
                 name: "a".into(),
                 created_at: Some(t(1)),
-                claimed: Some(50 << 20),
+                reported: Some(50 << 20),
             },
         )]),
         application: Application {
@@ -91,16 +90,16 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
     }
 }
 
-/// Through JSON, as the API server keeps it.
-fn through(artifact: &Artifact) -> Artifact {
+/// Round-trips through JSON.
+fn round_trip(artifact: &Artifact) -> Artifact {
     serde_json::from_value(serde_json::to_value(artifact).unwrap()).unwrap()
 }
 
 #[test]
-fn every_state_and_reason_is_read_back_as_it_was_written() {
+fn every_state_and_reason_round_trips() {
     let subjects = [
         Subject::Artifact(keyed()),
-        Subject::Artifact(identity(Thing::OfBackup("uid-a".into()))),
+        Subject::Artifact(identity(ArtifactId::BackupUid("uid-a".into()))),
         Subject::Run {
             namespace: "tenant-acme".into(),
             strategy: None,
@@ -110,14 +109,14 @@ fn every_state_and_reason_is_read_back_as_it_was_written() {
         for state in State::ALL.iter().filter(|state| **state != State::Unknown) {
             for reason in Reason::ALL {
                 let before = full(subject.clone(), *state, *reason);
-                assert_eq!(record(&through(&artifact(&before))), before);
+                assert_eq!(record(&round_trip(&artifact(&before))), before);
             }
         }
     }
 }
 
 #[test]
-fn what_a_person_reads_is_there() {
+fn status_has_human_readable_size_and_message() {
     let object = artifact(&full(
         Subject::Artifact(keyed()),
         State::Retained,
@@ -126,7 +125,7 @@ fn what_a_person_reads_is_there() {
     let status = object.status.unwrap();
     assert_eq!(status.size.as_deref(), Some("48Mi"));
     assert_eq!(status.reason.as_deref(), Some("NotPurged"));
-    assert!(status.message.unwrap().contains("deletes no bytes"));
+    assert!(status.message.unwrap().contains("keeps the data"));
     let mut unknown = full(Subject::Artifact(keyed()), State::Attributed, Reason::BackupSeen);
     unknown.size = Size::UNKNOWN;
     let status = artifact(&unknown).status.unwrap();
@@ -137,19 +136,19 @@ fn what_a_person_reads_is_there() {
 }
 
 #[test]
-fn of_many_backups_the_newest_hundred_are_named_and_all_are_counted() {
+fn status_lists_newest_100_backups_and_counts_all() {
     let mut before = full(Subject::Artifact(keyed()), State::Attributed, Reason::BackupSeen);
     before.backups = (0..250)
         .map(|n| {
             let entry = BackupEntry {
                 name: format!("b{n}"),
                 created_at: Some(t(n)),
-                claimed: None,
+                reported: None,
             };
             (format!("uid-{n}"), entry)
         })
         .collect();
-    let object = through(&artifact(&before));
+    let object = round_trip(&artifact(&before));
     let status = object.status.as_ref().unwrap();
     assert_eq!((status.backups.len(), status.backup_count), (100, 250));
     assert!(
@@ -158,7 +157,7 @@ fn of_many_backups_the_newest_hundred_are_named_and_all_are_counted() {
 }
 
 #[test]
-fn a_record_whose_status_was_never_written_is_charged_or_in_flight() {
+fn artifact_without_status_is_charged_or_in_flight() {
     let state = |subject: Subject, backups: bool| {
         let mut before = full(subject, State::Released, Reason::ReadBack);
         if !backups {
@@ -166,10 +165,10 @@ fn a_record_whose_status_was_never_written_is_charged_or_in_flight() {
         }
         let mut object = artifact(&before);
         object.status = None;
-        let read = record(&through(&object));
+        let read = record(&round_trip(&object));
         assert_eq!(read.size, Size::UNKNOWN, "never zero");
-        assert_eq!(read.in_force.capabilities, CAREFUL);
-        assert_eq!(read.in_force.from, DeclaredBy::Unwritten);
+        assert_eq!(read.effective.capabilities, CONSERVATIVE);
+        assert_eq!(read.effective.from, DeclaredBy::Unwritten);
         assert_eq!(read.backups.len(), usize::from(backups));
         read.state
     };
@@ -183,15 +182,15 @@ fn a_record_whose_status_was_never_written_is_charged_or_in_flight() {
 }
 
 #[test]
-fn words_of_a_newer_version_make_a_record_that_is_charged_and_left_alone() {
+fn unknown_status_values_stay_charged() {
     let object = artifact(&full(
         Subject::Artifact(keyed()),
         State::Released,
         Reason::ReadBack,
     ));
-    for (field, word) in [("state", "Compressed"), ("reason", "BecauseOfTheMoon")] {
+    for (field, unknown) in [("state", "Compressed"), ("reason", "BecauseOfTheMoon")] {
         let mut value = serde_json::to_value(&object).unwrap();
-        value["status"][field] = word.into();
+        value["status"][field] = unknown.into();
         let read = record(&serde_json::from_value(value).unwrap());
         assert_eq!(
             (read.state, read.reason),
@@ -205,21 +204,21 @@ fn words_of_a_newer_version_make_a_record_that_is_charged_and_left_alone() {
         value["status"]["capabilities"][field] = "telepathy".into();
     }
     let read = record(&serde_json::from_value(value).unwrap())
-        .in_force
+        .effective
         .capabilities;
-    assert_eq!(read.deletion, CAREFUL.deletion);
-    assert_eq!(read.enumerable, CAREFUL.enumerable);
+    assert_eq!(read.deletion, CONSERVATIVE.deletion);
+    assert_eq!(read.enumerable, CONSERVATIVE.enumerable);
 }
 
 #[test]
-fn an_empty_status_decodes_to_a_state_nobody_wrote() {
+fn empty_status_has_unknown_state() {
     let status: ArtifactStatus = serde_json::from_str("{}").unwrap();
     assert_eq!(status.state, ArtifactState::Unknown);
     assert_eq!(status, ArtifactStatus::default());
 }
 
 #[test]
-fn a_store_has_defaults_that_suit_a_server_of_ones_own() {
+fn backup_store_defaults_suit_self_hosted_s3() {
     let spec: BackupStoreSpec = serde_json::from_str(
         r#"{"bucket":"shared-archive","endpoint":"https://s3.example","credentials":{"name":"creds"},
             "layout":{"path":"{namespace}/{application}/{artifact...}"}}"#,

@@ -1,6 +1,5 @@
 {{- if .Values.admissionPolicies.enabled }}
-# What the operator has written down about a wave: forged, it would release one. The rest of a status may be written by
-# whoever has the right to write statuses, and all of it by one who may release the wave anyway.
+# Protects the status fields that track held deletions, because forging them could delete data without approval.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -19,7 +18,7 @@ spec:
     - name: not-the-operator
       expression: request.userInfo.username != '{{ include "holdfast.operatorUser" . }}'
   variables:
-    - name: place
+    - name: ns
       expression: "has(request.namespace) ? request.namespace : ''"
     - name: resource
       expression: request.resource.resource
@@ -27,7 +26,7 @@ spec:
       expression: dyn(object).?status.orValue(null)
     - name: statusBefore
       expression: dyn(oldObject).?status.orValue(null)
-    # Latch and acknowledgement, and which physical repository, and thus which wave, this is.
+    # The hold and its acknowledgement, and the ID by which deletions are grouped.
     - name: records
       expression: >-
         ['deletionProtection', 'uniqueId']
@@ -40,18 +39,16 @@ spec:
     - expression: >-
         variables.records == variables.recordsBefore
         || authorizer.group('kopiur.home-operations.com').resource(variables.resource)
-        .namespace(variables.place).name(object.metadata.name).check('acknowledge').allowed()
+        .namespace(variables.ns).name(object.metadata.name).check('acknowledge').allowed()
       reason: Forbidden
       message: changing status.deletionProtection or status.uniqueId of a repository needs the verb acknowledge
       messageExpression: >-
         request.userInfo.username + ' may not change status.deletionProtection or status.uniqueId of '
-        + (variables.place == '' ? 'ClusterRepository ' : 'Repository ' + variables.place + '/')
-        + object.metadata.name
-        + ': they are what the operator remembers of a held wave, and changing them could release it, so it needs the'
-        + ' verb acknowledge. Leave both as they are; to release a wave, use the command in the condition'
-        + ' MassDeletionHeld. Whether you may is answered by: kubectl auth can-i acknowledge ' + variables.resource
-        + '.kopiur.home-operations.com/' + object.metadata.name
-        + (variables.place == '' ? '' : ' -n ' + variables.place)
+        + (variables.ns == '' ? 'ClusterRepository ' : 'Repository ' + variables.ns + '/') + object.metadata.name
+        + ': a change could let held deletions proceed, so it needs the verb acknowledge. To approve the deletions,'
+        + ' run the command in the condition MassDeletionHeld. Check your access with: kubectl auth can-i '
+        + 'acknowledge ' + variables.resource + '.kopiur.home-operations.com/' + object.metadata.name
+        + (variables.ns == '' ? '' : ' -n ' + variables.ns)
 {{ include "holdfast.binding" (list . "holdfast-repository-records") }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -87,10 +84,10 @@ spec:
       expression: "variables.statusBefore == null ? null : variables.statusBefore.?conditions.orValue(null)"
     - name: held
       expression: >-
-        variables.conditions == null ? [] : variables.conditions.filter(one, one.type == 'DeletionHeld')
+        variables.conditions == null ? [] : variables.conditions.filter(c, c.type == 'DeletionHeld')
     - name: heldBefore
       expression: >-
-        variables.conditionsBefore == null ? [] : variables.conditionsBefore.filter(one, one.type == 'DeletionHeld')
+        variables.conditionsBefore == null ? [] : variables.conditionsBefore.filter(c, c.type == 'DeletionHeld')
   validations:
     - expression: >-
         (variables.deletion == variables.deletionBefore && variables.held == variables.heldBefore)
@@ -101,9 +98,8 @@ spec:
       messageExpression: >-
         request.userInfo.username + ' may not change status.deletion or the condition DeletionHeld of Snapshot '
         + request.namespace + '/' + object.metadata.name
-        + ': they are what the operator remembers of its deletion, and changing them could release a held wave, so it'
-        + ' needs the verb prune. Leave both as they are; to keep the data, annotate the Snapshot with'
-        + ' kopiur.home-operations.com/skip-snapshot-cleanup. Whether you may is answered by: kubectl auth can-i prune'
-        + ' snapshots.kopiur.home-operations.com/' + object.metadata.name + ' -n ' + request.namespace
+        + ': a change could let held deletions proceed, so it needs the verb prune. To keep the data, annotate the '
+        + 'Snapshot with kopiur.home-operations.com/skip-snapshot-cleanup. Check your access with: kubectl auth '
+        + 'can-i prune snapshots.kopiur.home-operations.com/' + object.metadata.name + ' -n ' + request.namespace
 {{ include "holdfast.binding" (list . "holdfast-snapshot-records") }}
 {{- end }}

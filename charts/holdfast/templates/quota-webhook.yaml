@@ -1,6 +1,6 @@
 {{- if .Values.quota.enforcement }}
-# Who may begin a backup. Only BackupJobs are asked about: no restore, no Backup and no delete. The operator writes the
-# certificate authority into clientConfig; until it has, backups are refused (failurePolicy Fail).
+# Enforces backup quota on new BackupJobs. Restores, Backups and deletions are never checked. The operator fills in
+# caBundle; until then, failurePolicy Fail rejects all BackupJobs.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingWebhookConfiguration
 metadata:
@@ -23,12 +23,12 @@ webhooks:
         resources: [backupjobs]
         scope: Namespaced
     matchPolicy: Equivalent
-    # An admission reserves; a dry run does not.
+    # Admission reserves quota, except in a dry run.
     sideEffects: NoneOnDryRun
     failurePolicy: {{ .Values.quota.failurePolicy }}
     timeoutSeconds: 5
     matchConditions:
-      # An update that leaves the application as it is begins no backup.
+      # An update starts a backup only if it changes the application.
       - name: begins-a-backup
         expression: request.operation == 'CREATE' || object.spec.applicationRef != oldObject.spec.applicationRef
 {{- end }}

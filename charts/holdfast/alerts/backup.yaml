@@ -1,0 +1,54 @@
+# Only the leader reports gauge values, so expressions take the maximum over replicas.
+- name: holdfast-backup
+  rules:
+  - alert: SnapshotDeletionsHeld
+    expr: max by (repo_kind, repo_name) (kopiur_snapshot_deletions_held) > 0
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ $value }} deletions are held in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
+      description: Pending snapshot deletions reached the repository's threshold (MassDeletionBreaker). Their data
+        is kept until a user approves or rejects the deletions.
+      runbook_url: docs/runbooks/held-wave.md
+  - alert: SnapshotDeletionsStuck
+    expr: max by (repo_kind, repo_name) (kopiur_snapshot_deletions_pending_external) - max by (repo_kind, repo_name)
+      (kopiur_snapshot_deletions_held) > 0
+    for: 6h
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ $value }} deletions are stuck in {{ $labels.repo_kind }} {{ $labels.repo_name }}'
+      description: Snapshot deletions are pending although they need no approval. See the DeletionBlocked condition
+        of each Snapshot.
+      runbook_url: docs/runbooks/deletions-stuck.md
+  - alert: SnapshotDeletionBatchesFailing
+    expr: sum(increase(kopiur_snapshot_delete_batch_jobs_total{outcome="failed"}[1h])) >= 3
+    for: 0s
+    labels:
+      severity: warning
+    annotations:
+      summary: Snapshot delete Jobs are failing
+      description: At least three delete Jobs failed within an hour. Deletions are retried with backoff, and each
+        Snapshot keeps its finalizer until its data is confirmed deleted.
+      runbook_url: docs/runbooks/batches-failing.md
+  - alert: SnapshotReappeared
+    expr: sum by (repo_kind, repo_name) (increase(kopiur_deleted_snapshots_reappeared_total[1h])) > 0
+    for: 0s
+    labels:
+      severity: critical
+    annotations:
+      summary: Deleted snapshots are back in {{ $labels.repo_kind }} {{ $labels.repo_name }}
+      description: Snapshots reappeared after their deletion was confirmed. The storage may have been rolled back
+        or may be serving stale data.
+      runbook_url: docs/runbooks/snapshot-reappeared.md
+  - alert: SnapshotsFailing
+    expr: sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="failed"}[1d])) > 0 unless
+      sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="succeeded"}[1d])) > 0
+    for: 1h
+    labels:
+      severity: warning
+    annotations:
+      summary: SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} has failed for a day
+      description: Every backup of the SnapshotPolicy failed during the last day.
+      runbook_url: docs/runbooks/snapshots-failing.md

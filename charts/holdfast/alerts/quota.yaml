@@ -1,0 +1,131 @@
+# Only the leader reports gauge values, so expressions take the maximum over replicas.
+- name: holdfast-quota
+  rules:
+  - alert: BackupStorageNearLimit
+    expr: max by (namespace) (cozystack_backup_quota_used_bytes) >= 0.8 * max by (namespace) (cozystack_backup_quota_limit_bytes)
+      and max by (namespace) (cozystack_backup_quota_used_bytes) < max by (namespace) (cozystack_backup_quota_limit_bytes)
+    for: 15m
+    labels:
+      severity: info
+    annotations:
+      summary: Namespace {{ $labels.namespace }} uses at least 80% of its backup size quota
+      description: Usage is at least 80% of backups.cozystack.io/size. If quota is enforced, BackupJobs are rejected
+        at the limit (ExceededQuota).
+      runbook_url: docs/runbooks/storage-near-limit.md
+  - alert: BackupStorageNearLimit
+    expr: max by (namespace) (cozystack_backup_quota_used_artifacts) >= 0.8 * max by (namespace) (cozystack_backup_quota_limit_artifacts)
+      and max by (namespace) (cozystack_backup_quota_used_artifacts) < max by (namespace) (cozystack_backup_quota_limit_artifacts)
+    for: 15m
+    labels:
+      severity: info
+    annotations:
+      summary: Namespace {{ $labels.namespace }} uses at least 80% of its backup count quota
+      description: Usage is at least 80% of backups.cozystack.io/count. If quota is enforced, BackupJobs are rejected
+        at the limit (ExceededQuota).
+      runbook_url: docs/runbooks/storage-near-limit.md
+  - alert: BackupStorageOverLimit
+    expr: (max by (namespace) (cozystack_backup_quota_used_bytes) >= max by (namespace) (cozystack_backup_quota_limit_bytes))
+      > 0
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: Namespace {{ $labels.namespace }} has reached its backup size quota
+      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (ExceededQuota),
+        including scheduled ones. Restores and deletions still work.
+      runbook_url: docs/runbooks/storage-over-limit.md
+  - alert: BackupStorageOverLimit
+    expr: (max by (namespace) (cozystack_backup_quota_used_artifacts) >= max by (namespace) (cozystack_backup_quota_limit_artifacts))
+      > 0
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: Namespace {{ $labels.namespace }} has reached its backup count quota
+      description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (ExceededQuota),
+        including scheduled ones. Restores and deletions still work.
+      runbook_url: docs/runbooks/storage-over-limit.md
+  - alert: BackupLedgerRebuilt
+    expr: sum(cozystack_backup_quota_ledger_rebuilt_total) > 0 or sum(cozystack_backup_quota_records_missing_total)
+      > 0
+    for: 0s
+    labels:
+      severity: critical
+    annotations:
+      summary: Backup quota accounting records were lost
+      description: All (LedgerRebuilt) or some (RecordsMissing) Artifacts were deleted while the operator was down.
+        Data left by deleted Backups is no longer counted, so usage is too low. The alert fires until the operator
+        restarts.
+      runbook_url: docs/runbooks/ledger-rebuilt.md
+  - alert: BackupLedgerNotComplete
+    expr: max(cozystack_backup_quota_ledger_complete) == 0
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: Backup quota usage is not up to date
+      description: The initial sync is incomplete or a watch has stalled. BackupJobs in namespaces with a backup
+        quota are rejected (NotYetCounted, LedgerStale).
+      runbook_url: docs/runbooks/ledger-not-current.md
+  - alert: BackupLedgerBehind
+    expr: min_over_time((max(cozystack_backup_quota_ledger_behind))[10m:1m]) > 0
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: Backup quota accounting is falling behind
+      description: Observed changes have been waiting to be recorded for ten minutes. BackupJobs in the affected
+        namespaces may be rejected (LedgerStale).
+      runbook_url: docs/runbooks/ledger-not-current.md
+  - alert: BackupGateNotSure
+    expr: sum by (reason) (increase(cozystack_backup_quota_admissions_total{reason=~"NotYetCounted|LedgerStale|LimitUnreadable"}[15m]))
+      > 0
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: 'BackupJobs are being rejected: {{ $labels.reason }}'
+      description: The admission webhook rejects BackupJobs because it cannot determine usage or limits.
+      runbook_url: docs/runbooks/ledger-not-current.md
+  - alert: BackupFigureRefused
+    expr: max by (namespace, quota) (cozystack_backup_quota_write_refused) == 1
+    for: 5m
+    labels:
+      severity: warning
+    annotations:
+      summary: Cannot write backup usage to ResourceQuota {{ $labels.namespace }}/{{ $labels.quota }}
+      description: A webhook, admission policy or RBAC denies the status update (FigureRefused). Tenants see stale
+        usage; enforcement is not affected.
+      runbook_url: docs/runbooks/figure-refused.md
+  - alert: BackupBytesUnaccounted
+    expr: max by (namespace) (cozystack_backup_quota_unaccounted_bytes) > 1073741824
+    for: 1d
+    labels:
+      severity: info
+    annotations:
+      summary: '{{ $value | humanize1024 }}B stored for {{ $labels.namespace }} belong to no known backup'
+      description: More than 1Gi of stored data belongs to no Artifact and is not charged. Typical causes are failed
+        backups, manual copies and drivers that report no object keys.
+      runbook_url: docs/runbooks/bytes-unaccounted.md
+  - alert: BackupReleaseWaits
+    expr: max by (store) (cozystack_backup_store_waiting_records) > 0
+    for: 10m
+    labels:
+      severity: warning
+    annotations:
+      summary: Releasing {{ $value }} Artifacts of BackupStore {{ $labels.store }} needs approval
+      description: Unusually many backups are missing from the bucket listing (ReleaseWaits). They stay charged
+        until an administrator approves the release.
+      runbook_url: docs/runbooks/release-waits.md
+  - alert: BackupStoreNotListed
+    expr: sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"ListingFailed|SecretUnusable|BadSpec"}[2d]))
+      > 0 unless sum by (store) (increase(cozystack_backup_store_listings_total{reason=~"Listed|ReleaseWaits"}[2d]))
+      > 0
+    for: 6h
+    labels:
+      severity: warning
+    annotations:
+      summary: BackupStore {{ $labels.store }} cannot be listed
+      description: Every listing in the last two days failed (ListingFailed, SecretUnusable or BadSpec). Size changes
+        and externally deleted backups go undetected.
+      runbook_url: docs/runbooks/store-not-listed.md

@@ -1,0 +1,21 @@
+# Values of Kopiur's chart that are accepted but have no effect. NOTES.txt lists the ones a user sets.
+# Must match the "No effect" entries of values.schema.json, which templates cannot read.
+features.kopiaUi.enabled: this release does not run kopia's web UI.
+installCRDs: use crds.enabled.
+leaderElection.enabled: leader election is always on.
+metrics.prometheusRule.enabled: use monitoring.prometheusRule.enabled.
+metrics.serviceMonitor.enabled: use monitoring.serviceMonitor.enabled.
+observability.otlp: Holdfast does not export OpenTelemetry data.
+secretProjection.enabled: use features.credentialProjection.enabled.
+webhook.certManager.enabled: use webhook.tls.mode.
+webhook.enabled: the CRDs validate backup resources.
+webhook.failurePolicy: the quota webhook uses quota.failurePolicy.
+webhook.podDisruptionBudget: Holdfast has no separate webhook pod.
+webhook.podLabels: Holdfast has no separate webhook pod.
+webhook.podSecurityContext: Holdfast has no separate webhook pod.
+webhook.replicaCount: Holdfast has no separate webhook pod.
+webhook.resources: Holdfast has no separate webhook pod.
+webhook.securityContext: Holdfast has no separate webhook pod.
+webhook.serviceMonitor: Holdfast has no separate webhook pod.
+webhook.timeoutSeconds: the quota webhook has a fixed timeout.
+workerThreads: the operator chooses its thread count.

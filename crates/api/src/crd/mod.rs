@@ -1,0 +1,318 @@
+//! Builds the CustomResourceDefinitions that the Helm chart installs.
+//!
+//! Schemas are derived from the Rust types. The cross-field [`rules`] and the table of [`crate::unsupported`]
+//! fields are attached as CEL validations.
+
+pub mod rules;
+
+use crate::strategies::{Altinity, CNPG, Etcd, FoundationDB, Job, MariaDB, MongoDB, Velero};
+use crate::unsupported::{self, Shape, Unsupported};
+use crate::{
+    Artifact, Backup, BackupClass, BackupJob, BackupStore, ClusterRepository, Maintenance, Plan, Repository,
+    Restore, RestoreJob, Snapshot, SnapshotPolicy, SnapshotSchedule,
+};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::CustomResourceExt;
+use serde_json::{Value, json};
+
+/// A CEL validation rule (`x-kubernetes-validations`) of a CRD.
+#[derive(Debug, Clone, Copy)]
+pub struct Rule {
+    /// Path of the schema node that carries the rule, such as `spec.backend`. `[]` selects list items.
+    pub at: &'static str,
+    /// CEL expression that is true for a valid `self`.
+    pub rule: &'static str,
+    /// Error message. Starts with the path of the offending field.
+    pub message: &'static str,
+}
+
+const fn rule(at: &'static str, rule: &'static str, message: &'static str) -> Rule {
+    Rule { at, rule, message }
+}
+
+/// All CRDs that Holdfast owns.
+#[must_use]
+pub fn all() -> Vec<CustomResourceDefinition> {
+    vec![
+        repository(),
+        cluster_repository(),
+        policy(),
+        schedule(),
+        snapshot(),
+        restore(),
+        maintenance(),
+        with_validations(Artifact::crd(), &[], rules::ARTIFACT),
+        with_validations(BackupStore::crd(), &[], rules::STORE),
+    ]
+}
+
+pub(crate) fn repository() -> CustomResourceDefinition {
+    with_validations(
+        Repository::crd(),
+        unsupported::REPOSITORY,
+        &[rules::REPOSITORY, rules::NAMESPACED_REPOSITORY].concat(),
+    )
+}
+
+pub(crate) fn cluster_repository() -> CustomResourceDefinition {
+    with_validations(
+        ClusterRepository::crd(),
+        &[unsupported::REPOSITORY, unsupported::CLUSTER_REPOSITORY].concat(),
+        &[rules::REPOSITORY, rules::CLUSTER_REPOSITORY].concat(),
+    )
+}
+
+pub(crate) fn policy() -> CustomResourceDefinition {
+    with_validations(SnapshotPolicy::crd(), unsupported::POLICY, rules::POLICY)
+}
+
+pub(crate) fn schedule() -> CustomResourceDefinition {
+    with_validations(SnapshotSchedule::crd(), unsupported::SCHEDULE, rules::SCHEDULE)
+}
+
+pub(crate) fn snapshot() -> CustomResourceDefinition {
+    with_validations(Snapshot::crd(), unsupported::SNAPSHOT, rules::SNAPSHOT)
+}
+
+pub(crate) fn restore() -> CustomResourceDefinition {
+    with_validations(Restore::crd(), unsupported::RESTORE, rules::RESTORE)
+}
+
+pub(crate) fn maintenance() -> CustomResourceDefinition {
+    with_validations(Maintenance::crd(), unsupported::MAINTENANCE, rules::MAINTENANCE)
+}
+
+/// Cozystack's CRDs, for development and for clusters without Cozystack.
+#[must_use]
+pub fn cozystack() -> Vec<CustomResourceDefinition> {
+    vec![
+        with_validations(Plan::crd(), &[], &[]),
+        with_validations(BackupJob::crd(), &[], rules::BACKUP_JOB),
+        without_status_subresource(with_validations(Backup::crd(), &[], &[])),
+        with_validations(BackupClass::crd(), &[], &[]),
+        with_validations(RestoreJob::crd(), &[], &[]),
+        strategy(Altinity::crd()),
+        strategy(CNPG::crd()),
+        strategy(Etcd::crd()),
+        strategy(FoundationDB::crd()),
+        strategy(Job::crd()),
+        strategy(MariaDB::crd()),
+        strategy(MongoDB::crd()),
+        strategy(Velero::crd()),
+    ]
+}
+
+fn without_status_subresource(mut crd: CustomResourceDefinition) -> CustomResourceDefinition {
+    for version in &mut crd.spec.versions {
+        version.subresources = None;
+    }
+    crd
+}
+
+/// Makes the spec free-form, because only the strategy's driver knows its fields.
+fn strategy(crd: CustomResourceDefinition) -> CustomResourceDefinition {
+    let mut value = serde_json::to_value(with_validations(crd, &[], &[])).expect("a CRD serializes");
+    for version in value["spec"]["versions"].as_array_mut().into_iter().flatten() {
+        version["schema"]["openAPIV3Schema"]["properties"]["spec"] =
+            json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
+    }
+    serde_json::from_value(value).expect("a valid CRD")
+}
+
+/// CEL keywords, which must be escaped when used as field names.
+const CEL_RESERVED: [&str; 21] = [
+    "true",
+    "false",
+    "null",
+    "in",
+    "as",
+    "break",
+    "const",
+    "continue",
+    "else",
+    "for",
+    "function",
+    "if",
+    "import",
+    "let",
+    "loop",
+    "package",
+    "namespace",
+    "return",
+    "var",
+    "void",
+    "while",
+];
+
+fn cel_name(field: &str) -> String {
+    if CEL_RESERVED.contains(&field) {
+        format!("__{field}__")
+    } else {
+        field.to_owned()
+    }
+}
+
+fn with_validations(
+    crd: CustomResourceDefinition,
+    fields: &[Unsupported],
+    rules: &[Rule],
+) -> CustomResourceDefinition {
+    let mut value = serde_json::to_value(&crd).expect("a CRD serializes");
+    for version in value["spec"]["versions"].as_array_mut().into_iter().flatten() {
+        let schema = &mut version["schema"]["openAPIV3Schema"];
+        // Replaces the placeholder that kube derives, so that `kubectl explain` describes the kind.
+        schema["description"] = schema["properties"]["spec"]["description"].clone();
+        for field in fields {
+            if let Some(node) = node(schema, &field.path()) {
+                *node = shape(field.shape);
+                node["description"] = json!("Not supported.");
+            }
+            let rule = json!({ "rule": format!("!has(self.{})", cel_name(field.field)), "message": field.message() });
+            add_rule(schema, field.parent, rule);
+        }
+        for r in rules {
+            add_rule(schema, r.at, json!({ "rule": r.rule, "message": r.message }));
+        }
+        bound_maps(schema);
+        drop_unknown_formats(schema);
+    }
+    serde_json::from_value(value).expect("a valid CRD")
+}
+
+fn shape(shape: Shape) -> Value {
+    let any = json!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true });
+    match shape {
+        Shape::Object => any,
+        Shape::Objects => json!({ "type": "array", "items": any }),
+        Shape::Strings => json!({ "type": "array", "items": { "type": "string" } }),
+        Shape::String => json!({ "type": "string" }),
+        Shape::Integer => json!({ "type": "integer" }),
+        Shape::Boolean => json!({ "type": "boolean" }),
+    }
+}
+
+fn add_rule(schema: &mut Value, path: &str, rule: Value) {
+    let node = node(schema, path).unwrap_or_else(|| panic!("the schema has no {path}"));
+    let list = node
+        .as_object_mut()
+        .expect("a schema node")
+        .entry("x-kubernetes-validations")
+        .or_insert_with(|| json!([]));
+    list.as_array_mut().expect("a list").push(rule);
+}
+
+fn node<'a>(schema: &'a mut Value, path: &str) -> Option<&'a mut Value> {
+    let mut node = schema;
+    for part in path.split('.') {
+        let name = part.trim_end_matches("[]");
+        node = node.get_mut("properties")?.get_mut(name)?;
+        if part.ends_with("[]") {
+            node = node.get_mut("items")?;
+        }
+    }
+    Some(node)
+}
+
+/// Removes the `uint*` formats, which the API server warns about. `minimum: 0` is equivalent.
+fn drop_unknown_formats(node: &mut Value) {
+    match node {
+        Value::Object(map) => {
+            if map
+                .get("format")
+                .and_then(Value::as_str)
+                .is_some_and(|f| f.starts_with("uint"))
+            {
+                map.remove("format");
+            }
+            map.values_mut().for_each(drop_unknown_formats);
+        }
+        Value::Array(list) => list.iter_mut().for_each(drop_unknown_formats),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+/// Bounds `spec.tags`, because the API server estimates a CEL rule's cost from the largest possible value.
+fn bound_maps(schema: &mut Value) {
+    if let Some(tags) = node(schema, "spec.tags").and_then(Value::as_object_mut) {
+        tags.insert("maxProperties".into(), json!(10));
+        if let Some(values) = tags
+            .get_mut("additionalProperties")
+            .and_then(Value::as_object_mut)
+        {
+            values.insert("maxLength".into(), json!(256));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_crd_stays_under_60_kb() {
+        for crd in all() {
+            let bytes = serde_json::to_string(&crd).unwrap().len();
+            assert!(
+                bytes < 60_000,
+                "{} has {bytes} bytes",
+                crd.metadata.name.unwrap_or_default()
+            );
+        }
+    }
+
+    #[test]
+    fn every_unsupported_field_is_in_the_schema() {
+        let tables: [(&str, Vec<Unsupported>); 9] = [
+            ("repositories", unsupported::REPOSITORY.to_vec()),
+            (
+                "clusterrepositories",
+                [unsupported::REPOSITORY, unsupported::CLUSTER_REPOSITORY].concat(),
+            ),
+            ("snapshotpolicies", unsupported::POLICY.to_vec()),
+            ("snapshotschedules", unsupported::SCHEDULE.to_vec()),
+            ("snapshots", unsupported::SNAPSHOT.to_vec()),
+            ("restores", unsupported::RESTORE.to_vec()),
+            ("maintenances", unsupported::MAINTENANCE.to_vec()),
+            ("artifacts", Vec::new()),
+            ("backupstores", Vec::new()),
+        ];
+        for (crd, (plural, fields)) in all().into_iter().zip(tables) {
+            assert_eq!(crd.spec.names.plural, plural);
+            let mut value = serde_json::to_value(&crd).unwrap();
+            let schema = &mut value["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+            for f in fields {
+                assert!(node(schema, &f.path()).is_some(), "{plural} has no {}", f.path());
+            }
+        }
+    }
+
+    #[test]
+    fn every_untyped_field_is_listed_as_unsupported() {
+        // An `UnsupportedValue` field gets its type from the `unsupported` table. A field that is still
+        // untyped is missing from the table, and would be accepted and ignored.
+        fn walk(node: &Value, path: &str) {
+            for (name, child) in node["properties"].as_object().into_iter().flatten() {
+                let path = format!("{path}.{name}");
+                let untyped =
+                    child["type"].is_null() && child["x-kubernetes-preserve-unknown-fields"] == json!(true);
+                assert!(
+                    !untyped,
+                    "{path} would be ignored silently: give it a row in `unsupported`"
+                );
+                walk(child, &path);
+                walk(&child["items"], &format!("{path}[]"));
+            }
+        }
+        let untyped = serde_json::to_value(SnapshotPolicy::crd()).unwrap();
+        let untyped =
+            untyped["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"].clone();
+        assert!(
+            untyped["properties"]["hooks"]["type"].is_null(),
+            "the walk would find nothing"
+        );
+        for crd in all() {
+            let value = serde_json::to_value(&crd).unwrap();
+            walk(&value["spec"]["versions"][0]["schema"]["openAPIV3Schema"], "");
+        }
+    }
+}

@@ -1,0 +1,611 @@
+//! CEL validation rules of each CRD. The API server enforces them on every write, and [`crate::validate`]
+//! evaluates them again in the operator.
+
+use super::{Rule, rule};
+
+/// Message for an invalid cluster name.
+pub const CLUSTER: &str = "spec.identityDefaults.cluster must be a DNS label of at most 32 characters: a-z, 0-9 and '-', \
+ not starting or ending with '-'";
+/// Message for credential projection from a namespaced Repository.
+pub const PROJECTION: &str = "spec.credentialProjection.enabled requires a ClusterRepository, because a Repository's Secret is \
+ already in this namespace: remove the field";
+/// Message for an invalid username.
+pub const USERNAME: &str = "spec.identity.username must have 1 to 253 bytes, must not contain '@', ':', '/' or control \
+ characters, and must not start with '-' or start or end with whitespace";
+/// Message for an invalid hostname.
+pub const HOSTNAME: &str = "spec.identity.hostname must have 1 to 253 bytes, must not contain '@', ':', '/' or control \
+ characters, and must not start with '-' or start or end with whitespace";
+const JITTER: &str = r"!has(self.jitter) || (self.jitter.matches('^([0-9]+(s|m|h))+$') && duration(self.jitter) <= duration('24h'))";
+const VALUES_MATCH_OPERATOR: &str =
+    "(self.operator in ['In', 'NotIn']) == (has(self.values) && size(self.values) > 0)";
+
+/// Message for root in a repository's `moverDefaults`.
+pub const ROOT_IN_MOVER_DEFAULTS: &str = "spec.moverDefaults.securityContext: runAsUser and runAsGroup must be greater than 0; to back up \
+ or restore as root, set spec.mover.privilegedMode on the SnapshotPolicy or Restore";
+/// Message for root without `privilegedMode`.
+pub const ROOT_WITHOUT_PRIVILEGED_MODE: &str = "spec.mover.securityContext: runAsUser and runAsGroup must be greater than 0; 0 requires \
+ privilegedMode: true, which the namespace must allow";
+/// ID 0 requires `privilegedMode`, which defaults to `runAsUser == 0`.
+const ROOT_ONLY_IF_PRIVILEGED: &str = "!has(self.securityContext) || [has(self.securityContext.runAsUser) ? self.securityContext.runAsUser : 1, has(self.securityContext.runAsGroup) ? self.securityContext.runAsGroup : 1].all(id, id > 0 || (id == 0 && (has(self.privilegedMode) ? self.privilegedMode : has(self.securityContext.runAsUser) && self.securityContext.runAsUser == 0)))";
+const ROOT_GROUP_MESSAGE: &str =
+    "spec.mover.podSecurityContext: fsGroup and supplementalGroups must be greater than 0";
+
+const NOT_ROOT: &str =
+    "(!has(self.runAsUser) || self.runAsUser > 0) && (!has(self.runAsGroup) || self.runAsGroup > 0)";
+const NO_ROOT_GROUP: &str = "(!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) || self.supplementalGroups.all(g, g > 0))";
+
+macro_rules! reserved_key_message {
+    () => {
+        "has a key that is reserved for the operator or the Job controller, or that weakens pod \
+         security: remove the key"
+    };
+}
+macro_rules! persistent_cache_message {
+    () => {
+        "Persistent is not supported by this release: remove the field; storageClassName puts the \
+         cache on an ephemeral volume"
+    };
+}
+
+/// Rejects pod label or annotation keys that are reserved or that weaken pod security.
+macro_rules! no_reserved_keys {
+    ($field:literal) => {
+        concat!(
+            "!has(self.", $field, ") || self.", $field, ".all(k, !k.startsWith('kopiur.home-operations.com/') && !k.startsWith('batch.kubernetes.io/')",
+            " && !k.startsWith('container.apparmor.security.') && !k.startsWith('container.seccomp.security.') && !k.startsWith('seccomp.security.')",
+            " && k != 'app.kubernetes.io/managed-by' && k != 'job-name' && k != 'controller-uid')"
+        )
+    };
+}
+
+/// The given rules, followed by the common rules for the mover settings at path `$at`.
+macro_rules! with_mover {
+    ($at:literal, $($row:expr),* $(,)?) => {
+        &[
+            $($row,)*
+            rule($at, no_reserved_keys!("podLabels"), concat!($at, ".podLabels ", reserved_key_message!())),
+            rule($at, no_reserved_keys!("podAnnotations"), concat!($at, ".podAnnotations ", reserved_key_message!())),
+            rule(
+                concat!($at, ".cache"),
+                r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')",
+                concat!($at, ".cache.capacity must be a size such as 5Gi"),
+            ),
+            rule(
+                concat!($at, ".cache"),
+                "!has(self.mode) || self.mode != 'Persistent'",
+                concat!($at, ".cache.mode: ", persistent_cache_message!()),
+            ),
+        ]
+    };
+}
+
+/// Rules for both Repository and ClusterRepository.
+pub const REPOSITORY: &[Rule] = with_mover!(
+    "spec.moverDefaults",
+    rule(
+        "spec.deletionProtection.slidingWindow",
+        r"self.duration.matches('^([0-9]+(h|m|s))+$') && duration(self.duration) > duration('0s') && duration(self.duration) <= duration('24h')",
+        "spec.deletionProtection.slidingWindow.duration must be a positive duration of at most \
+         24h, such as 90m or 12h",
+    ),
+    rule(
+        "spec.deletionProtection",
+        "!has(self.slidingWindow) || !has(self.threshold) || self.threshold != 0",
+        "spec.deletionProtection.slidingWindow has no effect with threshold: 0, which disables \
+         deletion protection: remove one of them",
+    ),
+    rule(
+        "spec.catalog",
+        r"!has(self.refreshInterval) || (self.refreshInterval.matches('^([0-9]+(h|m|s))+$') && duration(self.refreshInterval) >= duration('30s'))",
+        "spec.catalog.refreshInterval must be a duration of at least 30s, such as 45m or 6h",
+    ),
+    rule(
+        "spec.catalog",
+        "!has(self.refreshInterval) || (has(self.periodicRefresh) && self.periodicRefresh)",
+        "spec.catalog.refreshInterval has no effect without periodicRefresh: true: set it, or remove the interval",
+    ),
+    rule(
+        "spec.moverDefaults.securityContext",
+        NOT_ROOT,
+        ROOT_IN_MOVER_DEFAULTS,
+    ),
+    rule(
+        "spec",
+        "self.engine == 'Kopia' || !has(self.moverDefaults) || !has(self.moverDefaults.cache)",
+        "spec.moverDefaults.cache requires engine Kopia, because the Restic engine uses no cache: \
+     remove the field",
+    ),
+    rule(
+        "spec.moverDefaults.podSecurityContext",
+        NO_ROOT_GROUP,
+        "spec.moverDefaults.podSecurityContext: fsGroup and supplementalGroups must be greater \
+         than 0",
+    ),
+    rule(
+        "spec.scheduleDefaults",
+        JITTER,
+        "spec.scheduleDefaults.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    ),
+    rule(
+        "spec.maintenance.schedule.quick",
+        r"self.cron.matches('^\\S+( +\\S+){4}$')",
+        "spec.maintenance.schedule.quick.cron needs five fields: minute hour day month weekday",
+    ),
+    rule(
+        "spec.maintenance.schedule.quick",
+        JITTER,
+        "spec.maintenance.schedule.quick.jitter must be a duration of at most 24h, such as 90s or \
+         1h30m",
+    ),
+    rule(
+        "spec.maintenance.schedule.full",
+        r"self.cron.matches('^\\S+( +\\S+){4}$')",
+        "spec.maintenance.schedule.full.cron needs five fields: minute hour day month weekday",
+    ),
+    rule(
+        "spec.maintenance.schedule.full",
+        JITTER,
+        "spec.maintenance.schedule.full.jitter must be a duration of at most 24h, such as 90s or \
+         1h30m",
+    ),
+    rule(
+        "spec",
+        "self.engine == 'Kopia' || !has(self.maintenance) || !has(self.maintenance.takeoverPolicy)",
+        "spec.maintenance.takeoverPolicy requires engine Kopia, because Restic repositories record no \
+ maintenance owner: remove the field",
+    ),
+    rule(
+        "spec.identityDefaults",
+        "!has(self.cluster) || self.cluster.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')",
+        CLUSTER,
+    ),
+    rule(
+        "spec.health.probe",
+        r"!has(self.interval) || (self.interval.matches('^([0-9]+(h|m|s))+$') && duration(self.interval) >= duration('30s'))",
+        "spec.health.probe.interval must be a duration of at least 30s, such as 90s or 2h",
+    ),
+    rule(
+        "spec.create",
+        "!has(self.encryption) || self.encryption in ['AES256-GCM-HMAC-SHA256', 'CHACHA20-POLY1305-HMAC-SHA256']",
+        "spec.create.encryption must be AES256-GCM-HMAC-SHA256 or CHACHA20-POLY1305-HMAC-SHA256",
+    ),
+    rule(
+        "spec.create",
+        "!has(self.splitter) || self.splitter in ['DYNAMIC', 'DYNAMIC-128K-BUZHASH', 'DYNAMIC-128K-RABINKARP', 'DYNAMIC-1M-BUZHASH', 'DYNAMIC-1M-RABINKARP', 'DYNAMIC-256K-BUZHASH', 'DYNAMIC-256K-RABINKARP', 'DYNAMIC-2M-BUZHASH', 'DYNAMIC-2M-RABINKARP', 'DYNAMIC-4M-BUZHASH', 'DYNAMIC-4M-RABINKARP', 'DYNAMIC-512K-BUZHASH', 'DYNAMIC-512K-RABINKARP', 'DYNAMIC-8M-BUZHASH', 'DYNAMIC-8M-RABINKARP', 'FIXED', 'FIXED-128K', 'FIXED-1M', 'FIXED-256K', 'FIXED-2M', 'FIXED-4M', 'FIXED-512K', 'FIXED-8M']",
+        "spec.create.splitter must be a kopia splitter, such as DYNAMIC-4M-BUZHASH or FIXED-4M",
+    ),
+    rule(
+        "spec.create",
+        "!has(self.hash) || self.hash in ['BLAKE2B-256', 'BLAKE2B-256-128', 'BLAKE2S-128', 'BLAKE2S-256', 'BLAKE3-256', 'BLAKE3-256-128', 'HMAC-SHA224', 'HMAC-SHA256', 'HMAC-SHA256-128', 'HMAC-SHA3-224', 'HMAC-SHA3-256']",
+        "spec.create.hash must be a kopia hash algorithm, such as BLAKE2B-256-128, BLAKE3-256 or \
+     HMAC-SHA256",
+    ),
+    rule(
+        "spec.create.ecc",
+        "self.algorithm == 'REED-SOLOMON-CRC32'",
+        "spec.create.ecc.algorithm must be REED-SOLOMON-CRC32"
+    ),
+    rule(
+        "spec.create",
+        "!has(self.encryption) || !has(oldSelf.encryption) || self.encryption == oldSelf.encryption",
+        "spec.create.encryption is immutable: create a new repository",
+    ),
+    rule(
+        "spec.create",
+        "!has(self.splitter) || !has(oldSelf.splitter) || self.splitter == oldSelf.splitter",
+        "spec.create.splitter is immutable: create a new repository",
+    ),
+    rule(
+        "spec.create",
+        "!has(self.hash) || !has(oldSelf.hash) || self.hash == oldSelf.hash",
+        "spec.create.hash is immutable: create a new repository",
+    ),
+    rule(
+        "spec.create",
+        "!has(self.ecc) || !has(oldSelf.ecc) || self.ecc == oldSelf.ecc",
+        "spec.create.ecc is immutable: create a new repository",
+    ),
+    rule(
+        "spec",
+        "self.engine == 'Kopia' || !has(self.create) || (!has(self.create.encryption) && !has(self.create.splitter) && !has(self.create.hash) && !has(self.create.ecc))",
+        "spec.create: encryption, splitter, hash and ecc require engine Kopia: remove these fields",
+    ),
+    rule(
+        "spec",
+        "self.engine == 'Kopia' || !has(self.parameters)",
+        "spec.parameters requires engine Kopia: remove the field",
+    ),
+    rule(
+        "spec.parameters.epoch",
+        r"!has(self.minDuration) || (self.minDuration.matches('^([0-9]+(h|m|s))+$') && duration(self.minDuration) >= duration('1h'))",
+        "spec.parameters.epoch.minDuration must be a duration of at least 1h, such as 90m or 6h",
+    ),
+    rule(
+        "spec",
+        "self.mode == 'ReadWrite'",
+        "spec.mode: ReadOnly is not supported by this release: remove the field",
+    ),
+    rule(
+        "spec.backend",
+        "has(self.filesystem) != has(self.s3)",
+        "spec.backend needs exactly one key: set spec.backend.filesystem or spec.backend.s3",
+    ),
+    rule(
+        "spec.backend.s3.auth",
+        "has(self.secretRef) || has(self.workloadIdentity)",
+        "spec.backend.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
+    ),
+    rule(
+        "spec.backend.s3",
+        "!has(self.endpoint) || !self.endpoint.contains('/')",
+        "spec.backend.s3.endpoint must be host or host:port, without a scheme or path",
+    ),
+    rule(
+        "spec.backend.s3",
+        "!has(self.prefix) || !(self.prefix.startsWith('/') || self.prefix.contains('//') || self.prefix.split('/').exists(part, part == '.' || part == '..'))",
+        "spec.backend.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
+    ),
+    rule(
+        "spec",
+        "self.engine != 'Kopia' || !has(self.backend.s3) || !has(self.backend.s3.prefix) || self.backend.s3.prefix == '' || self.backend.s3.prefix.endsWith('/')",
+        "spec.backend.s3.prefix must be empty or end with '/' for engine Kopia, whose maintenance could \
+ otherwise delete unrelated objects with similar names: add the '/' and copy any existing \
+ repository data to the new prefix",
+    ),
+    rule(
+        "spec.backend.s3.tls",
+        "(has(self.disableTls) && self.disableTls ? 1 : 0) + (has(self.insecureSkipVerify) && self.insecureSkipVerify ? 1 : 0) + (has(self.caBundleRef) ? 1 : 0) <= 1",
+        "spec.backend.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
+    ),
+    rule(
+        "spec.backend.filesystem.volume",
+        "has(self.pvc) != has(self.nfs)",
+        "spec.backend.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
+    ),
+);
+
+/// Additional rules for Repository.
+pub const NAMESPACED_REPOSITORY: &[Rule] = &[
+    rule(
+        "spec.encryption.passwordSecretRef",
+        "!has(self.__namespace__)",
+        "spec.encryption.passwordSecretRef.namespace is only for a ClusterRepository: remove the \
+         field and put the Secret in the Repository's namespace",
+    ),
+    rule(
+        "spec.backend.s3.auth.secretRef",
+        "!has(self.__namespace__)",
+        "spec.backend.s3.auth.secretRef.namespace is only for a ClusterRepository: remove the \
+         field and put the Secret in the Repository's namespace",
+    ),
+];
+
+/// Additional rules for ClusterRepository.
+pub const CLUSTER_REPOSITORY: &[Rule] = &[
+    rule(
+        "spec.encryption.passwordSecretRef",
+        "has(self.__namespace__) && self.__namespace__ != ''",
+        "spec.encryption.passwordSecretRef.namespace is required on a ClusterRepository: name the operator's namespace",
+    ),
+    rule(
+        "spec.backend.s3.auth.secretRef",
+        "has(self.__namespace__) && self.__namespace__ != ''",
+        "spec.backend.s3.auth.secretRef.namespace is required on a ClusterRepository: name the operator's namespace",
+    ),
+    rule(
+        "spec.allowedNamespaces",
+        "(has(self.list) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.all) ? 1 : 0) == 1",
+        "spec.allowedNamespaces needs exactly one of list, selector, all",
+    ),
+    rule(
+        "spec.allowedNamespaces",
+        "!has(self.all) || self.all",
+        "spec.allowedNamespaces.all: false is not allowed: use list: [] to allow no namespace",
+    ),
+    rule(
+        "spec.allowedNamespaces.selector.matchExpressions[]",
+        VALUES_MATCH_OPERATOR,
+        "spec.allowedNamespaces.selector.matchExpressions[].values must be set for In and NotIn, \
+         and empty for other operators",
+    ),
+];
+
+/// Retention without counts prunes nothing. Counts that are all zero would prune everything.
+const KEEPS_SOMETHING: &str = "(!has(self.keepLatest) && !has(self.keepHourly) && !has(self.keepDaily) && !has(self.keepWeekly) && !has(self.keepMonthly) && !has(self.keepAnnual)) || (has(self.keepLatest) && self.keepLatest > 0) || (has(self.keepHourly) && self.keepHourly > 0) || (has(self.keepDaily) && self.keepDaily > 0) || (has(self.keepWeekly) && self.keepWeekly > 0) || (has(self.keepMonthly) && self.keepMonthly > 0) || (has(self.keepAnnual) && self.keepAnnual > 0)";
+
+/// Rules for SnapshotPolicy.
+pub const POLICY: &[Rule] = with_mover!(
+    "spec.mover",
+    rule(
+        "spec",
+        "has(self.repository)",
+        "spec.repository is required: name the repository",
+    ),
+    rule(
+        "spec.repository",
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
+        "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
+    ),
+    rule(
+        "spec",
+        "size(self.sources) == 1",
+        "spec.sources: more than one source is not supported by this release: create one \
+         SnapshotPolicy per source",
+    ),
+    rule(
+        "spec",
+        "self.copyMethod == 'Direct'",
+        "spec.copyMethod: Snapshot and Clone are not supported by this release: use Direct",
+    ),
+    rule(
+        "spec.retention",
+        KEEPS_SOMETHING,
+        "spec.retention keeps nothing: set one of its counts to 1 or more, or remove retention to keep everything",
+    ),
+    rule(
+        "spec.compression",
+        "!has(self.compressor) || self.compressor in ['none', 'deflate-best-compression', 'deflate-best-speed', 'deflate-default', 'gzip', 'gzip-best-compression', 'gzip-best-speed', 'pgzip', 'pgzip-best-compression', 'pgzip-best-speed', 's2-better', 's2-default', 's2-parallel-4', 's2-parallel-8', 'zstd', 'zstd-best-compression', 'zstd-better-compression', 'zstd-fastest']",
+        "spec.compression.compressor must be none or a kopia algorithm of the zstd, s2, gzip, pgzip or \
+ deflate family, such as zstd-fastest",
+    ),
+    rule(
+        "spec.compression",
+        r"!has(self.neverCompress) || self.neverCompress.all(end, end.matches('^[*]?[.][^.*?/]+$'))",
+        "spec.compression.neverCompress must list file extensions, such as .jpg or *.jpg",
+    ),
+    rule(
+        "spec.files",
+        "!has(self.ignoreRules) || self.ignoreRules.all(r, !r.startsWith('!') && !r.startsWith('#') && !r.endsWith('\\\\'))",
+        "spec.files.ignoreRules: a pattern must not start with '!' or '#', or end with '\\'; list only \
+ the paths to exclude",
+    ),
+    rule(
+        "spec.mover",
+        ROOT_ONLY_IF_PRIVILEGED,
+        ROOT_WITHOUT_PRIVILEGED_MODE
+    ),
+    rule("spec.mover.podSecurityContext", NO_ROOT_GROUP, ROOT_GROUP_MESSAGE),
+    rule(
+        "spec",
+        "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository')",
+        PROJECTION,
+    ),
+    rule(
+        "spec.identity",
+        r"!has(self.username) || self.username.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')",
+        USERNAME,
+    ),
+    rule(
+        "spec.identity",
+        r"!has(self.hostname) || self.hostname.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')",
+        HOSTNAME,
+    ),
+    rule(
+        "spec.sources[]",
+        "has(self.pvc)",
+        "spec.sources[].pvc is required: name a PVC in this namespace",
+    ),
+    rule(
+        "spec.sources[]",
+        "self.readOnly",
+        "spec.sources[].readOnly: false is not supported by this release: sources are mounted read-only",
+    ),
+);
+
+/// Rules for SnapshotSchedule.
+pub const SCHEDULE: &[Rule] = &[
+    rule(
+        "spec",
+        "has(self.policyRef) != has(self.policySelector)",
+        "spec needs exactly one of policyRef and policySelector",
+    ),
+    rule(
+        "spec.policySelector.matchExpressions[]",
+        VALUES_MATCH_OPERATOR,
+        "spec.policySelector.matchExpressions[].values must be set for In and NotIn, and empty \
+         for other operators",
+    ),
+    rule(
+        "spec.schedule",
+        r"self.cron.matches('^\\S+( +\\S+){4}$')",
+        "spec.schedule.cron needs five fields: minute hour day month weekday",
+    ),
+    rule(
+        "spec.schedule",
+        JITTER,
+        "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    ),
+];
+
+/// Rules for Artifact.
+pub const ARTIFACT: &[Rule] = &[
+    rule("spec", "self == oldSelf", "spec is immutable"),
+    rule(
+        "spec",
+        "(has(self.key) ? 1 : 0) + (has(self.backupUid) ? 1 : 0) <= 1 && (has(self.key) || has(self.backupUid) || has(self.job))",
+        "spec needs key, backupUid or job, and must not have both key and backupUid",
+    ),
+    rule(
+        "spec",
+        "has(self.place) == has(self.key)",
+        "spec.place and spec.key must be set together",
+    ),
+    rule(
+        "spec",
+        "has(self.strategy) || !(has(self.key) || has(self.backupUid))",
+        "spec.strategy is required with spec.key and spec.backupUid",
+    ),
+];
+
+/// Rules for BackupStore.
+pub const STORE: &[Rule] = &[
+    rule(
+        "spec.layout",
+        "self.path.matches('^(([A-Za-z0-9._-]+|[{]namespace[}]|[{]application[}]|[{]any[}])/)*[{]artifact[.][.][.][}]$')",
+        "spec.layout.path must consist of literal segments, {namespace}, {application} and {any}, \
+         joined by '/', and end with {artifact...}",
+    ),
+    rule(
+        "spec.layout",
+        "self.path.split('{namespace}').size() == (has(self.__namespace__) ? 1 : 2)",
+        "spec.layout must specify the namespace exactly once: as {namespace} in path, or in the \
+         namespace field",
+    ),
+    rule(
+        "spec.layout",
+        "self.path.split('{application}').size() <= 2",
+        "spec.layout.path has {application} more than once",
+    ),
+    rule(
+        "spec",
+        "!has(self.prefix) || self.prefix == '' || (self.prefix.endsWith('/') && !self.prefix.startsWith('/'))",
+        "spec.prefix must be empty, or end with '/' and not start with '/'",
+    ),
+    rule(
+        "spec",
+        "self.endpoint.matches('^https?://[^/]+/?$')",
+        "spec.endpoint must be a URL without a path, such as https://s3.example.org",
+    ),
+    rule(
+        "spec",
+        "self.interval.matches('^([0-9]+(s|m|h))+$') && duration(self.interval) >= duration('1m') && duration(self.interval) <= duration('168h')",
+        "spec.interval must be a duration from 1m to 168h, such as 30m or 6h",
+    ),
+];
+
+/// Rules for BackupJob, matching Cozystack's CRD.
+pub const BACKUP_JOB: &[Rule] = &[rule(
+    "spec",
+    "self.backupClassName == oldSelf.backupClassName",
+    "backupClassName is immutable",
+)];
+
+/// Rules for Restore.
+pub const RESTORE: &[Rule] = with_mover!(
+    "spec.mover",
+    rule(
+        "spec.mover",
+        ROOT_ONLY_IF_PRIVILEGED,
+        ROOT_WITHOUT_PRIVILEGED_MODE
+    ),
+    rule("spec.mover.podSecurityContext", NO_ROOT_GROUP, ROOT_GROUP_MESSAGE),
+    rule(
+        "spec.source",
+        "(has(self.snapshotRef) ? 1 : 0) + (has(self.fromPolicy) ? 1 : 0) + (has(self.identity) ? 1 : 0) == 1",
+        "spec.source needs exactly one of snapshotRef, fromPolicy, identity",
+    ),
+    rule(
+        "spec.target",
+        "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) == 1",
+        "spec.target needs exactly one of pvc, pvcRef, populator",
+    ),
+    rule(
+        "spec",
+        "!has(self.source.identity) || has(self.repository)",
+        "spec.repository is required with source.identity: name the repository",
+    ),
+    rule(
+        "spec",
+        "!has(self.source.snapshotRef) || !has(self.repository)",
+        "spec.repository is not allowed with source.snapshotRef, because the Snapshot determines \
+         the repository: remove the field",
+    ),
+    rule(
+        "spec.repository",
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
+        "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
+    ),
+    rule(
+        "spec.source.identity",
+        "!has(self.snapshotID) || (!has(self.asOf) && self.offset == 0)",
+        "spec.source.identity.snapshotID cannot be combined with asOf or offset",
+    ),
+    rule(
+        "spec.options",
+        "!(has(self.skipExisting) && self.skipExisting && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))",
+        "spec.options.skipExisting cannot be combined with overwriteFiles or enableFileDeletion",
+    ),
+    rule(
+        "spec.options",
+        "!(has(self.writeSparseFiles) && self.writeSparseFiles && ((has(self.overwriteFiles) && self.overwriteFiles) || (has(self.skipExisting) && self.skipExisting) || self.enableFileDeletion))",
+        "spec.options.writeSparseFiles needs an empty target and cannot be combined with \
+         overwriteFiles, skipExisting or enableFileDeletion",
+    ),
+    rule(
+        "spec.policy",
+        r"!has(self.waitTimeout) || self.waitTimeout.matches('^([0-9]+(s|m|h))+$')",
+        "spec.policy.waitTimeout must be a duration such as 90s or 1h30m",
+    ),
+    rule(
+        "spec.target.pvc",
+        r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')",
+        "spec.target.pvc.capacity must be a size such as 5Gi",
+    ),
+    rule(
+        "spec.target.pvc",
+        "!has(self.accessModes) || self.accessModes.all(m, m in ['ReadWriteOnce', 'ReadWriteMany', 'ReadWriteOncePod'])",
+        "spec.target.pvc.accessModes must be writable: ReadWriteOnce, ReadWriteMany or \
+         ReadWriteOncePod",
+    ),
+    rule(
+        "spec",
+        "self == oldSelf || (has(self.target.populator) && has(oldSelf.target.populator))",
+        "spec is immutable unless the target is populator: create a new Restore",
+    ),
+);
+
+/// Rules for Maintenance.
+pub const MAINTENANCE: &[Rule] = with_mover!(
+    "spec.mover",
+    rule(
+        "spec.mover.securityContext",
+        NOT_ROOT,
+        "spec.mover.securityContext: runAsUser and runAsGroup must be greater than 0, because maintenance \
+ never runs as root"
+    ),
+    rule("spec.mover.podSecurityContext", NO_ROOT_GROUP, ROOT_GROUP_MESSAGE),
+    rule(
+        "spec.repository",
+        "self == oldSelf",
+        "spec.repository is immutable: create a new Maintenance",
+    ),
+    rule(
+        "spec.repository",
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
+        "spec.repository.namespace is not allowed with kind ClusterRepository: remove it",
+    ),
+    rule(
+        "spec.schedule.quick",
+        r"self.cron.matches('^\\S+( +\\S+){4}$')",
+        "spec.schedule.quick.cron needs five fields: minute hour day month weekday",
+    ),
+    rule(
+        "spec.schedule.full",
+        r"self.cron.matches('^\\S+( +\\S+){4}$')",
+        "spec.schedule.full.cron needs five fields: minute hour day month weekday",
+    ),
+    rule(
+        "spec.schedule.quick",
+        JITTER,
+        "spec.schedule.quick.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    ),
+    rule(
+        "spec.schedule.full",
+        JITTER,
+        "spec.schedule.full.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    ),
+    rule(
+        "spec.ownership",
+        r"!has(self.owner) || (self.owner.matches('^[A-Za-z0-9._@/:-]+$') && self.owner != 'me')",
+        "spec.ownership.owner must contain only letters, digits and . _ @ / : - and must not be \
+         'me', which kopia reserves for the current user",
+    ),
+);
+
+/// Rules for Snapshot.
+pub const SNAPSHOT: &[Rule] = &[rule(
+    "spec",
+    "!has(self.tags) || (size(self.tags) <= 10 && self.tags.all(k, size(k) > 0 && size(k) <= 63 && !k.contains(':') && !k.contains('=') && !k.startsWith('kopiur') && !k.startsWith('holdfast') && size(self.tags[k]) <= 256))",
+    "spec.tags allows at most 10 tags; keys must have 1 to 63 bytes, contain no ':' or '=' and \
+     not start with kopiur or holdfast; values must have at most 256 bytes",
+)];

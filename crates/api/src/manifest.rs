@@ -1,0 +1,137 @@
+//! Validates a manifest without a cluster, reporting the errors of [`crate::validate`] and any unknown spec
+//! field.
+
+use crate::validate::{self, Violation};
+use crate::{
+    ClusterRepository, Maintenance, Repository, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, names,
+};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+/// Why a manifest cannot be validated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ManifestError {
+    /// The `apiVersion` is not that of the backup resources.
+    OtherApiVersion,
+    /// This release does not have the kind.
+    NoSuchKind(String),
+    /// A field is missing or has the wrong type.
+    Malformed(String),
+}
+
+impl std::fmt::Display for ManifestError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::OtherApiVersion => write!(f, "apiVersion is not {}", names::API_VERSION),
+            Self::NoSuchKind(kind) => write!(f, "this release has no kind {kind}"),
+            Self::Malformed(message) => f.write_str(message),
+        }
+    }
+}
+
+impl std::error::Error for ManifestError {}
+
+/// Whether the manifest has the `apiVersion` of the backup resources.
+#[must_use]
+pub fn is_backup_resource(object: &Value) -> bool {
+    object["apiVersion"] == names::API_VERSION
+}
+
+/// Returns the validation errors of `object`.
+///
+/// # Errors
+/// If `object` is not a known backup resource or cannot be deserialized.
+pub fn violations(object: &Value) -> Result<Vec<Violation>, ManifestError> {
+    if !is_backup_resource(object) {
+        return Err(ManifestError::OtherApiVersion);
+    }
+    let namespace = object["metadata"]["namespace"].as_str();
+    match object["kind"].as_str().unwrap_or_default() {
+        "Repository" => read::<Repository>(object, |o| validate::repository(&o.spec)),
+        "ClusterRepository" => read::<ClusterRepository>(object, |o| validate::cluster_repository(&o.spec)),
+        "SnapshotPolicy" => read::<SnapshotPolicy>(object, |o| validate::policy(&o.spec)),
+        "SnapshotSchedule" => read::<SnapshotSchedule>(object, |o| validate::schedule(&o.spec, namespace)),
+        "Snapshot" => read::<Snapshot>(object, |o| validate::snapshot(&o.spec, namespace)),
+        "Maintenance" => read::<Maintenance>(object, |o| validate::maintenance(&o.spec)),
+        "Restore" => read::<Restore>(object, |o| validate::restore(&o.spec, namespace)),
+        other => Err(ManifestError::NoSuchKind(other.to_owned())),
+    }
+}
+
+/// Validates `object` as a `K`, and reports the first spec field that deserialization drops.
+fn read<K: DeserializeOwned + serde::Serialize>(
+    object: &Value,
+    validate: impl Fn(&K) -> Vec<Violation>,
+) -> Result<Vec<Violation>, ManifestError> {
+    let shape = |error: serde_json::Error| ManifestError::Malformed(error.to_string());
+    let typed: K = serde_json::from_value(object.clone()).map_err(shape)?;
+    let round_trip = serde_json::to_value(&typed).map_err(shape)?;
+    let mut violations = validate(&typed);
+    if let Some(path) = first_lost_path(&object["spec"], &round_trip["spec"], "spec") {
+        let kind = object["kind"].as_str().unwrap_or_default();
+        violations.push(Violation(format!("{path} is not a field of {kind}")));
+    }
+    Ok(violations)
+}
+
+/// The first path in `original` that is missing or different in `round_trip`.
+pub(crate) fn first_lost_path(original: &Value, round_trip: &Value, path: &str) -> Option<String> {
+    match original {
+        Value::Object(fields) => fields.iter().find_map(|(key, value)| {
+            let path = format!("{path}.{key}");
+            match round_trip.get(key) {
+                Some(child) => first_lost_path(value, child, &path),
+                None => Some(path),
+            }
+        }),
+        Value::Array(items) => items
+            .iter()
+            .enumerate()
+            .find_map(|(n, value)| first_lost_path(value, &round_trip[n], &format!("{path}[{n}]"))),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            (original != round_trip).then(|| path.to_owned())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn policy(spec: Value) -> Vec<String> {
+        let object = json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotPolicy",
+            "metadata": { "name": "x" }, "spec": spec });
+        let violations = violations(&object).unwrap();
+        violations.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn unsupported_and_unknown_fields_are_named() {
+        let good = json!({ "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "p" } }] });
+        assert_eq!(policy(good.clone()), [""; 0]);
+        let mut bad = good.clone();
+        bad["hooks"] = json!([]);
+        assert!(policy(bad)[0].contains("spec.hooks is not supported"));
+        let mut bad = good;
+        bad["sources"][0]["pvx"] = json!({});
+        assert_eq!(
+            policy(bad),
+            ["spec.sources[0].pvx is not a field of SnapshotPolicy"]
+        );
+    }
+
+    #[test]
+    fn undecodable_manifest_is_an_error() {
+        let check = |api: &str, kind: &str, spec: Value| {
+            violations(&json!({ "apiVersion": api, "kind": kind, "metadata": { "name": "x" }, "spec": spec }))
+        };
+        assert_eq!(check("v1", "Pod", json!({})), Err(ManifestError::OtherApiVersion));
+        assert_eq!(
+            check(names::API_VERSION, "Replication", json!({})),
+            Err(ManifestError::NoSuchKind("Replication".into()))
+        );
+        let result = check(names::API_VERSION, "SnapshotPolicy", json!({ "sources": 3 }));
+        assert!(matches!(result, Err(ManifestError::Malformed(_))), "{result:?}");
+    }
+}

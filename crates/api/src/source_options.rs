@@ -1,0 +1,112 @@
+//! SnapshotPolicy options for compression, excluded files and read errors, and a check for the options that
+//! the Restic engine does not support.
+
+use crate::policy::SnapshotPolicySpec;
+use crate::shared::UnsupportedValue;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Default `ignoreRules`: system directories at the volume root. Deeper paths with these names may be
+/// application data.
+pub const IGNORED: [&str; 6] = [
+    "/lost+found",
+    "/System Volume Information",
+    "/$RECYCLE.BIN",
+    "/@eaDir",
+    "/.snapshot",
+    "/.zfs",
+];
+
+/// How new data is compressed.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Compression {
+    /// kopia compression algorithm, such as `zstd`. Defaults to the repository's kopia policy. Restic
+    /// supports only `zstd`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub compressor: Option<String>,
+    /// File extensions to store uncompressed, such as `.jpg` or `*.jpg`. Kopia only.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 100), inner(length(max = 63)))]
+    pub never_compress: Vec<String>,
+}
+
+/// Files to exclude from backups.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Files {
+    /// Patterns to exclude, in `.gitignore` syntax without negation. Setting this field, even to an empty
+    /// list, replaces the defaults: `/lost+found`, `/System Volume Information`, `/$RECYCLE.BIN`, `/@eaDir`,
+    /// `/.snapshot` and `/.zfs`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 100), inner(length(min = 1, max = 1024)))]
+    pub ignore_rules: Option<Vec<String>>,
+    /// Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's kopia policy (initially
+    /// true), and to false for Restic.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignore_cache_dirs: Option<bool>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignore_identical_snapshots: Option<UnsupportedValue>,
+}
+
+/// Read errors to tolerate. Skipped entries are counted in the Snapshot's `status.stats.filesFailed`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ErrorHandling {
+    /// Skip unreadable files instead of failing the backup. Kopia only.
+    #[serde(default)]
+    pub ignore_file_errors: bool,
+    /// Skip unreadable directories instead of failing the backup. Kopia only.
+    #[serde(default)]
+    pub ignore_dir_errors: bool,
+    /// Skip sockets, pipes and devices instead of failing the backup. Defaults to the repository's kopia
+    /// policy (initially true). Kopia only; Restic backs them up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignore_unknown_types: Option<bool>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fail_fast: Option<UnsupportedValue>,
+}
+
+impl SnapshotPolicySpec {
+    /// The configured ignore rules, or the defaults.
+    #[must_use]
+    pub fn ignore_rules(&self) -> Vec<String> {
+        let configured = self.files.as_ref().and_then(|files| files.ignore_rules.clone());
+        configured.unwrap_or_else(|| IGNORED.map(str::to_owned).into())
+    }
+}
+
+/// Converts a `neverCompress` entry to kopia's form: `*.jpg` becomes `.jpg`.
+#[must_use]
+pub fn extension(configured: &str) -> &str {
+    configured.trim_start_matches('*')
+}
+
+/// Returns an error message for each option in `spec` that the Restic engine does not support.
+#[must_use]
+pub fn restic_violations(spec: &SnapshotPolicySpec) -> Vec<&'static str> {
+    let compression = spec.compression.clone().unwrap_or_default();
+    let errors = spec.error_handling.clone().unwrap_or_default();
+    [
+        (
+            compression.compressor.is_some_and(|name| name != "zstd"),
+            "spec.compression.compressor: a Restic repository supports only zstd: use zstd or remove \
+             the field",
+        ),
+        (
+            !compression.never_compress.is_empty(),
+            "spec.compression.neverCompress: a Restic repository compresses all files: remove the field",
+        ),
+        (
+            errors != ErrorHandling::default(),
+            "spec.errorHandling is not supported with a Restic repository: remove the field and \
+             exclude unreadable paths with spec.files.ignoreRules",
+        ),
+    ]
+    .into_iter()
+    .filter_map(|(is_set, message)| is_set.then_some(message))
+    .collect()
+}

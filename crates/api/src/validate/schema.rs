@@ -1,0 +1,122 @@
+//! Checks a spec in process against its CRD's CEL rules, enum values and minimums.
+//!
+//! Deserialization has already checked types and required fields. Upper bounds and transition rules (`oldSelf`)
+//! are left to the API server.
+
+use super::Violation;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::core::cel::{self, CompiledSchema, ErrorKind};
+use serde::Serialize;
+use serde_json::Value;
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+/// Bytes of serialized specs per kind at which the result cache is cleared.
+const CACHE_BYTES: usize = 2 << 20;
+
+/// An unknown value in these fields must not stop backups. The deletion controller keeps the data instead.
+const OPEN_ENUMS: [&str; 4] = [
+    "spec.deletionPolicy",
+    "spec.defaultDeletionPolicy",
+    "spec.onScheduleDelete",
+    "spec.deletion.onScheduleDelete",
+];
+
+/// The compiled `spec` schema of one kind.
+pub(super) struct SpecSchema {
+    schema: Value,
+    rules: CompiledSchema,
+    cache: Mutex<ResultCache>,
+}
+
+/// Results by serialized spec, so that reconciling an unchanged object evaluates no CEL.
+#[derive(Default)]
+struct ResultCache {
+    results: HashMap<String, Vec<Violation>>,
+    bytes: usize,
+}
+
+impl SpecSchema {
+    pub(super) fn compile(crd: &CustomResourceDefinition) -> Self {
+        let mut version = serde_json::to_value(&crd.spec.versions[0]).expect("a CRD serializes");
+        let schema = version["schema"]["openAPIV3Schema"]["properties"]["spec"].take();
+        // In debug builds the recursive CEL parser needs more stack than a reconciler may have left.
+        let rules = std::thread::scope(|scope| {
+            std::thread::Builder::new()
+                .stack_size(16 << 20)
+                .spawn_scoped(scope, || cel::compile_schema(&schema))
+                .expect("a thread can be started")
+                .join()
+                .expect("the CEL parser does not panic on the built-in rules")
+        });
+        Self {
+            schema,
+            rules,
+            cache: Mutex::default(),
+        }
+    }
+
+    pub(super) fn check(&self, spec: &impl Serialize) -> Vec<Violation> {
+        let lock = || self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = serde_json::to_string(spec).expect("a spec serializes");
+        if let Some(violations) = lock().results.get(&key) {
+            return violations.clone();
+        }
+        let violations = self.evaluate(&serde_json::to_value(spec).expect("a spec serializes"));
+        let mut cache = lock();
+        if cache.bytes >= CACHE_BYTES {
+            *cache = ResultCache::default();
+        }
+        cache.bytes += key.len();
+        cache.results.insert(key, violations.clone());
+        violations
+    }
+
+    fn evaluate(&self, spec: &Value) -> Vec<Violation> {
+        let mut violations = Vec::new();
+        check_values(&self.schema, spec, "spec", &mut violations);
+        if let Err(errors) = cel::validate_compiled(&self.rules, spec, None) {
+            let mut errors = errors.into_vec();
+            // Fields are visited in hash order, but condition messages must be stable.
+            errors.sort_by(|a, b| a.field_path.cmp(&b.field_path));
+            violations.extend(errors.into_iter().map(|error| {
+                Violation(if error.kind == ErrorKind::ValidationFailure {
+                    error.message
+                } else {
+                    format!("spec cannot be validated: {error}")
+                })
+            }));
+        }
+        violations
+    }
+}
+
+/// Checks `enum` and `minimum` at and below `path`.
+fn check_values(schema: &Value, value: &Value, path: &str, violations: &mut Vec<Violation>) {
+    if let Some(allowed) = schema["enum"].as_array()
+        && !allowed.contains(value)
+        && !OPEN_ENUMS.contains(&path)
+    {
+        let allowed: Vec<&str> = allowed.iter().filter_map(Value::as_str).collect();
+        violations.push(Violation(format!(
+            "{path} has an unsupported value, possibly from a newer release: use one of {}, or upgrade Holdfast",
+            allowed.join(", ")
+        )));
+    }
+    if let (Some(minimum), Some(number)) = (schema["minimum"].as_f64(), value.as_f64())
+        && number < minimum
+    {
+        violations.push(Violation(format!("{path} must be at least {minimum}")));
+    }
+    for (name, field) in value.as_object().into_iter().flatten() {
+        check_values(
+            &schema["properties"][name],
+            field,
+            &format!("{path}.{name}"),
+            violations,
+        );
+    }
+    for item in value.as_array().into_iter().flatten() {
+        check_values(&schema["items"], item, &format!("{path}[]"), violations);
+    }
+}

@@ -1,0 +1,6 @@
+//! Integration tests of the API types and their validation.
+#![allow(clippy::unwrap_used)]
+
+mod cozystack;
+mod ledger;
+mod validation;
