@@ -8,6 +8,7 @@ use anyhow::Result;
 use holdfast_api::ledger::{Artifact, BackupStore, convert};
 use holdfast_api::names;
 use holdfast_core::quota::admission::Quota;
+use holdfast_core::quota::tenancy::TENANT_QUOTA;
 use holdfast_core::quota::{Dimensions, Ledger};
 use k8s_openapi::api::core::v1::{Namespace, ResourceQuota};
 use kube::Api;
@@ -127,7 +128,7 @@ fn list_request(plural: &str) -> RequestInfo<'_> {
     }
 }
 
-/// Extracts a ResourceQuota's namespace and limits; `None` if it has no backup-related key.
+/// Extracts a ResourceQuota's namespace and limits; `None` if it does not affect backups.
 pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
     let spec = object.spec.as_ref()?;
     let strings = |all: &Option<
@@ -139,7 +140,8 @@ pub fn quota(object: &ResourceQuota) -> Option<(String, Quota)> {
             .collect::<std::collections::BTreeMap<String, String>>()
     };
     let hard = strings(&spec.hard);
-    if !hard.keys().any(|key| key.contains(names::BACKUPS_GROUP)) {
+    let is_tenant_quota = object.metadata.name.as_deref() == Some(TENANT_QUOTA);
+    if !is_tenant_quota && !hard.keys().any(|key| key.contains(names::BACKUPS_GROUP)) {
         return None;
     }
     let scoped =

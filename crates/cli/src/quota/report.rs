@@ -5,11 +5,11 @@
 use std::collections::BTreeSet;
 
 use holdfast_api::ledger::BackupStore;
-use holdfast_core::quota::admission::Quota;
-use holdfast_core::quota::publish::{Published, warnings};
+use holdfast_core::quota::admission::{Quota, lowest_limit};
+use holdfast_core::quota::publish::{Published, uninherited_limits, warnings};
 use holdfast_core::quota::tenancy::{self, nearest_existing_ancestor};
 use holdfast_core::quota::unaccounted::{StoreReport, Unaccounted};
-use holdfast_core::quota::{Ledger, Record, Usage, amount};
+use holdfast_core::quota::{Dimension, Ledger, Record, Usage, amount};
 use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::Value;
@@ -201,27 +201,35 @@ fn namespace(cluster: &Cluster, name: &str, stranded: Usage, unaccounted: Option
         .filter(|(namespace, _)| namespace == name)
         .map(|(_, quota)| quota)
         .collect();
-    let hard = |key: &str| {
-        let unscoped = quotas.iter().filter(|quota| !quota.scoped);
-        unscoped
-            .filter_map(|quota| amount::limit(quota.hard.get(key)?).ok())
-            .min()
-    };
+    let hard = |dimension| lowest_limit(DIMENSIONS, quotas.iter().copied(), dimension);
+    let parent = tenancy::ancestors(name).find_map(|ancestor| {
+        let (_, quota) = cluster
+            .quotas
+            .iter()
+            .find(|(namespace, quota)| namespace == ancestor && quota.name == tenancy::TENANT_QUOTA)?;
+        Some((ancestor, quota))
+    });
     let mut report = Namespace {
         namespace: name.to_owned(),
         alive: cluster.live.as_ref().map(|live| live.contains(name)),
         from: UsageSource::Nowhere,
         used_bytes: 0,
         used_count: 0,
-        hard_bytes: hard(DIMENSIONS.size),
-        hard_count: hard(DIMENSIONS.count),
+        hard_bytes: hard(Dimension::Size),
+        hard_count: hard(Dimension::Count),
         parts: Components::default(),
         quotas: quotas.iter().map(|quota| limit(quota)).collect(),
         largest: Vec::new(),
         frees: Vec::new(),
         warnings: quotas
             .iter()
-            .flat_map(|quota| warnings(DIMENSIONS, quota))
+            .flat_map(|quota| {
+                [
+                    warnings(DIMENSIONS, quota),
+                    uninherited_limits(DIMENSIONS, quota, parent),
+                ]
+                .concat()
+            })
             .map(|warning| warning.message)
             .collect(),
     };
@@ -287,12 +295,14 @@ impl Namespace {
     /// Fills in usage from ResourceQuota status, for users who cannot list Artifacts.
     fn fill_from_quotas(&mut self, quotas: &[&Quota]) {
         let known = |quota: &&&Quota| !quota.scoped;
-        let used = |key: &str| {
-            let all = quotas.iter().filter(known);
-            all.filter_map(|quota| amount::units(quota.used.get(key)?).ok())
+        let used = |dimension| {
+            let entries = quotas.iter().filter(known).flat_map(|quota| &quota.used);
+            entries
+                .filter(|(key, _)| DIMENSIONS.of(key) == Some(dimension))
+                .filter_map(|(_, value)| amount::units(value).ok())
                 .max()
         };
-        let (size, count) = (used(DIMENSIONS.size), used(DIMENSIONS.count));
+        let (size, count) = (used(Dimension::Size), used(Dimension::Count));
         self.used_bytes = size.unwrap_or(0);
         self.used_count = count.unwrap_or(0);
         let Some(breakdown) = quotas
@@ -323,17 +333,14 @@ pub fn largest_first(records: &mut [&Record]) {
 }
 
 fn limit(quota: &Quota) -> Limit {
-    let keys = quota
-        .hard
-        .iter()
-        .filter(|(key, _)| [DIMENSIONS.size, DIMENSIONS.count].contains(&key.as_str()) && !quota.scoped);
     Limit {
         quota: quota.name.clone(),
-        keys: keys
-            .map(|(key, hard)| Key {
-                key: key.clone(),
-                used: quota.used.get(key).cloned(),
-                hard: hard.clone(),
+        keys: quota
+            .limits(DIMENSIONS)
+            .map(|limit| Key {
+                key: limit.key.to_owned(),
+                used: quota.used.get(limit.key).cloned(),
+                hard: limit.value.to_owned(),
             })
             .collect(),
     }

@@ -413,3 +413,24 @@ fn capabilities_report_shows_origin_and_errors() {
     let json: Value = serde_json::from_str(&super::json(&found).unwrap()).unwrap();
     assert_eq!(json["strategies"][1]["growsAfterReady"], false);
 }
+
+#[test]
+fn report_reads_limits_aliases_and_warns_about_escaping_child_tenant() {
+    let key = "limits.backups.cozystack.io/size";
+    let mut parent = resource_quota(json!({ key: "40" }), json!({ key: "30" }), Some("{}"));
+    let mut child = resource_quota(json!({ "pods": "3" }), json!({}), None);
+    parent.metadata.name = Some("tenant-quota".to_owned());
+    child.metadata.name = Some("tenant-quota".to_owned());
+    child.metadata.namespace = Some("tenant-a-dev".to_owned());
+    let cluster = Cluster {
+        quotas: [parent, child].iter().filter_map(quota).collect(),
+        ..Cluster::default()
+    };
+    let all = report(&cluster, None).namespaces;
+    assert_eq!((all[0].used_bytes, all[0].hard_bytes), (30, Some(40)));
+    assert!(all[0].warnings.is_empty());
+    assert!(
+        all[1].warnings[0].contains("add backups.cozystack.io/size"),
+        "{all:?}"
+    );
+}

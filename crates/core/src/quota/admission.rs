@@ -15,7 +15,7 @@ use super::ledger::{Estimate, Ledger};
 use super::record::Application;
 use super::reservations::Reservations;
 use super::usage::Usage;
-use super::{Dimensions, string_enum};
+use super::{Dimension, Dimensions, string_enum};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An admission request for a BackupJob.
@@ -70,35 +70,43 @@ pub struct Quota {
 
 impl Quota {
     /// The backup limits, sorted by key. Empty for a scoped quota.
-    fn limits(&self, dimensions: Dimensions<'_>) -> Vec<(Dimension, &str)> {
-        let mut limits: Vec<(Dimension, &str)> = Vec::new();
-        if !self.scoped {
-            for (dimension, key) in [
-                (Dimension::Count, dimensions.count),
-                (Dimension::Size, dimensions.size),
-            ] {
-                if let Some(limit) = self.hard.get(key) {
-                    limits.push((dimension, limit));
-                }
-            }
-        }
-        limits
+    pub fn limits<'a>(&'a self, dimensions: Dimensions<'a>) -> impl Iterator<Item = Limit<'a>> {
+        self.hard
+            .iter()
+            .filter(|_| !self.scoped)
+            .filter_map(move |(key, value)| {
+                let dimension = dimensions.of(key)?;
+                Some(Limit {
+                    dimension,
+                    key,
+                    value,
+                })
+            })
     }
 }
 
+/// A backup limit in `spec.hard`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Dimension {
-    Count,
-    Size,
+pub struct Limit<'a> {
+    /// The limited quantity.
+    pub dimension: Dimension,
+    /// The key as written, which may be an alias.
+    pub key: &'a str,
+    /// The unparsed quantity.
+    pub value: &'a str,
 }
 
-impl Dimension {
-    fn key<'a>(self, dimensions: Dimensions<'a>) -> &'a str {
-        match self {
-            Self::Count => dimensions.count,
-            Self::Size => dimensions.size,
-        }
-    }
+/// The lowest valid limit of a dimension among these quotas.
+pub fn lowest_limit<'a>(
+    dimensions: Dimensions<'a>,
+    quotas: impl Iterator<Item = &'a Quota>,
+    dimension: Dimension,
+) -> Option<i64> {
+    quotas
+        .flat_map(|quota| quota.limits(dimensions))
+        .filter(|limit| limit.dimension == dimension)
+        .filter_map(|limit| amount::limit(limit.value).ok())
+        .min()
 }
 
 /// Whether the ledger's usage is reliable enough for admission.
@@ -251,7 +259,7 @@ fn check_quotas(
 ) -> Decision {
     let mut limited: Vec<&Quota> = quotas
         .iter()
-        .filter(|quota| !quota.limits(dimensions).is_empty())
+        .filter(|quota| quota.limits(dimensions).next().is_some())
         .collect();
     limited.sort_by(|left, right| left.name.cmp(&right.name));
     let Some(first) = limited.first() else {
@@ -286,11 +294,7 @@ fn check_quotas(
 
 /// Mirrors the API server's message for unknown quota usage.
 fn unknown_status_message(dimensions: Dimensions<'_>, quota: &Quota, cause: &str) -> String {
-    let keys: Vec<&str> = quota
-        .limits(dimensions)
-        .iter()
-        .map(|(dimension, _)| dimension.key(dimensions))
-        .collect();
+    let keys: Vec<&str> = quota.limits(dimensions).map(|limit| limit.key).collect();
     format!(
         "status unknown for quota: {}, resources: {}: {cause}",
         quota.name,
@@ -312,7 +316,8 @@ fn check_limits(
     let (count, size) = (usage.used_count(), usage.used_size());
     for quota in limited {
         let mut exceeded = Vec::new();
-        for (dimension, text) in quota.limits(dimensions) {
+        for entry in quota.limits(dimensions) {
+            let text = entry.value;
             let Ok(limit) = amount::limit(text) else {
                 let cause = format!("the limit {text:?} is invalid; set a whole number");
                 return Decision::Reject {
@@ -321,18 +326,18 @@ fn check_limits(
                     quota: quota.name.clone(),
                 };
             };
-            let full = match dimension {
+            let full = match entry.dimension {
                 Dimension::Count => count.saturating_add(running).saturating_add(1) > limit,
                 Dimension::Size => size.saturating_add(expected) >= limit,
             };
             if full {
-                exceeded.push((dimension, text));
+                exceeded.push(entry);
             }
         }
         if !exceeded.is_empty() {
             return Decision::Reject {
                 reason: RejectReason::ExceededQuota,
-                message: exceeded_message(dimensions, quota, &exceeded, (count, running), (size, expected)),
+                message: exceeded_message(quota, &exceeded, (count, running), (size, expected)),
                 quota: quota.name.clone(),
             };
         }
@@ -340,8 +345,7 @@ fn check_limits(
     let sized = limited.iter().find(|quota| {
         quota
             .limits(dimensions)
-            .iter()
-            .any(|(dimension, _)| *dimension == Dimension::Size)
+            .any(|limit| limit.dimension == Dimension::Size)
     });
     let unestimated = others
         .iter()
@@ -364,16 +368,15 @@ fn check_limits(
 
 /// Formats `exceeded quota: NAME, requested: …, used: …, limited: …`, with running backups in parentheses.
 fn exceeded_message(
-    dimensions: Dimensions<'_>,
     quota: &Quota,
-    exceeded: &[(Dimension, &str)],
+    exceeded: &[Limit<'_>],
     (count, running): (i64, i64),
     (size, expected): (i64, i64),
 ) -> String {
     let list = |value: &dyn Fn(Dimension, &str) -> String| {
         exceeded
             .iter()
-            .map(|(dimension, limit)| format!("{}={}", dimension.key(dimensions), value(*dimension, limit)))
+            .map(|limit| format!("{}={}", limit.key, value(limit.dimension, limit.value)))
             .collect::<Vec<_>>()
             .join(",")
     };

@@ -47,6 +47,28 @@ pub struct Dimensions<'a> {
     pub count: &'a str,
 }
 
+/// The quantity that a backup limit restricts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dimension {
+    /// Number of artifacts.
+    Count,
+    /// Stored bytes.
+    Size,
+}
+
+impl Dimensions<'_> {
+    /// The dimension that a ResourceQuota key limits. A `limits.` prefix is an alias, because Cozystack's
+    /// tenant chart adds it to every key it does not know.
+    #[must_use]
+    pub fn of(self, key: &str) -> Option<Dimension> {
+        match key.strip_prefix("limits.").unwrap_or(key) {
+            key if key == self.count => Some(Dimension::Count),
+            key if key == self.size => Some(Dimension::Size),
+            _ => None,
+        }
+    }
+}
+
 /// Defines an enum whose variants each have a stable string form.
 macro_rules! string_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident => $text:literal,)* }) => {

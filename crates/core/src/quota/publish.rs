@@ -6,8 +6,9 @@
 
 use super::admission::Quota;
 use super::amount::{MAX_QUANTITY, bytes, clamp, count_text, same};
+use super::tenancy::TENANT_QUOTA;
 use super::usage::Usage;
-use super::{Dimensions, string_enum};
+use super::{Dimension, Dimensions, string_enum};
 use serde_json::json;
 use std::collections::BTreeMap;
 
@@ -85,16 +86,11 @@ pub fn writes(
     published: &Published,
     before: Option<&Published>,
 ) -> Vec<Write> {
-    let desired = values(dimensions, published);
-    let before = before.map(|before| values(dimensions, before));
     let breakdown = published.breakdown();
     let mut all = Vec::new();
-    for quota in quotas.iter().filter(|quota| !quota.scoped) {
-        let used: BTreeMap<String, String> = desired
-            .iter()
-            .filter(|(key, _)| quota.hard.contains_key(*key))
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect();
+    for quota in quotas {
+        let used = values(dimensions, quota, published);
+        let before = before.map(|before| values(dimensions, quota, before));
         let reason = used
             .iter()
             .filter_map(|(key, value)| {
@@ -141,12 +137,17 @@ fn rank(reason: WriteReason) -> u8 {
     }
 }
 
-fn values(dimensions: Dimensions<'_>, published: &Published) -> BTreeMap<String, String> {
-    let all = published.charged();
-    BTreeMap::from([
-        (dimensions.size.to_owned(), bytes(all.published_size())),
-        (dimensions.count.to_owned(), count_text(clamp(all.used_count()))),
-    ])
+/// The `status.used` entry for each backup limit of a quota.
+fn values(dimensions: Dimensions<'_>, quota: &Quota, published: &Published) -> BTreeMap<String, String> {
+    let usage = published.charged();
+    let value = |dimension| match dimension {
+        Dimension::Size => bytes(usage.published_size()),
+        Dimension::Count => count_text(clamp(usage.used_count())),
+    };
+    quota
+        .limits(dimensions)
+        .map(|limit| (limit.key.to_owned(), value(limit.dimension)))
+        .collect()
 }
 
 /// A misconfigured ResourceQuota key.
@@ -167,8 +168,8 @@ string_enum! {
     WarningReason {
         /// With the `requests.` prefix, Kubernetes treats the key as a Pod resource.
         RequestsPrefix => "RequestsPrefix",
-        /// With the `limits.` prefix, the key has no effect.
-        LimitsPrefix => "LimitsPrefix",
+        /// A child tenant has its own quota without a backup limit of its parent.
+        NotInherited => "NotInherited",
         /// The native object count rejects a Backup after its data has been written.
         NativeBackupCount => "NativeBackupCount",
         /// The key has the backup prefix but is not a known limit.
@@ -189,19 +190,20 @@ pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
     let native = format!("count/backups.{group}");
     let mut all = Vec::new();
     for key in quota.hard.keys() {
-        let is_ours = |key: &str| ours.contains(&key);
-        let (reason, message) = if let Some(key) = key.strip_prefix("requests.").filter(|key| is_ours(key)) {
+        let is_ours = |key: &str| dimensions.of(key).is_some();
+        // Cozystack's tenant chart renders each limit twice, with `limits.` and with `requests.`.
+        let requested = key.strip_prefix("requests.");
+        if requested.is_some_and(|key| quota.hard.contains_key(&format!("limits.{key}"))) {
+            continue;
+        }
+        let plain = key.strip_prefix("limits.").unwrap_or(key);
+        let (reason, message) = if let Some(key) = requested.filter(|key| is_ours(key)) {
             (
                 WarningReason::RequestsPrefix,
                 format!(
                     "Kubernetes treats `requests.` keys as Pod resources, so this key does not limit \
                      backups and can block Pods; use {key}"
                 ),
-            )
-        } else if let Some(key) = key.strip_prefix("limits.").filter(|key| is_ours(key)) {
-            (
-                WarningReason::LimitsPrefix,
-                format!("`limits.` keys have no effect; use {key}"),
             )
         } else if *key == native {
             (
@@ -219,7 +221,7 @@ pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
                  ResourceQuota without scopes"
                     .to_owned(),
             )
-        } else if key.split_once('/').is_some_and(|(prefix, _)| prefix == group) && !is_ours(key) {
+        } else if plain.split_once('/').is_some_and(|(prefix, _)| prefix == group) && !is_ours(key) {
             (
                 WarningReason::UnknownKey,
                 format!(
@@ -238,4 +240,36 @@ pub fn warnings(dimensions: Dimensions<'_>, quota: &Quota) -> Vec<Warning> {
         });
     }
     all
+}
+
+/// Finds the backup limits that a child tenant escapes. `parent` is the namespace and `tenant-quota` of its
+/// nearest ancestor that has one.
+///
+/// Cozystack gives a tenant with any quota of its own a separate pool, and matches keys by exact spelling.
+#[must_use]
+pub fn uninherited_limits(
+    dimensions: Dimensions<'_>,
+    quota: &Quota,
+    parent: Option<(&str, &Quota)>,
+) -> Vec<Warning> {
+    let Some((namespace, parent)) = parent.filter(|_| quota.name == TENANT_QUOTA) else {
+        return Vec::new();
+    };
+    let missing = parent
+        .limits(dimensions)
+        .map(|limit| limit.key)
+        .filter(|key| !quota.hard.contains_key(*key));
+    missing
+        .map(|key| Warning {
+            quota: quota.name.clone(),
+            key: key.to_owned(),
+            reason: WarningReason::NotInherited,
+            message: format!(
+                "quota {TENANT_QUOTA}: backups in this tenant do not count against the limit {key} of \
+                 {namespace}, because a tenant with its own quota does not share its parent's; add {} to \
+                 this Tenant's spec.resourceQuotas",
+                key.trim_start_matches("limits.")
+            ),
+        })
+        .collect()
 }

@@ -11,21 +11,41 @@ use std::collections::{BTreeMap, BTreeSet};
 const PREFIX: &str = "tenant-";
 const ROOT: &str = "tenant-root";
 
+/// The ResourceQuota that Cozystack renders from a Tenant's `spec.resourceQuotas`.
+pub const TENANT_QUOTA: &str = "tenant-quota";
+
+/// The ancestors of a tenant namespace, nearest first.
+pub fn ancestors(namespace: &str) -> impl Iterator<Item = &str> {
+    std::iter::successors(parent(namespace), |namespace| parent(namespace))
+}
+
+fn parent(namespace: &str) -> Option<&str> {
+    let path = namespace.strip_prefix(PREFIX)?;
+    if path.is_empty() || namespace == ROOT {
+        return None;
+    }
+    Some(
+        path.rfind('-')
+            .map_or(ROOT, |dash| &namespace[..PREFIX.len() + dash]),
+    )
+}
+
+/// The namespaces in `live` below a tenant namespace.
+pub fn descendants<'a>(namespace: &'a str, live: &'a BTreeSet<String>) -> impl Iterator<Item = &'a String> {
+    let prefix = if namespace == ROOT {
+        PREFIX.to_owned()
+    } else {
+        format!("{namespace}-")
+    };
+    live.range(prefix.clone()..)
+        .take_while(move |name| name.starts_with(&prefix))
+        .filter(move |name| *name != namespace)
+}
+
 /// The nearest ancestor of a tenant namespace that is in `live`.
 #[must_use]
 pub fn nearest_existing_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>) -> Option<&'a str> {
-    let mut rest = namespace.strip_prefix(PREFIX)?;
-    if rest.is_empty() || namespace == ROOT {
-        return None;
-    }
-    while let Some((parent, _)) = rest.rsplit_once('-') {
-        let name = &namespace[..PREFIX.len() + parent.len()];
-        if live.contains(name) {
-            return Some(name);
-        }
-        rest = parent;
-    }
-    live.contains(ROOT).then_some(ROOT)
+    ancestors(namespace).find(|ancestor| live.contains(*ancestor))
 }
 
 /// The usage of deleted namespaces.

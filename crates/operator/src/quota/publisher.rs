@@ -12,8 +12,9 @@ use super::{DIMENSIONS, QuotaContext};
 use crate::context::Error;
 use crate::runtime::queue::Next;
 use holdfast_api::names;
+use holdfast_core::quota::admission::lowest_limit;
 use holdfast_core::quota::publish::{self, Published, WarningReason, Write, WriteReason};
-use holdfast_core::quota::{Ledger, Usage, amount, tenancy};
+use holdfast_core::quota::{Dimension, Ledger, Usage, amount, tenancy};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::{Api, Patch, PatchParams};
 use kube::runtime::events::EventType;
@@ -274,8 +275,11 @@ async fn emit_event(ctx: &QuotaContext, view: &QuotaView, kind: EventType, reaso
 
 /// Emits one Warning event per misconfigured key.
 async fn warn(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) {
+    let parent = ctx.cache.parent_quota(namespace);
+    let parent = parent.as_ref().map(|view| (view.namespace.as_str(), &view.quota));
     for view in views {
-        let warnings = publish::warnings(DIMENSIONS, &view.quota);
+        let mut warnings = publish::warnings(DIMENSIONS, &view.quota);
+        warnings.extend(publish::uninherited_limits(DIMENSIONS, &view.quota, parent));
         let now: BTreeSet<(WarningReason, String)> =
             warnings.iter().map(|w| (w.reason, w.key.clone())).collect();
         let before = {
@@ -318,9 +322,10 @@ fn update_metrics(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>],
     if ctx.publish_state().stranded.remove(namespace) {
         ctx.metrics.quota.stranded(namespace, None);
     }
+    let limit = |dimension| lowest_limit(DIMENSIONS, views.iter().map(|view| &view.quota), dimension);
     let limits = Limits {
-        size: limit(views, DIMENSIONS.size),
-        count: limit(views, DIMENSIONS.count),
+        size: limit(Dimension::Size),
+        count: limit(Dimension::Count),
     };
     if published.charged().is_empty()
         && published.unaccounted.unwrap_or(0) == 0
@@ -330,13 +335,6 @@ fn update_metrics(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>],
     } else {
         ctx.metrics.quota.usage(namespace, published, limits);
     }
-}
-
-fn limit(views: &[Arc<QuotaView>], key: &str) -> Option<i64> {
-    let unscoped = views.iter().filter(|view| !view.quota.scoped);
-    unscoped
-        .filter_map(|view| amount::limit(view.quota.hard.get(key)?).ok())
-        .min()
 }
 
 /// Drops the state and metrics of deleted quotas.

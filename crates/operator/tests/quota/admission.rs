@@ -422,3 +422,28 @@ async fn certificate_rotation_fails_no_request() {
     webhook.close().await;
     tenant.end().await;
 }
+
+#[tokio::test]
+async fn limit_rendered_by_tenant_chart_is_published_and_enforced() {
+    let Some(tenant) = Tenant::new("alias").await else {
+        return;
+    };
+    let (alias, twin) = (format!("limits.{COUNT}"), format!("requests.{COUNT}"));
+    let (alias, twin) = (alias.as_str(), twin.as_str());
+    tenant
+        .fixture
+        .quota("tenant-quota", json!({ alias: "1", twin: "1" }))
+        .await;
+    tenant.etcd("one", 1).await;
+    tenant
+        .fixture
+        .until_used("tenant-quota", &[(alias, "1"), (twin, "0")])
+        .await;
+    let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
+    let (code, message) = rejection(webhook.submit("two", false).await);
+    assert_eq!(code, 403, "{message}");
+    assert!(message.contains(&format!("limited: {alias}=1")), "{message}");
+    assert!(tenant.events("RequestsPrefix").await.is_empty());
+    webhook.close().await;
+    tenant.end().await;
+}

@@ -141,11 +141,16 @@ async fn cozystack_manifests_are_applied_and_counted() {
         })
         .await;
     assert!(!used("tenant-beta", "besteffort-only").await.contains_key(SIZE));
-    let misconfigured = used("tenant-beta", "tenant-quota").await;
-    assert!(
-        !misconfigured.contains_key("limits.backups.cozystack.io/size"),
-        "{misconfigured:?}"
-    );
+    tenant
+        .fixture
+        .until(
+            "usage under the alias that the tenant chart renders",
+            async || {
+                let used = used("tenant-beta", "tenant-quota").await;
+                used.contains_key("limits.backups.cozystack.io/size")
+            },
+        )
+        .await;
     let unreported = "cozystack_backup_quota_unreported_artifacts{namespace=\"tenant-acme\"}";
     assert_eq!(tenant.operator.metric(unreported), Some(6.0));
 

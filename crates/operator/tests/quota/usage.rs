@@ -200,7 +200,7 @@ async fn misconfigured_keys_get_one_warning_each() {
         return;
     };
     let hard = json!({
-        format!("limits.{SIZE}"): "20Gi", format!("requests.{SIZE}"): "20Gi",
+        format!("requests.{SIZE}"): "20Gi",
         "count/backups.backups.cozystack.io": "5", "backups.cozystack.io/sise": "1Gi",
     });
     tenant
@@ -208,12 +208,7 @@ async fn misconfigured_keys_get_one_warning_each() {
         .try_quota("cap", json!({ "hard": hard }))
         .await
         .expect("accepted");
-    for reason in [
-        "LimitsPrefix",
-        "RequestsPrefix",
-        "NativeBackupCount",
-        "UnknownKey",
-    ] {
+    for reason in ["RequestsPrefix", "NativeBackupCount", "UnknownKey"] {
         tenant
             .fixture
             .until(reason, async || tenant.events(reason).await.len() == 1)
@@ -223,12 +218,7 @@ async fn misconfigured_keys_get_one_warning_each() {
         tenant.operator.ctx().queue_publish(tenant.namespace().to_owned());
         tokio::time::sleep(Duration::from_millis(1_500)).await;
     }
-    for reason in [
-        "LimitsPrefix",
-        "RequestsPrefix",
-        "NativeBackupCount",
-        "UnknownKey",
-    ] {
+    for reason in ["RequestsPrefix", "NativeBackupCount", "UnknownKey"] {
         assert_eq!(tenant.events(reason).await.len(), 1, "{reason}");
     }
     assert!(
@@ -236,7 +226,7 @@ async fn misconfigured_keys_get_one_warning_each() {
             .fixture
             .used("cap")
             .await
-            .contains_key(&format!("limits.{SIZE}"))
+            .contains_key("backups.cozystack.io/sise")
     );
     tenant.end().await;
 }

@@ -238,3 +238,27 @@ async fn status_hard_lags_while_controller_manager_is_paused() {
     assert_eq!(status.used.expect("used")[SIZE].0, "1536Mi");
     fixture.end().await;
 }
+
+/// Cozystack's tenant chart renders each backup limit with both `limits.` and `requests.`.
+#[tokio::test]
+async fn usage_under_limits_aliases_survives_resyncs_and_blocks_no_pod() {
+    let Some(fixture) = Fixture::new("aliases").await else {
+        return;
+    };
+    let mut hard = json!({ "configmaps": "100", "pods": "10" });
+    for prefix in ["limits", "requests"] {
+        hard[format!("{prefix}.{SIZE}")] = json!("1Gi");
+        hard[format!("{prefix}.{COUNT}")] = json!("1");
+    }
+    fixture.quota("cap", hard).await;
+    let (size, count) = (format!("limits.{SIZE}"), format!("limits.{COUNT}"));
+    let over_limit = json!({ size.as_str(): "3Gi", count.as_str(): "7" });
+    fixture.publish("cap", over_limit).await.expect("published");
+    for round in 0..3 {
+        fixture.resync("cap").await;
+        fixture.pod(&format!("pod-{round}")).await.expect("admitted");
+        let used = fixture.used("cap").await;
+        assert_eq!((used[&size].as_str(), used[&count].as_str()), ("3Gi", "7"));
+    }
+    fixture.end().await;
+}

@@ -174,7 +174,10 @@ fn warned(reason: WarningReason) -> &'static str {
             "The `requests.` prefix makes the key a Pod resource. It does not limit backups, and Pods \
              are rejected while it has no usage."
         }
-        WarningReason::LimitsPrefix => "With the `limits.` prefix, the key has no effect.",
+        WarningReason::NotInherited => {
+            "A child tenant has its own quota without a backup limit of its parent, so that limit does not \
+             apply to it. Add the key to the child Tenant's `spec.resourceQuotas`."
+        }
         WarningReason::NativeBackupCount => {
             "An object count quota rejects the Backup after its data was written, leaving the data \
              unreferenced."

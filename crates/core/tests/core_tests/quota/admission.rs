@@ -450,3 +450,19 @@ fn estimate_prefers_application_size_over_namespace_maximum() {
     assert_eq!(ledger.estimate(NS, &app("other")), Estimate::OfNamespace(9 * GI));
     assert_eq!(ledger.estimate("elsewhere", &app("control")), Estimate::None);
 }
+
+#[test]
+fn limits_alias_is_enforced_next_to_plain_key_and_requests_key_is_not() {
+    for (key, limit) in [(DIMENSIONS.count, "1"), (DIMENSIONS.size, "1Gi")] {
+        let mut quotas = [quota("tenant-quota", Some("10Gi"), Some("10"))];
+        quotas[0].hard.insert(format!("requests.{key}"), limit.into());
+        assert_eq!(decide_with(&quotas, used(GI, 1), &[]).reason(), "WithinLimit");
+        quotas[0].hard.insert(format!("limits.{key}"), limit.into());
+        assert_eq!(decide_with(&quotas, used(0, 0), &[]).reason(), "WithinLimit");
+        let decision = decide_with(&quotas, used(GI, 1), &[]);
+        assert!(
+            message(&decision).ends_with(&format!("limited: limits.{key}={limit}")),
+            "{decision:?}"
+        );
+    }
+}

@@ -190,7 +190,7 @@ fn misconfigured_key_warning_names_key_and_fix() {
             "requests.backups.cozystack.io/size",
             WarningReason::RequestsPrefix,
         ),
-        ("limits.backups.cozystack.io/size", WarningReason::LimitsPrefix),
+        ("limits.backups.cozystack.io/sise", WarningReason::UnknownKey),
         (
             "count/backups.backups.cozystack.io",
             WarningReason::NativeBackupCount,
@@ -221,4 +221,40 @@ fn misconfigured_key_warning_names_key_and_fix() {
             .all(|w| w.reason == WarningReason::ScopedQuota)
     );
     assert_eq!(warnings(DIMENSIONS, &scoped).len(), 2);
+}
+
+/// The keys that Cozystack's tenant chart renders for the two backup limits.
+const RENDERED: &[(&str, &str)] = &[
+    ("limits.backups.cozystack.io/count", "5"),
+    ("requests.backups.cozystack.io/count", "5"),
+    ("limits.backups.cozystack.io/size", "10Gi"),
+    ("requests.backups.cozystack.io/size", "10Gi"),
+];
+
+#[test]
+fn limits_aliases_get_usage_and_their_requests_twins_are_ignored() {
+    let rendered = quota(RENDERED, &[]);
+    assert_eq!(warnings(DIMENSIONS, &rendered), []);
+    let all = writes(DIMENSIONS, &[rendered], &published(GI), None);
+    assert_eq!(all[0].used, map(&[(RENDERED[0].0, "1"), (RENDERED[2].0, "1Gi")]));
+    let unpaired = warnings(DIMENSIONS, &quota(&RENDERED[1..], &[]));
+    assert_eq!((unpaired.len(), unpaired[0].key.as_str()), (1, RENDERED[1].0));
+}
+
+#[test]
+fn child_tenant_quota_is_warned_about_each_missing_parent_limit() {
+    let parent = quota(RENDERED, &[]);
+    let missing = |child: &Quota| -> Vec<String> {
+        uninherited_limits(DIMENSIONS, child, Some((NS, &parent)))
+            .into_iter()
+            .map(|warning| warning.key)
+            .collect()
+    };
+    let mut cpu_only = quota(&[("limits.cpu", "4")], &[]);
+    assert_eq!(missing(&cpu_only), [RENDERED[0].0, RENDERED[2].0]);
+    assert_eq!(missing(&quota(&RENDERED[..2], &[])), [RENDERED[2].0]);
+    assert!(missing(&quota(RENDERED, &[])).is_empty());
+    assert_eq!(uninherited_limits(DIMENSIONS, &cpu_only, None), []);
+    cpu_only.name = "other".into();
+    assert!(missing(&cpu_only).is_empty(), "only tenant-quota creates a pool");
 }

@@ -12,6 +12,7 @@ pub mod views;
 pub mod wire;
 
 use holdfast_core::quota::driver::{self, DriverFacts};
+use holdfast_core::quota::tenancy::{TENANT_QUOTA, ancestors};
 use holdfast_core::quota::{EffectiveCapabilities, Location, StrategyKind, capability};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
@@ -211,6 +212,13 @@ impl Cache {
             .into_iter()
             .flat_map(|all| all.values().cloned())
             .collect()
+    }
+
+    /// The `tenant-quota` of the nearest ancestor tenant that has one.
+    #[must_use]
+    pub fn parent_quota(&self, namespace: &str) -> Option<Arc<QuotaView>> {
+        let state = self.read();
+        ancestors(namespace).find_map(|ancestor| state.quotas.get(ancestor)?.get(TENANT_QUOTA).cloned())
     }
 
     /// Namespaces that have a ResourceQuota with backup-related keys.

@@ -8,6 +8,7 @@ use crate::quota::crds::Installed;
 use holdfast_api::backups::TypedRef;
 use holdfast_core::quota::driver::{DriverFacts, DriverObject, Request, RunState};
 use holdfast_core::quota::record::Application;
+use holdfast_core::quota::tenancy::{self, TENANT_QUOTA};
 use holdfast_core::quota::{Location, StrategyKind};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -493,9 +494,10 @@ impl State {
         {
             return;
         }
-        // Do not cache quotas without backup-related keys.
+        // A quota without backup keys matters only if it takes a tenant out of its parent's pool.
         let quota = &view.quota;
-        if quota.hard.is_empty() && quota.used.is_empty() && quota.breakdown.is_none() {
+        if name != TENANT_QUOTA && quota.hard.is_empty() && quota.used.is_empty() && quota.breakdown.is_none()
+        {
             self.drop_quota(&namespace, &name, dirty);
             return;
         }
@@ -508,6 +510,12 @@ impl State {
                     ..view.clone()
                 }
         });
+        let same_keys = of_namespace
+            .get(&name)
+            .is_some_and(|known| known.quota.hard.keys().eq(quota.hard.keys()));
+        if !same_keys {
+            dirty.extend(child_tenants(&namespace, &name, &self.namespace_names));
+        }
         of_namespace.insert(name, Arc::new(view));
         if !same {
             dirty.insert(Dirty::Quotas(namespace));
@@ -519,6 +527,7 @@ impl State {
             return;
         };
         if of_namespace.remove(name).is_some() {
+            dirty.extend(child_tenants(namespace, name, &self.namespace_names));
             dirty.insert(Dirty::Quotas(namespace.to_owned()));
         }
         if of_namespace.is_empty() {
@@ -667,6 +676,17 @@ impl State {
                 })
             })
     }
+}
+
+/// The namespaces whose inheritance warnings depend on the keys of this quota.
+fn child_tenants(namespace: &str, quota: &str, live: &BTreeSet<String>) -> Vec<Dirty> {
+    if quota != TENANT_QUOTA {
+        return Vec::new();
+    }
+    tenancy::descendants(namespace, live)
+        .cloned()
+        .map(Dirty::Quotas)
+        .collect()
 }
 
 /// Whether one resourceVersion is known to be older than another.

@@ -322,3 +322,31 @@ fn ten_thousand_large_backups_are_cached_compactly() {
         assert!(Arc::ptr_eq(&view.strategy, &first.strategy));
     }
 }
+
+#[test]
+fn child_tenants_are_requeued_only_when_parent_quota_keys_change() {
+    let cache = complete();
+    for name in ["tenant-a", "tenant-a-b", "tenant-ab"] {
+        let view = NamespaceView {
+            name: name.to_owned(),
+            uid: name.to_owned(),
+            terminating: false,
+        };
+        cache.apply(Change::Set(Observed::Namespace(Box::new(view))));
+    }
+    let tenant_quota = |namespace: &str, hard: Value| {
+        let metadata = json!({ "name": "tenant-quota", "namespace": namespace });
+        let object = json!({ "metadata": metadata, "spec": { "hard": hard } });
+        wire::quota(serde_json::from_value(object).unwrap())
+    };
+    let parent =
+        |count: &str| tenant_quota("tenant-a", json!({ "limits.backups.cozystack.io/count": count }));
+    let both = BTreeSet::from(["tenant-a", "tenant-a-b"].map(|name| Dirty::Quotas(name.to_owned())));
+    cache.apply(Change::Set(tenant_quota("tenant-a-b", json!({ "pods": "1" }))));
+    assert_eq!(cache.quotas("tenant-a-b").len(), 1);
+    assert_eq!(cache.apply(Change::Set(parent("1"))), both);
+    assert_eq!(cache.parent_quota("tenant-a-b").unwrap().namespace, "tenant-a");
+    assert_eq!(cache.apply(Change::Set(parent("2"))).len(), 1);
+    assert_eq!(cache.apply(Change::Gone(parent("2"), NOW)), both);
+    assert_eq!(cache.parent_quota("tenant-a-b"), None);
+}
