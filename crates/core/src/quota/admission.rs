@@ -51,6 +51,9 @@ pub enum Operation {
     Create,
     /// The job's `applicationRef` changes. Evaluated like a create, without counting the job twice.
     ChangeApplication,
+    /// The `applicationRef` of a started job changes. Cozystack then fails the job while its driver keeps
+    /// writing, so the data would never be charged.
+    ChangeStartedApplication,
 }
 
 /// The backup-related fields of a ResourceQuota.
@@ -183,6 +186,8 @@ string_enum! {
         TakingOver => "TakingOver",
         /// A limit is not a valid quantity.
         LimitUnreadable => "LimitUnreadable",
+        /// The request changes the application of a job that has started.
+        AlreadyStarted => "AlreadyStarted",
     }
 }
 
@@ -237,17 +242,10 @@ pub fn decide(
     ledger_state: &LedgerState,
     in_flight: &[InFlight],
 ) -> Decision {
-    let decision = check_quotas(dimensions, request, quotas, ledger_state, in_flight);
-    match (decision, request.name_exists, request.operation) {
-        (Decision::Reject { .. } | Decision::Admit(_), NameExists::Yes, Operation::Create) => {
-            Decision::AlreadyExists
-        }
-        (
-            decision,
-            NameExists::Yes | NameExists::Unobserved,
-            Operation::Create | Operation::ChangeApplication,
-        ) => decision,
+    if request.operation == Operation::Create && request.name_exists == NameExists::Yes {
+        return Decision::AlreadyExists;
     }
+    check_quotas(dimensions, request, quotas, ledger_state, in_flight)
 }
 
 fn check_quotas(
@@ -265,6 +263,17 @@ fn check_quotas(
     let Some(first) = limited.first() else {
         return Decision::Admit(AdmitReason::NoLimit);
     };
+    if request.operation == Operation::ChangeStartedApplication {
+        return Decision::Reject {
+            reason: RejectReason::AlreadyStarted,
+            message: format!(
+                "spec.applicationRef cannot change after the backup has started, because its data counts \
+                 against quota {}; create a new BackupJob",
+                first.name
+            ),
+            quota: first.name.clone(),
+        };
+    }
     let (reason, cause) = match ledger_state {
         LedgerState::Current(usage) => {
             let others: Vec<&InFlight> = in_flight.iter().filter(|run| run.uid != request.uid).collect();

@@ -135,8 +135,6 @@ pub struct BuiltIn {
     pub capabilities: Capabilities,
     /// Seconds after its start at which Cozystack times out a run; `None` if there is no timeout.
     pub deadline_seconds: Option<i64>,
-    /// The run is a pod that the BackupJob owns, so it ends when the job is deleted.
-    pub dies_with_job: bool,
     /// The driver behaviour that justifies this row.
     pub evidence: &'static str,
 }
@@ -154,7 +152,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::Listing,
         },
         deadline_seconds: None,
-        dies_with_job: true,
         evidence: "deleting a Backup keeps the data; the archive name is generated in the pod and never \
          recorded; nothing is pruned",
     },
@@ -169,7 +166,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::OperatorCr,
         },
         deadline_seconds: Some(30 * 60),
-        dies_with_job: false,
         evidence: "deleting a Backup deletes only the CNPG Backup object; base backups and WAL stay until the \
          retention window prunes them; WAL archiving is continuous",
     },
@@ -184,7 +180,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::Listing,
         },
         deadline_seconds: Some(20 * 60),
-        dies_with_job: false,
         evidence: "deleting a Backup keeps the data; the agent reports size and checksum; nothing is pruned",
     },
     BuiltIn {
@@ -198,7 +193,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::No,
         },
         deadline_seconds: Some(45 * 60),
-        dies_with_job: false,
         evidence: "deleting a Backup keeps the data; the agent streams continuously; with a fixed backup name, \
          several Backups reference one stream",
     },
@@ -213,7 +207,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::No,
         },
         deadline_seconds: None,
-        dies_with_job: true,
         evidence: "deleting a Backup keeps the data; the script's output is not recorded, nor whether it \
          overwrites earlier output",
     },
@@ -228,7 +221,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::Listing,
         },
         deadline_seconds: Some(30 * 60),
-        dies_with_job: false,
         evidence: "deleting a Backup keeps the data; the next run prunes by age (default 30 days); each run \
          writes one file, whose name is not recorded",
     },
@@ -243,7 +235,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::OperatorCr,
         },
         deadline_seconds: Some(30 * 60),
-        dies_with_job: false,
         evidence: "deleting a Backup keeps the data; on-demand backups are never pruned; oplog archiving is \
          continuous",
     },
@@ -258,7 +249,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::OperatorCr,
         },
         deadline_seconds: None,
-        dies_with_job: false,
         evidence: "deleting a Backup creates a DeleteBackupRequest, which may fail permanently; a shared \
          repository frees space only during later maintenance",
     },
@@ -273,7 +263,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::Listing,
         },
         deadline_seconds: None,
-        dies_with_job: false,
         evidence: "deleting a Backup starts a cleanup Job, whose result is ignored",
     },
     BuiltIn {
@@ -287,7 +276,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::No,
         },
         deadline_seconds: None,
-        dies_with_job: false,
         evidence: "every run overwrites the same object",
     },
     BuiltIn {
@@ -301,7 +289,6 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::No,
         },
         deadline_seconds: None,
-        dies_with_job: false,
         evidence: "deleting a Backup keeps the data",
     },
 ];

@@ -163,8 +163,8 @@ string_enum! {
         RunFailed => "RunFailed",
         /// The driver's object reports that the run failed.
         RunOver => "RunOver",
-        /// The run's pod was deleted together with its BackupJob.
-        DiedWithJob => "DiedWithJob",
+        /// The BackupJob was deleted before it started.
+        NeverStarted => "NeverStarted",
         /// The driver's deadline, or a day, has passed.
         DeadlinePassed => "DeadlinePassed",
         /// No controller started the BackupJob within 24 hours.

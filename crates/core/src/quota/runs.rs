@@ -1,7 +1,7 @@
 //! Tracks running BackupJobs in the quota ledger, so that they count against limits before their Backup
 //! exists.
 //!
-//! - A run keeps counting after its BackupJob is deleted, because the driver may still be writing.
+//! - A started run keeps counting after its BackupJob is deleted, because the driver may still be writing.
 //! - A job that no controller starts stops counting after 24 hours.
 //! - A run and its Backup are never both counted.
 //! - A run that wrote data, or was deleted midway with no known outcome, is charged even without a Backup.
@@ -234,32 +234,47 @@ fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp)
     })
 }
 
-/// Handles a deleted BackupJob. The run keeps counting unless it was a pod owned by the job. `begun` is the
-/// job's last observed `status.startedAt`.
+/// Whether a deleted BackupJob had started.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobStart {
+    /// The job's final state was not observed or is inconclusive.
+    Unknown,
+    /// The delete event shows a job that had not started.
+    Never,
+    /// The job's `status.startedAt`.
+    At(Timestamp),
+}
+
+/// Handles a deleted BackupJob. A run that may have started keeps counting, even if it is a pod: the pod may
+/// have been orphaned, finished its upload, or delegated the upload to a sidecar.
 #[must_use]
 pub fn job_deleted(
     group: StrategyGroup<'_>,
     ledger: &Ledger,
     job_uid: &str,
-    last_started_at: Option<Timestamp>,
+    start: JobStart,
     now: Timestamp,
 ) -> Option<Change> {
     let run = ledger
         .get(job_uid)
         .filter(|record| record.state == State::InFlight)?;
-    let dies = run
+    let started_at = run.times.started_at.or(match start {
+        JobStart::At(at) => Some(at),
+        JobStart::Never | JobStart::Unknown => None,
+    });
+    // Cozystack's drivers set `startedAt` before they write. A third-party driver may not.
+    let reports_start = run
         .subject
         .strategy()
-        .and_then(|kind| built_in(group.0, &kind.group, &kind.kind))
-        .is_some_and(|row| row.dies_with_job);
-    if dies {
-        return Some(remove(run, RemoveReason::DiedWithJob));
+        .is_none_or(|kind| built_in(group.0, &kind.group, &kind.kind).is_some());
+    if start == JobStart::Never && started_at.is_none() && reports_start {
+        return Some(remove(run, RemoveReason::NeverStarted));
     }
     (run.reason != Reason::JobDeleted).then(|| {
         Change::Write(Box::new(Record {
             times: Times {
                 deleted_at: Some(now),
-                started_at: run.times.started_at.or(last_started_at),
+                started_at,
                 ..run.times
             },
             ..run.moved(State::InFlight, Reason::JobDeleted)

@@ -283,6 +283,7 @@ async fn job_deleted_after_admission_counts_until_run_ends() {
     tenant.fixture.until_used("cap", &[(COUNT, "0")]).await;
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
     webhook.submit("short", false).await.expect("admitted");
+    tenant.job_status("short", json!({ "phase": "Running" })).await;
     driver::run_of(&tenant, "short", "InProgress").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let gone = tenant.jobs().delete("short", &DeleteParams::default()).await;

@@ -276,7 +276,22 @@ async fn run_record_is_replaced_by_backup_and_outlives_its_job() {
     tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
     tenant.until_used("5Mi", "1").await;
 
+    // A job deleted before it starts is dropped immediately.
+    tenant.job("typo").await;
+    tenant
+        .until_states(&[("Attributed BackupSeen", 1), ("InFlight Admitted", 1)])
+        .await;
+    tenant
+        .jobs()
+        .delete("typo", &DeleteParams::default())
+        .await
+        .expect("deleted");
+    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
+
     tenant.job("cut-short").await;
+    tenant
+        .job_status("cut-short", json!({ "phase": "Running" }))
+        .await;
     tenant
         .until_states(&[("Attributed BackupSeen", 1), ("InFlight Admitted", 1)])
         .await;

@@ -121,7 +121,7 @@ fn removed(reason: RemoveReason) -> &'static str {
             "The BackupJob failed, and the driver does not report the backup as still running."
         }
         RemoveReason::RunOver => "The driver reports that the backup failed.",
-        RemoveReason::DiedWithJob => "The BackupJob was deleted, together with the pod that ran the backup.",
+        RemoveReason::NeverStarted => "The BackupJob was deleted before it started.",
         RemoveReason::DeadlinePassed => {
             "The driver's deadline, or a day for drivers without one, has passed."
         }
@@ -151,6 +151,9 @@ fn rejected(reason: RejectReason) -> &'static str {
         }
         RejectReason::TakingOver => {
             "A new leader waits one minute for BackupJobs that the previous leader may have admitted."
+        }
+        RejectReason::AlreadyStarted => {
+            "`spec.applicationRef` cannot change after the backup has started. Create a new BackupJob."
         }
         RejectReason::LimitUnreadable => "The ResourceQuota's limit is not a usable quantity.",
     }

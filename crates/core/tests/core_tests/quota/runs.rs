@@ -1,6 +1,7 @@
 //! Tests how running, finished and deleted BackupJobs count against the quota.
 
 use crate::quota::support::*;
+use holdfast_core::quota::capability::KNOWN_DRIVERS;
 use holdfast_core::quota::ledger::{Change, Ledger};
 use holdfast_core::quota::record::{Reason, RemoveReason, State};
 use holdfast_core::quota::runs::*;
@@ -149,11 +150,11 @@ fn job_that_predates_ledger_is_ignored() {
 fn case_webhook_3_deleted_job_counts_until_run_ends() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Velero"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     assert_eq!(in_flight(&ledger), 1);
     assert_eq!(ledger.get("job-r").unwrap().reason, Reason::JobDeleted);
     assert_eq!(
-        job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(2)),
+        job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(2)),
         None,
         "reported only once"
     );
@@ -173,7 +174,7 @@ fn remaining(ledger: &Ledger) -> (State, Reason) {
 fn run_completed_after_job_deletion_is_retained() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Velero"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     let changes = run_finished(&ledger, "job-r", RunEnd::Completed, t(90));
     assert!(
         matches!(changes[..], [Change::Write(_), Change::Remove { .. }]),
@@ -192,7 +193,7 @@ fn run_completed_after_job_deletion_is_retained() {
 fn run_completed_after_job_deletion_with_backup_is_charged_once() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Etcd"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     let changes = backup_seen(&ledger, &backup("r", GI), t(2));
     // Simulate a crash between the two writes.
     ledger.apply(&changes[0]);
@@ -221,13 +222,16 @@ fn failed_job_with_completed_driver_run_is_retained() {
 
 #[test]
 fn deleted_job_is_charged_at_deadline_only_if_started() {
-    for (started, last_started_at, charged) in [(Some(t(5)), None, 1), (None, Some(t(5)), 1), (None, None, 0)]
-    {
+    for (started, job_start, charged) in [
+        (Some(t(5)), JobStart::Unknown, 1),
+        (None, JobStart::At(t(5)), 1),
+        (None, JobStart::Unknown, 0),
+    ] {
         let mut ledger = Ledger::default();
         let mut fact = run("r", "Etcd");
         fact.started_at = started;
         seen(&mut ledger, &fact, 5);
-        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", last_started_at, t(6)).unwrap());
+        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", job_start, t(6)).unwrap());
         let record = ledger.get("job-r").unwrap().clone();
         assert!(overdue(COZYSTACK_GROUP, &ledger, &record, t(5 + 1199)).is_empty());
         let changes = overdue(COZYSTACK_GROUP, &ledger, &record, t(6 + 1200));
@@ -236,7 +240,7 @@ fn deleted_job_is_charged_at_deadline_only_if_started() {
         assert_eq!(
             (usage(&ledger), in_flight(&ledger)),
             ((0, 0, charged), 0),
-            "started {started:?}, begun {last_started_at:?}"
+            "started {started:?}, final {job_start:?}"
         );
     }
 }
@@ -280,31 +284,45 @@ fn run_is_not_charged_again_after_its_backup_is_deleted() {
 fn backup_replaces_run_of_deleted_job() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Etcd"), 0);
-    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap());
+    ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
     let changes = backup_seen(&ledger, &backup("r", GI), t(2));
     apply(&mut ledger, changes);
     assert_eq!((usage(&ledger), in_flight(&ledger)), ((GI, 0, 1), 0));
 }
 
 #[test]
-fn pod_based_run_ends_with_its_job() {
-    for kind in ["Altinity", "Job"] {
+fn started_run_is_charged_after_job_deletion_with_every_driver() {
+    for row in KNOWN_DRIVERS {
         let mut ledger = Ledger::default();
-        seen(&mut ledger, &run("r", kind), 0);
-        let change = job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)).unwrap();
-        assert_eq!(removed(&[change]), [RemoveReason::DiedWithJob], "{kind}");
+        seen(&mut ledger, &run("r", row.kind), 0);
+        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::At(t(0)), t(1)).unwrap());
+        assert_eq!(in_flight(&ledger), 1, "{}", row.kind);
+        let changes = overdue(COZYSTACK_GROUP, &ledger, ledger.get("job-r").unwrap(), t(86_400));
+        apply(&mut ledger, changes);
+        assert_eq!(usage(&ledger), (0, 0, 1), "{}", row.kind);
     }
-    let mut foreign = run("r", "Job");
-    foreign.strategy.as_mut().unwrap().group = "vendor.example".into();
-    let mut ledger = Ledger::default();
-    seen(&mut ledger, &foreign, 0);
-    assert!(
-        matches!(
-            job_deleted(COZYSTACK_GROUP, &ledger, "job-r", None, t(1)),
-            Some(Change::Write(_))
-        ),
-        "the driver is unknown"
-    );
+}
+
+#[test]
+fn deleted_job_is_dropped_only_if_it_provably_never_started() {
+    for (kind, started_at, start, counted) in [
+        (None, None, JobStart::Never, 0),
+        (Some("Etcd"), None, JobStart::Never, 0),
+        (Some("Etcd"), None, JobStart::Unknown, 1),
+        (Some("Etcd"), Some(t(0)), JobStart::Never, 1),
+        (Some("TapeLibrary"), None, JobStart::Never, 1),
+    ] {
+        let mut ledger = Ledger::default();
+        let fact = RunFact {
+            strategy: kind.map(strategy),
+            phase: Phase::None,
+            started_at,
+            ..run("r", "Etcd")
+        };
+        seen(&mut ledger, &fact, 0);
+        ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", start, t(1)).unwrap());
+        assert_eq!(in_flight(&ledger), counted, "{kind:?} {started_at:?} {start:?}");
+    }
 }
 
 #[test]

@@ -108,10 +108,15 @@ fn quota_request(review: &AdmissionRequest<BackupJob>) -> Option<(&BackupJob, Re
             let finished = phase.is_some_and(JobPhase::is_over);
             let application = Application::from(&job.spec.application_ref);
             let same = Application::from(&before.spec.application_ref) == application;
-            if same || finished || job.metadata.deletion_timestamp.is_some() {
+            if same || finished {
                 return None;
             }
-            Operation::ChangeApplication
+            let started_at = before.status.as_ref().and_then(|status| status.started_at);
+            if started_at.is_some() || phase == Some(JobPhase::Running) {
+                Operation::ChangeStartedApplication
+            } else {
+                Operation::ChangeApplication
+            }
         }
         admission::Operation::Delete | admission::Operation::Connect => return None,
     };

@@ -583,3 +583,27 @@ async fn standby_replica_returns_503() {
         "{cause}"
     );
 }
+
+#[tokio::test]
+async fn application_of_started_job_cannot_change_under_a_limit() {
+    let at = "2026-01-01T00:00:00Z";
+    for (limit, status, allowed) in [
+        ("9", json!({}), true),
+        ("9", json!({ "startedAt": at }), false),
+        ("9", json!({ "phase": "Running" }), false),
+        ("", json!({ "phase": "Running" }), true),
+    ] {
+        // A tenant can keep a job terminating with a finalizer, so that is no exemption.
+        for deleted_at in [Value::Null, json!(at)] {
+            let fixture = fixture(limit, Server::default());
+            let (mut old, mut new) = (job("db"), job("other"));
+            old["status"] = status.clone();
+            new["metadata"]["deletionTimestamp"] = deleted_at;
+            let (_, result) = post(&fixture.admission, review("UPDATE", new, old, false)).await;
+            assert_eq!(
+                result["response"]["allowed"], allowed,
+                "{limit} {status}: {result}"
+            );
+        }
+    }
+}

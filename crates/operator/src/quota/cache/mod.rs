@@ -12,6 +12,7 @@ pub mod views;
 pub mod wire;
 
 use holdfast_core::quota::driver::{self, DriverFacts};
+use holdfast_core::quota::runs::JobStart;
 use holdfast_core::quota::tenancy::{TENANT_QUOTA, ancestors};
 use holdfast_core::quota::{EffectiveCapabilities, Location, StrategyKind, capability};
 pub(super) use state::is_older;
@@ -112,23 +113,27 @@ impl Cache {
         state.jobs.contains_key(uid) || state.is_unreadable(uid)
     }
 
-    /// The last observed `status.startedAt` of a deleted BackupJob.
+    /// Whether and when a deleted BackupJob had started.
     #[must_use]
-    pub fn last_started_at(&self, uid: &str) -> Option<jiff::Timestamp> {
-        self.read().last_started_at.get(uid).copied()
+    pub fn job_start(&self, uid: &str) -> JobStart {
+        self.read()
+            .job_start
+            .get(uid)
+            .copied()
+            .unwrap_or(JobStart::Unknown)
     }
 
     /// Drops a deleted job's start time once the ledger has it.
     pub fn forget_start_time(&self, uid: &str) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        state.last_started_at.remove(uid);
+        state.job_start.remove(uid);
     }
 
     /// Drops all such start times, which a standby replica never persists.
     pub fn forget_start_times(&self) {
-        if !self.read().last_started_at.is_empty() {
+        if !self.read().job_start.is_empty() {
             let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-            state.last_started_at.clear();
+            state.job_start.clear();
         }
     }
 

@@ -8,6 +8,7 @@ use crate::quota::crds::Installed;
 use holdfast_api::backups::TypedRef;
 use holdfast_core::quota::driver::{DriverFacts, DriverObject, Request, RunState};
 use holdfast_core::quota::record::Application;
+use holdfast_core::quota::runs::{JobStart, Phase};
 use holdfast_core::quota::tenancy::{self, TENANT_QUOTA};
 use holdfast_core::quota::{Location, StrategyKind};
 use jiff::Timestamp;
@@ -160,7 +161,7 @@ pub(super) struct State {
     pub(super) jobs: HashMap<Arc<str>, Arc<JobView>>,
     job_names: HashSet<(Arc<str>, Box<str>)>,
     /// Start times of deleted BackupJobs, by UID.
-    pub(super) last_started_at: HashMap<Arc<str>, Timestamp>,
+    pub(super) job_start: HashMap<Arc<str>, JobStart>,
     unreadable: HashMap<Kind, HashSet<Arc<str>>>,
     classes: HashMap<String, ClassView>,
     pub(super) strategies: HashMap<StrategyRef, StrategyView>,
@@ -275,7 +276,11 @@ impl State {
             Change::Gone(observed, now) => {
                 let (kind, key) = key_of(&observed);
                 if let Observed::Job(last) = &observed {
-                    // The delete event may be the first to carry the start time.
+                    // Only a delete event carries the final state. A job missing from a relist may have started.
+                    if matches!(last.phase, Phase::None | Phase::Pending) && self.jobs.contains_key(&last.uid)
+                    {
+                        self.job_start.insert(Arc::clone(&last.uid), JobStart::Never);
+                    }
                     self.remember_start(last);
                 }
                 self.gone(&kind, &key, now, &mut dirty);
@@ -476,7 +481,7 @@ impl State {
 
     fn remember_start(&mut self, job: &JobView) {
         if let Some(at) = job.started_at {
-            self.last_started_at.entry(Arc::clone(&job.uid)).or_insert(at);
+            self.job_start.insert(Arc::clone(&job.uid), JobStart::At(at));
         }
     }
 

@@ -350,3 +350,21 @@ fn child_tenants_are_requeued_only_when_parent_quota_keys_change() {
     assert_eq!(cache.apply(Change::Gone(parent("2"), NOW)), both);
     assert_eq!(cache.parent_quota("tenant-a-b"), None);
 }
+
+#[test]
+fn only_delete_event_proves_that_job_never_started() {
+    let cache = complete();
+    let job = |uid: &str, status: Value| {
+        let object = json!({ "metadata": { "uid": uid }, "status": status });
+        wire::job(serde_json::from_value(object).unwrap())
+    };
+    for uid in ["unstarted", "started", "missed"] {
+        cache.apply(Change::Set(job(uid, json!({}))));
+    }
+    cache.apply(Change::Gone(job("unstarted", json!({})), NOW));
+    cache.apply(Change::Gone(job("started", json!({ "startedAt": NOW })), NOW));
+    list(&cache, Kind::Job, Vec::new());
+    assert_eq!(cache.job_start("unstarted"), JobStart::Never);
+    assert_eq!(cache.job_start("started"), JobStart::At(NOW));
+    assert_eq!(cache.job_start("missed"), JobStart::Unknown);
+}

@@ -11,7 +11,7 @@ use crate::quota::cache::views::{JobView, StrategyRef};
 use crate::runtime::queue::Next;
 use holdfast_api::Backup;
 use holdfast_core::quota::driver::RunState;
-use holdfast_core::quota::runs::{self, DriverRun, Phase, ResultLookup, RunEnd, RunFact};
+use holdfast_core::quota::runs::{self, DriverRun, JobStart, Phase, ResultLookup, RunEnd, RunFact};
 use holdfast_core::quota::{EffectiveCapabilities, JobEntry, State};
 use jiff::{SignedDuration, Timestamp};
 use kube::api::Api;
@@ -114,7 +114,10 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
     let state = run.as_ref().map_or(RunState::Unobserved, |(namespace, job)| {
         ctx.cache.driver_run(namespace, &job.name)
     });
-    let last_started_at = ctx.cache.last_started_at(uid);
+    let job_start = match ctx.cache.job_start(uid) {
+        JobStart::Never if state == RunState::Running => JobStart::Unknown,
+        start => start,
+    };
     let steps = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
             // The watch of Backups may be behind those of jobs and drivers.
@@ -130,7 +133,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
             .ledger
             .decide(|ledger| runs::run_finished(ledger, uid, RunEnd::Failed, now)),
         (RunState::Completed | RunState::Unobserved | RunState::Running, _) => ctx.ledger.decide(|ledger| {
-            let change = runs::job_deleted(COZYSTACK_GROUP, ledger, uid, last_started_at, now);
+            let change = runs::job_deleted(COZYSTACK_GROUP, ledger, uid, job_start, now);
             change.into_iter().collect()
         }),
     };

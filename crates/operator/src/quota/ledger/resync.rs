@@ -9,7 +9,7 @@ use crate::quota::QuotaContext;
 use crate::quota::cache::Kind;
 use crate::quota::cache::views::JobView;
 use holdfast_core::quota::State;
-use holdfast_core::quota::runs::{self, Phase, ResultLookup};
+use holdfast_core::quota::runs::{self, JobStart, Phase, ResultLookup};
 use holdfast_core::quota::tenancy::nearest_existing_ancestor;
 use holdfast_core::quota::transitions;
 use jiff::Timestamp;
@@ -59,7 +59,9 @@ pub fn resync(ctx: &QuotaContext) -> usize {
     if ctx.cache.is_synced(&Kind::Job) {
         for uid in ctx.ledger.read(|ledger| {
             let mut gone = runs::missing_jobs(ledger, |uid| ctx.cache.has_job(uid));
-            gone.retain(|uid| runs::job_deleted(COZYSTACK_GROUP, ledger, uid, None, now).is_some());
+            gone.retain(|uid| {
+                runs::job_deleted(COZYSTACK_GROUP, ledger, uid, JobStart::Unknown, now).is_some()
+            });
             gone
         }) {
             track(Item::Job(uid.into()));

@@ -235,8 +235,6 @@ impl Simulation {
                     let run = self.runs.get_mut(&uid).unwrap();
                     if run.job {
                         run.job = false;
-                        // A pod is deleted with its job; other runs continue.
-                        run.finished |= run.fact.strategy.as_ref().unwrap().kind == "Job";
                         // A job deleted before it started never runs.
                         run.finished |= run.fact.started_at.is_none();
                         if delivered {

@@ -8,7 +8,9 @@ use holdfast_core::quota::inventory::{Layout, Scope};
 use holdfast_core::quota::ledger::{Change, Ledger};
 use holdfast_core::quota::record::{Reason, Record, RemoveReason, State};
 use holdfast_core::quota::reservations::Reservations;
-use holdfast_core::quota::runs::{Phase, ResultLookup, RunFact, job_deleted, missing_jobs, run_seen};
+use holdfast_core::quota::runs::{
+    JobStart, Phase, ResultLookup, RunFact, job_deleted, missing_jobs, run_seen,
+};
 use holdfast_core::quota::transitions::{
     BackupFact, BackupRemoval, backup_deleted, backup_seen, missing_backups,
 };
@@ -269,7 +271,7 @@ impl Simulation {
                 COZYSTACK_GROUP,
                 &self.ledger,
                 uid,
-                run.fact.started_at,
+                run.fact.started_at.map_or(JobStart::Never, JobStart::At),
                 t(self.now),
             );
             self.write(change.into_iter().collect());
@@ -354,7 +356,13 @@ impl Simulation {
             self.see_job(uid);
         }
         for uid in missing_jobs(&self.ledger, |uid| jobs.contains(uid)) {
-            let change = job_deleted(COZYSTACK_GROUP, &self.ledger, &uid, None, t(self.now));
+            let change = job_deleted(
+                COZYSTACK_GROUP,
+                &self.ledger,
+                &uid,
+                JobStart::Unknown,
+                t(self.now),
+            );
             self.write(change.into_iter().collect());
         }
     }
