@@ -18,5 +18,5 @@ rules:
     resources: [resourcequotas, namespaces]
     verbs: [get, list]
   - apiGroups: [strategy.backups.cozystack.io]
-    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, mariadbs, mongodbs, veleroes]
+    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, kafkas, mariadbs, mongodbs, rabbitmqs, redis, veleroes]
     verbs: [get, list]

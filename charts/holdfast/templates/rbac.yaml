@@ -123,7 +123,7 @@ rules:
     verbs: [get, list, watch]
   # Read the capabilities annotation of strategies.
   - apiGroups: [strategy.backups.cozystack.io]
-    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, mariadbs, mongodbs, veleroes]
+    resources: [altinities, cnpgs, etcds, foundationdbs, jobs, kafkas, mariadbs, mongodbs, rabbitmqs, redis, veleroes]
     verbs: [get, list, watch]
   {{- range .Values.quota.strategies }}
   - {{ dict "apiGroups" (list .apiGroup) "resources" .resources "verbs" (list "get" "list" "watch") | toJson }}

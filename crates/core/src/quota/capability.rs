@@ -139,6 +139,16 @@ pub struct BuiltIn {
     pub evidence: &'static str,
 }
 
+/// Drivers that write one object per run and delete it with a best-effort Job.
+const CLEANUP_JOB: Capabilities = Capabilities {
+    deletion: Deletion::Requested,
+    size: SizeReport::None,
+    pruning: Pruning::None,
+    identity: IdentityKind::Unique,
+    grows_after_ready: false,
+    enumerable: Enumerable::Listing,
+};
+
 /// The drivers in Cozystack's strategy API group.
 pub const KNOWN_DRIVERS: &[BuiltIn] = &[
     BuiltIn {
@@ -253,30 +263,22 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
          repository frees space only during later maintenance",
     },
     BuiltIn {
-        kind: "RabbitMQ",
-        capabilities: Capabilities {
-            deletion: Deletion::Requested,
-            size: SizeReport::None,
-            pruning: Pruning::None,
-            identity: IdentityKind::Unique,
-            grows_after_ready: false,
-            enumerable: Enumerable::Listing,
-        },
+        kind: "Kafka",
+        capabilities: CLEANUP_JOB,
         deadline_seconds: None,
-        evidence: "deleting a Backup starts a cleanup Job, whose result is ignored",
+        evidence: "each run writes its own object; deleting a Backup runs a cleanup Job, which can be skipped",
+    },
+    BuiltIn {
+        kind: "Rabbitmq",
+        capabilities: CLEANUP_JOB,
+        deadline_seconds: None,
+        evidence: "each run writes its own object; deleting a Backup runs a cleanup Job, which can be skipped",
     },
     BuiltIn {
         kind: "Redis",
-        capabilities: Capabilities {
-            deletion: Deletion::None,
-            size: SizeReport::None,
-            pruning: Pruning::None,
-            identity: IdentityKind::Shared,
-            grows_after_ready: false,
-            enumerable: Enumerable::No,
-        },
+        capabilities: CLEANUP_JOB,
         deadline_seconds: None,
-        evidence: "every run overwrites the same object",
+        evidence: "each run writes its own object; deleting a Backup runs a cleanup Job, which can be skipped",
     },
     BuiltIn {
         kind: "Bucket",

@@ -4,9 +4,9 @@ use crate::quota::support::GROUP;
 use holdfast_core::quota::capability::*;
 
 #[test]
-fn only_velero_and_rabbitmq_request_deletion_and_no_driver_confirms_it() {
+fn four_drivers_request_deletion_and_none_confirms_it() {
     for row in KNOWN_DRIVERS {
-        let requests = ["Velero", "RabbitMQ"].contains(&row.kind);
+        let requests = ["Velero", "Kafka", "Rabbitmq", "Redis"].contains(&row.kind);
         assert_eq!(
             row.capabilities.deletion == Deletion::Requested,
             requests,
@@ -32,8 +32,11 @@ fn each_cozystack_strategy_has_one_row() {
         "Etcd",
         "FoundationDB",
         "Job",
+        "Kafka",
         "MariaDB",
         "MongoDB",
+        "Rabbitmq",
+        "Redis",
         "Velero",
     ] {
         assert_eq!(
