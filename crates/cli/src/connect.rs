@@ -1,4 +1,4 @@
-//! The way to the cluster, with the caller's kubeconfig, and errors in words.
+//! Connects to the cluster with the user's kubeconfig and turns API errors into actionable messages.
 
 use anyhow::{Context, Result, anyhow};
 use k8s_openapi::api::authorization::v1::{
@@ -14,58 +14,64 @@ use std::path::PathBuf;
 
 use crate::failure::{Code, failure};
 
-/// Where to look.
+/// Connection flags.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Namespace; otherwise the one of the context.
+    /// Namespace to use. Defaults to the namespace of the kubeconfig context.
     #[arg(short, long, global = true)]
     pub namespace: Option<String>,
-    /// Kubeconfig file; otherwise $KUBECONFIG or ~/.kube/config.
+    /// Path to the kubeconfig file. Defaults to $KUBECONFIG or ~/.kube/config.
     #[arg(long, global = true)]
     kubeconfig: Option<PathBuf>,
-    /// Context of the kubeconfig; otherwise its current one.
+    /// Kubeconfig context to use. Defaults to the current context.
     #[arg(long, global = true)]
     context: Option<String>,
+    /// Username to impersonate.
+    #[arg(long = "as", global = true, value_name = "USER")]
+    impersonate: Option<String>,
 }
 
-/// A cluster to ask.
+/// A connection to the API server.
 pub struct Connection {
-    /// Asks it.
+    /// Client with the user's credentials.
     pub client: Client,
-    /// The namespace that was chosen.
+    /// The selected namespace.
     pub namespace: String,
 }
 
 impl Connection {
-    /// Asks for each right in turn and fails with the sentence beside the first one that is missing. Where one may not
-    /// even ask, the write itself is the question.
+    /// Checks each RBAC permission with a SelfSubjectAccessReview. If reviews are forbidden, the check is
+    /// left to the actual write.
     ///
     /// # Errors
-    /// The sentence, or that the API server could not be asked.
-    pub async fn need(&self, rights: impl IntoIterator<Item = (ResourceAttributes, String)>) -> Result<()> {
+    /// With the paired message for the first denied permission, or if the review request fails.
+    pub async fn require_permissions(
+        &self,
+        permissions: impl IntoIterator<Item = (ResourceAttributes, String)>,
+    ) -> Result<()> {
         let api: Api<SelfSubjectAccessReview> = Api::all(self.client.clone());
-        for (right, missing) in rights {
+        for (permission, missing) in permissions {
             let review = SelfSubjectAccessReview {
                 spec: SelfSubjectAccessReviewSpec {
-                    resource_attributes: Some(right),
+                    resource_attributes: Some(permission),
                     ..SelfSubjectAccessReviewSpec::default()
                 },
                 ..SelfSubjectAccessReview::default()
             };
             match api.create(&PostParams::default(), &review).await {
-                Ok(answer) if answer.status.as_ref().is_some_and(|status| !status.allowed) => {
+                Ok(response) if response.status.as_ref().is_some_and(|status| !status.allowed) => {
                     return Err(failure(Code::Forbidden, missing));
                 }
                 Ok(_) => {}
-                Err(error) if Asked::forbidden(&error) => return Ok(()),
+                Err(error) if RequestInfo::forbidden(&error) => return Ok(()),
                 Err(error) => {
-                    let asked = Asked {
+                    let request = RequestInfo {
                         verb: "create",
                         plural: "selfsubjectaccessreviews",
                         name: None,
                         namespace: None,
                     };
-                    return Err(asked.failed(error));
+                    return Err(request.failed(error));
                 }
             }
         }
@@ -80,28 +86,29 @@ impl Args {
             context: self.context.clone(),
             ..KubeConfigOptions::default()
         };
-        let config = match &self.kubeconfig {
+        let mut config = match &self.kubeconfig {
             Some(path) => {
                 let kubeconfig = Kubeconfig::read_from(path)
-                    .with_context(|| format!("the kubeconfig {} cannot be used", path.display()))?;
+                    .with_context(|| format!("cannot read kubeconfig {}", path.display()))?;
                 Config::from_custom_kubeconfig(kubeconfig, &options).await
             }
             None => Config::from_kubeconfig(&options).await,
         }
-        .context(
-            "no cluster to ask: name a kubeconfig with --kubeconfig, or a context of it with --context",
-        )?;
+        .context("cannot load the cluster configuration: check --kubeconfig and --context")?;
+        if let Some(user) = &self.impersonate {
+            config.auth_info.impersonate = Some(user.clone());
+        }
         let namespace = self
             .namespace
             .clone()
             .unwrap_or_else(|| config.default_namespace.clone());
         let client =
-            Client::try_from(config).context("the kubeconfig describes no cluster that can be asked")?;
+            Client::try_from(config).context("cannot create a Kubernetes client from the kubeconfig")?;
         Ok(Connection { client, namespace })
     }
 }
 
-/// The API of a namespaced kind; no namespace: in the whole cluster.
+/// The API for a namespaced kind; `None` selects all namespaces.
 pub fn scoped<K>(connection: &Connection, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<Scope = NamespaceResourceScope>,
@@ -113,7 +120,7 @@ where
     }
 }
 
-/// Every object, page by page.
+/// Lists all objects with pagination.
 pub async fn list<K>(api: &Api<K>) -> Result<Vec<K>, kube::Error>
 where
     K: Clone + DeserializeOwned + std::fmt::Debug,
@@ -130,107 +137,110 @@ where
     }
 }
 
-/// What was asked for, to tell what went wrong.
+/// Describes an API request for use in error messages.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct RequestInfo<'a> {
     /// `get`, `list` or `patch`.
     pub verb: &'a str,
     /// Plural of the kind.
     pub plural: &'a str,
     /// The object, for `get`.
     pub name: Option<&'a str>,
-    /// Where; none: in the whole cluster.
+    /// The namespace; `None` for cluster scope.
     pub namespace: Option<&'a str>,
 }
 
-impl Asked<'_> {
-    fn place(&self) -> String {
+impl RequestInfo<'_> {
+    fn scope(&self) -> String {
         self.namespace.map_or_else(
-            || "in the whole cluster".to_owned(),
+            || "at the cluster scope".to_owned(),
             |n| format!("in namespace {n}"),
         )
     }
 
-    fn is_of_the_ledger(&self) -> bool {
+    fn is_ledger_resource(&self) -> bool {
         ["artifacts", "backupstores"].contains(&self.plural)
     }
 
-    /// Which right is missing, and which role carries it. What a policy refuses says so itself.
-    fn forbids(&self, said: &str) -> String {
+    /// Names the missing permission and a role that grants it. Admission policy denials are passed through.
+    fn forbidden_message(&self, message: &str) -> String {
         let Self { verb, plural, .. } = self;
         let role = match (*verb, self.namespace) {
-            _ if said.contains("ValidatingAdmissionPolicy") => said,
-            _ if self.is_of_the_ledger() => {
-                "ask for the right, the ClusterRole holdfast-accountant carries it"
-            }
+            _ if message.contains("ValidatingAdmissionPolicy") => message,
+            _ if self.is_ledger_resource() => "ask an administrator for the ClusterRole holdfast-accountant",
             ("get" | "list", Some(_)) => {
-                "ask for the right, the ClusterRole view carries it, or choose another namespace with -n"
+                "ask an administrator for the ClusterRole view, or choose another namespace with -n"
             }
-            ("get" | "list", None) => "ask for the right, the ClusterRole holdfast-view carries it",
+            ("get" | "list", None) => "ask an administrator for the ClusterRole holdfast-view",
             _ if plural.ends_with("repositories") => {
-                "ask for the right, the ClusterRole holdfast-approver carries it"
+                "ask an administrator for the ClusterRole holdfast-approver"
             }
-            _ => "ask for the right, the ClusterRole edit carries it",
+            _ => "ask an administrator for the ClusterRole edit",
         };
-        format!("you may not {verb} {plural} {}: {role}", self.place())
+        format!("you may not {verb} {plural} {}: {role}", self.scope())
     }
 
-    /// `error` in words.
+    /// Converts `error` into a message with a suggested fix.
     pub fn failed(&self, error: kube::Error) -> anyhow::Error {
         let Self { verb, plural, .. } = self;
         match (&error, self.name) {
             (kube::Error::Api(status), _) if status.code == 401 => anyhow!(
-                "the cluster does not accept your credentials: {}; log in again or choose another context with --context",
+                "the API server rejected your credentials: {}; log in again or choose another context \
+                 with --context",
                 status.message
             ),
             (kube::Error::Api(status), _) if status.code == 403 => {
-                failure(Code::Forbidden, self.forbids(&status.message))
+                failure(Code::Forbidden, self.forbidden_message(&status.message))
             }
             (kube::Error::Api(status), Some(name))
-                if status.code == 404 && status.message.contains(name) && self.is_of_the_ledger() =>
+                if status.code == 404 && status.message.contains(name) && self.is_ledger_resource() =>
             {
                 anyhow!(
-                    "there is no {} {name}: `kubectl get {plural}` lists those there are",
+                    "there is no {} {name}: list them with `kubectl get {plural}`",
                     plural.trim_end_matches('s'),
                 )
             }
             (kube::Error::Api(status), Some(name)) if status.code == 404 && status.message.contains(name) => {
                 anyhow!(
-                    "there is no {} {name} {}: choose another namespace with -n; one that is gone was decided about, look at `kubectl get events`",
+                    "there is no {} {name} {}: choose another namespace with -n, or check `kubectl \
+                     get events` if it was already deleted",
                     plural.trim_end_matches('s'),
-                    self.place()
+                    self.scope()
                 )
             }
-            (kube::Error::Api(status), _) if status.code == 404 && self.is_of_the_ledger() => anyhow!(
-                "this cluster does not know {plural} of {}: Holdfast keeps no ledger of backup storage in it; install the chart with quota.accounting=true or choose another cluster with --context",
+            (kube::Error::Api(status), _) if status.code == 404 && self.is_ledger_resource() => anyhow!(
+                "the cluster has no resource {plural} in {}: backup storage accounting is not \
+                 enabled; install the chart with quota.accounting=true or choose another cluster with \
+                 --context",
                 holdfast_api::names::LEDGER_GROUP
             ),
             (kube::Error::Api(status), _) if status.code == 404 => anyhow!(
-                "this cluster does not know {plural} of {}: Holdfast is not installed in it; install the chart or choose another cluster with --context",
+                "the cluster has no resource {plural} in {}: Holdfast is not installed; install the \
+                 chart or choose another cluster with --context",
                 holdfast_api::names::API_VERSION
             ),
             (kube::Error::Api(status), _) => {
                 anyhow!(
-                    "the cluster refused to {verb} {plural} {}: {}",
-                    self.place(),
+                    "the API server rejected the request to {verb} {plural} {}: {}",
+                    self.scope(),
                     status.message
                 )
             }
             (error, _) => anyhow!(
-                "the cluster could not be asked to {verb} {plural}: {}; see that it runs and that --kubeconfig and --context name it",
-                innermost(error)
+                "cannot {verb} {plural}: {}; check that the API server is reachable and that \
+                 --kubeconfig and --context are correct",
+                root_cause(error)
             ),
         }
     }
 
-    /// Whether `error` only says that the caller lacks the right.
+    /// Whether `error` is HTTP 403 Forbidden.
     pub fn forbidden(error: &kube::Error) -> bool {
         matches!(error, kube::Error::Api(status) if status.code == 403)
     }
 }
 
-/// The last cause of an error, which is the one that names the reason.
-fn innermost(error: &kube::Error) -> String {
+fn root_cause(error: &kube::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     let mut boxed = error.source();
     while let Some(next) = boxed {
@@ -250,8 +260,8 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_says_what_to_do() {
-        let list = Asked {
+    fn api_errors_suggest_a_fix() {
+        let list = RequestInfo {
             verb: "list",
             plural: "repositories",
             name: None,
@@ -264,7 +274,7 @@ mod tests {
         );
         let text = list.failed(api(404, "page not found")).to_string();
         assert!(text.contains("not installed"), "{text}");
-        let get = Asked {
+        let get = RequestInfo {
             verb: "get",
             plural: "snapshots",
             name: Some("x"),
@@ -279,6 +289,6 @@ mod tests {
                 .to_string()
                 .contains("log in")
         );
-        assert!(Asked::forbidden(&api(403, "")) && !Asked::forbidden(&api(404, "")));
+        assert!(RequestInfo::forbidden(&api(403, "")) && !RequestInfo::forbidden(&api(404, "")));
     }
 }

@@ -1,7 +1,8 @@
 //! Groups a namespace's stored backups by the action that would free their quota.
 //!
-//! Deleting a Backup is suggested as sufficient only if its driver also deletes the data.
+//! Deleting data frees quota only if Holdfast can observe the deletion. Otherwise the advice includes a write-off.
 
+use holdfast_api::names::STRATEGY_GROUP;
 use holdfast_core::quota::{Deletion, Reason, Record, State};
 use serde::Serialize;
 
@@ -21,19 +22,33 @@ pub enum Remedy {
     DeleteBackups,
     /// The Backups and then the data must be deleted separately.
     DeleteBackupsAndBytes,
+    /// No Backup references the data, and no listing would notice its deletion.
+    DeleteBytesAndWriteOff,
+    /// Backups reference the data, and nothing would confirm its deletion.
+    DeleteBackupsAndWriteOff,
 }
 
 impl Remedy {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 7] = [
         Self::WaitForDriver,
         Self::LookAtDriver,
         Self::DeleteBytes,
+        Self::DeleteBytesAndWriteOff,
         Self::DeleteBackups,
         Self::DeleteBackupsAndBytes,
+        Self::DeleteBackupsAndWriteOff,
     ];
 
     fn message(self) -> &'static str {
         match self {
+            Self::DeleteBytesAndWriteOff => {
+                "no Backup references the data, and Holdfast cannot detect its deletion: delete it with \
+                 the driver's tools if it still exists, then write the artifacts off"
+            }
+            Self::DeleteBackupsAndWriteOff => {
+                "Holdfast cannot detect the deletion of this data: delete the Backups, delete any \
+                 remaining data with the driver's tools, then write the artifacts off"
+            }
             Self::WaitForDriver => {
                 "the backup driver is deleting the data; quota is freed when the driver confirms the \
                  deletion"
@@ -56,32 +71,24 @@ impl Remedy {
 
     /// The action that frees this record's quota; `None` if it is uncharged or cannot be freed.
     pub fn of(record: &Record) -> Option<Self> {
+        let listed = record.listing.as_ref().is_some_and(|listing| listing.found);
+        let deletion = record.effective.capabilities.deletion;
+        let driver_deletes = matches!(deletion, Deletion::Requested | Deletion::Confirmed);
+        // Velero is the only driver whose deletion results the operator watches.
+        let is_velero = record
+            .subject
+            .strategy()
+            .is_some_and(|strategy| strategy.group == STRATEGY_GROUP && strategy.kind == "Velero");
+        let observable = listed || (is_velero && deletion == Deletion::Requested);
+        let purge_failed = matches!(record.reason, Reason::PurgeFailed | Reason::PurgeUnproven);
         match record.state {
-            State::PendingPurge => Some(Self::WaitForDriver),
-            State::Retained => Some(match record.reason {
-                Reason::PurgeFailed | Reason::PurgeUnproven => Self::LookAtDriver,
-                Reason::Admitted
-                | Reason::JobDeleted
-                | Reason::BackupSeen
-                | Reason::DeletionRequested
-                | Reason::AwaitingReadBack
-                | Reason::NotPurged
-                | Reason::RecordOnlyDeleted
-                | Reason::CapabilityUnknown
-                | Reason::KeptOnPurpose
-                | Reason::BackupMoved
-                | Reason::NoBackupRecorded
-                | Reason::Reappeared
-                | Reason::PurgeProven
-                | Reason::ReadBack
-                | Reason::NoLongerListed
-                | Reason::WrittenOff
-                | Reason::NewerVersion => Self::DeleteBytes,
-            }),
-            State::Attributed => Some(match record.effective.capabilities.deletion {
-                Deletion::Requested | Deletion::Confirmed => Self::DeleteBackups,
-                Deletion::None | Deletion::RecordOnly | Deletion::Unknown => Self::DeleteBackupsAndBytes,
-            }),
+            State::PendingPurge if observable => Some(Self::WaitForDriver),
+            State::Retained if purge_failed => Some(Self::LookAtDriver),
+            State::Retained if listed => Some(Self::DeleteBytes),
+            State::PendingPurge | State::Retained => Some(Self::DeleteBytesAndWriteOff),
+            State::Attributed if driver_deletes && observable => Some(Self::DeleteBackups),
+            State::Attributed if listed => Some(Self::DeleteBackupsAndBytes),
+            State::Attributed => Some(Self::DeleteBackupsAndWriteOff),
             State::InFlight | State::Released | State::WrittenOff | State::Unknown => None,
         }
     }

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use holdfast_api::ledger::BackupStore;
+use holdfast_api::ledger::scope::scope;
 use holdfast_core::quota::admission::{Quota, lowest_limit};
+use holdfast_core::quota::inventory::pending_release;
 use holdfast_core::quota::publish::{Published, uninherited_limits, warnings};
 use holdfast_core::quota::tenancy::{self, nearest_existing_ancestor};
 use holdfast_core::quota::unaccounted::{StoreReport, Unaccounted};
@@ -189,7 +191,12 @@ pub fn report(cluster: &Cluster, only: Option<&str>) -> Report {
     });
     Report {
         namespaces: namespaces.collect(),
-        stores: cluster.stores.iter().flatten().map(store).collect(),
+        stores: cluster
+            .stores
+            .iter()
+            .flatten()
+            .map(|object| store(object, ledger, only))
+            .collect(),
         notes: cluster.notes.clone(),
     }
 }
@@ -365,6 +372,7 @@ pub fn item(record: &Record) -> Item {
 fn unaccounted<'a>(stores: impl Iterator<Item = &'a BackupStore>) -> Unaccounted {
     let report: Vec<StoreReport> = stores
         .filter_map(|store| store.status.as_ref())
+        .filter(|status| status.last_complete_listing.is_some())
         .map(|status| StoreReport {
             by_namespace: status
                 .unaccounted
@@ -377,9 +385,22 @@ fn unaccounted<'a>(stores: impl Iterator<Item = &'a BackupStore>) -> Unaccounted
     Unaccounted::of(&report)
 }
 
-fn store(store: &BackupStore) -> Store {
+/// Summarizes a store. Its pending release is omitted if it does not involve the namespace `only`.
+fn store(store: &BackupStore, ledger: &Ledger, only: Option<&str>) -> Store {
     let status = store.status.clone().unwrap_or_default();
-    let waiting = status.pending_release.as_ref();
+    let involves = |namespace: &str| {
+        let held = scope(store)
+            .ok()
+            .and_then(|scope| pending_release(ledger, &scope));
+        let names = held.iter().flat_map(|held| &held.names);
+        names
+            .filter_map(|name| ledger.get(name))
+            .any(|record| record.namespace() == namespace)
+    };
+    let waiting = status
+        .pending_release
+        .as_ref()
+        .filter(|_| only.is_none_or(involves));
     Store {
         name: store.metadata.name.clone().unwrap_or_default(),
         listed_at: status

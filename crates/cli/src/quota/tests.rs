@@ -6,7 +6,9 @@ use super::{approve, permissions, render, write_off};
 use crate::style::Style;
 use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease, convert};
 use holdfast_api::names;
-use holdfast_core::quota::{Ledger, Record, State};
+use holdfast_core::quota::inventory::{ListingAccumulator, evaluate};
+use holdfast_core::quota::transitions::{self, BackupRemoval, Evidence, WriteOff};
+use holdfast_core::quota::{Change, Ledger, Record, State, capability};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Value, json};
@@ -32,6 +34,7 @@ fn artifact(name: &str, namespace: &str, state: &str, reason: &str, bytes: Optio
             "state": state, "reason": reason,
             "sizeSource": if bytes.is_some() { "measured" } else { "unknown" },
             "capabilities": { "deletion": "none" },
+            "listing": { "store": "shared", "judged": "2026-01-02T00:00:00Z", "missed": 2, "found": true },
             "times": { "recordedAt": "2026-01-01T00:00:00Z" },
             "backups": if state == "Attributed" { json!([{ "uid": "u", "name": "b" }]) } else { json!([]) },
         },
@@ -82,6 +85,10 @@ fn cluster() -> Cluster {
             "layout": { "path": "{namespace}/{artifact...}" },
         },
         "status": {
+            "lastCompleteListing": {
+                "startedAt": "2026-01-02T00:00:00Z", "completedAt": "2026-01-02T00:00:01Z",
+                "objects": 1, "bytes": 7,
+            },
             "unaccounted": [{ "namespace": "tenant-a", "objects": 1, "bytes": 7 }],
             "pendingRelease": {
                 "token": "t", "records": 12, "bytes": 2048, "since": "2026-01-01T00:00:00Z", "reason": "ManyRecords",
@@ -171,7 +178,7 @@ fn all_namespaces_report_includes_stores() {
         .collect();
     assert_eq!(names, ["elsewhere", "tenant-a", "tenant-a-gone"]);
     let text = render::text(&report, None, at(0), Style::PLAIN);
-    assert!(text.contains("tenant-a-gone (gone)"), "{text}");
+    assert!(text.contains("tenant-a-gone (no such namespace)"), "{text}");
     assert!(text.contains("STORE"), "{text}");
     let json: Value = serde_json::from_str(&super::json(&report).unwrap()).unwrap();
     assert_eq!(json["namespaces"][1]["retained"], 35 * MIB);
@@ -433,4 +440,76 @@ fn report_reads_limits_aliases_and_warns_about_escaping_child_tenant() {
         all[1].warnings[0].contains("add backups.cozystack.io/size"),
         "{all:?}"
     );
+}
+
+#[test]
+fn pending_release_of_other_namespaces_is_hidden() {
+    assert_eq!(report(&cluster(), Some("tenant-b")).stores[0].waiting_records, 0);
+}
+
+#[test]
+fn unaccounted_is_unknown_before_first_listing() {
+    let mut cluster = cluster();
+    cluster.stores.as_mut().unwrap()[0].status = Some(Default::default());
+    assert_eq!(
+        report(&cluster, Some("tenant-a")).namespaces[0].parts.unaccounted,
+        None
+    );
+}
+
+fn apply(ledger: &mut Ledger, changes: impl FnOnce(&Ledger) -> Vec<Change>) {
+    for change in changes(ledger) {
+        ledger.apply(&change);
+    }
+}
+
+/// Lists a bucket that holds the object `key` and the large artifact `tenant-a/other`.
+fn list_bucket(ledger: &mut Ledger, key: &str, now: Timestamp) {
+    let scope = holdfast_api::ledger::scope::scope(&cluster().stores.unwrap()[0]).unwrap();
+    let mut listing = ListingAccumulator::begin(ledger, scope, now);
+    listing.object("tenant-a/other", MIB);
+    listing.object(key, 1);
+    apply(ledger, |ledger| {
+        evaluate(ledger, &listing.finish(now), now).changes
+    });
+}
+
+#[test]
+fn following_advice_frees_quota_with_every_driver() {
+    let now = |second: i64| at(1_800_000_000 + second);
+    for row in capability::KNOWN_DRIVERS {
+        for key in ["tenant-a/x", "tenant-a/unmatched"] {
+            let mut object = artifact("x", "tenant-a", "Attributed", "BackupSeen", None);
+            object.spec.strategy.as_mut().unwrap().kind = row.kind.to_owned();
+            let mut record = convert::record(&object);
+            record.effective.capabilities = row.capabilities;
+            record.listing = None;
+            let other = artifact("other", "tenant-a", "Retained", "NotPurged", Some(MIB));
+            let mut ledger = Ledger::of([record, convert::record(&other)]);
+            list_bucket(&mut ledger, key, now(0));
+            let advice = |ledger: &Ledger| Remedy::of(ledger.get("x").unwrap());
+            let needs_write_off = advice(&ledger) == Some(Remedy::DeleteBackupsAndWriteOff);
+
+            apply(&mut ledger, |ledger| {
+                transitions::backup_deleted(ledger, "u", BackupRemoval::Deleted, now(1))
+            });
+            assert_eq!(
+                advice(&ledger) == Some(Remedy::DeleteBytesAndWriteOff),
+                needs_write_off
+            );
+            if row.kind == "Velero" {
+                ledger.apply(&transitions::purge(&ledger, "x", Evidence::Succeeded, now(2)).unwrap());
+            }
+            for second in [3, 4] {
+                list_bucket(&mut ledger, "unrelated", now(second));
+            }
+            if needs_write_off {
+                let WriteOff::Done(change) = transitions::write_off(&ledger, "x", "ada", now(5)) else {
+                    panic!("{} {key}: the write-off was unnecessary", row.kind);
+                };
+                ledger.apply(&change);
+            }
+            assert!(!ledger.get("x").unwrap().state.is_charged(), "{} {key}", row.kind);
+        }
+    }
 }

@@ -18,6 +18,8 @@ pub struct StoreReport {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Unaccounted {
     sums: BTreeMap<String, i64>,
+    /// Whether any store has been listed.
+    measured: bool,
     /// The namespaces present in every truncated report; `None` if no report is truncated.
     named: Option<BTreeSet<String>>,
 }
@@ -27,6 +29,8 @@ impl Unaccounted {
     pub fn of<'a>(stores: impl IntoIterator<Item = &'a StoreReport>) -> Self {
         let mut all = Self::default();
         for report in stores {
+            all.measured = true;
+
             // Keys that do not match the layout belong to no namespace.
             let parts = report
                 .by_namespace
@@ -50,10 +54,11 @@ impl Unaccounted {
     /// The namespace's unaccounted bytes, or `None` if unknown.
     #[must_use]
     pub fn of_namespace(&self, namespace: &str) -> Option<i64> {
-        if self
-            .named
-            .as_ref()
-            .is_some_and(|named| !named.contains(namespace))
+        if !self.measured
+            || self
+                .named
+                .as_ref()
+                .is_some_and(|named| !named.contains(namespace))
         {
             return None;
         }
@@ -88,7 +93,7 @@ mod tests {
         let of = |stores: &[&StoreReport], namespace: &str| {
             Unaccounted::of(stores.iter().copied()).of_namespace(namespace)
         };
-        assert_eq!(of(&[], "a"), Some(0), "no store: nothing");
+        assert_eq!(of(&[], "a"), None, "no store was listed");
         assert_eq!(of(&[&whole], "a"), Some(1));
         assert_eq!(
             of(&[&whole], "b"),

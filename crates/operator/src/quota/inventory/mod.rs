@@ -35,7 +35,7 @@ impl Stores {
     fn learn(&self, ctx: &QuotaContext, store: &str, status: &BackupStoreStatus) {
         ctx.metrics.stores.set_from_status(store, status);
         let mut all = self.unaccounted.lock().unwrap_or_else(PoisonError::into_inner);
-        if all.contains_key(store) {
+        if all.contains_key(store) || status.last_complete_listing.is_none() {
             return;
         }
         all.insert(store.to_owned(), report(status));
