@@ -13,7 +13,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_api::repository::Engine;
 use holdfast_api::{Snapshot, names};
 use holdfast_protocol::outcome::TakenSnapshot;
-use holdfast_protocol::work::{BackupItem, EngineKind, Operation, RepositoryAccess, Source, WorkDocument};
+use holdfast_protocol::work::{BackupItem, EngineKind, MoverJobSpec, Operation, RepositoryAccess, Source};
 use holdfast_protocol::{REPOSITORY_DIR, SECRET_DIR, SOURCE_DIR, WORK_ANNOTATION, WORK_LIMIT, WORK_PATH};
 use kube::api::{Api, ApiResource, DynamicObject, Patch, PatchParams, PostParams};
 use kube::core::gvk::GroupVersionKind;
@@ -214,7 +214,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
     let claim = text(&repository["spec"]["backend"]["filesystem"]["volume"]["pvc"]["name"]);
     let unique_id = text(&repository["status"]["uniqueId"]);
     let read_from = format!("{SOURCE_DIR}/{}", set.claim);
-    let document = WorkDocument {
+    let document = MoverJobSpec {
         version: holdfast_protocol::VERSION,
         cluster: lab.cluster.clone(),
         repository: RepositoryAccess {
@@ -240,7 +240,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
                     source: set.source(),
                     tags: BTreeMap::new(),
                     description: None,
-                    how: Default::default(),
+                    options: Default::default(),
                 })
                 .collect(),
         },

@@ -176,7 +176,7 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
         assert_eq!(said.reason, "RestoreFailed");
         assert!(
             said.message
-                .contains("dangling is a link to a directory or to nothing"),
+                .contains("dangling is a dangling symlink or a symlink to a directory"),
             "{}",
             said.message
         );
@@ -453,18 +453,18 @@ async fn a_source_and_a_target_have_to_be_one_each() -> Result<()> {
         (with(&["target"], json!({})), "spec.target needs exactly one"),
         (
             with(&["repository"], json!({ "name": "r" })),
-            "whose Snapshot names it",
+            "the Snapshot determines the repository",
         ),
         (
             with(&["mover"], json!({ "securityContext": { "runAsGroup": 0 } })),
-            "0 is for privilegedMode: true",
+            "0 requires privilegedMode: true",
         ),
         (
             with(
                 &["mover"],
                 json!({ "securityContext": { "runAsUser": 0 }, "privilegedMode": false }),
             ),
-            "0 is for privilegedMode: true",
+            "0 requires privilegedMode: true",
         ),
         (
             with(&["mover"], json!({ "securityContext": { "capabilities": {} } })),

@@ -1,31 +1,29 @@
-//! How engines fail.
-//!
-//! **Promises.** Every error has a class to decide by and a sentence to read: what failed, why, what to do next.
+//! The error type of the backup engines: a class for callers to branch on, and a message that says what
+//! failed, why, and what to do.
 
 use std::fmt;
 use std::path::Path;
 
-/// What kind of failure it is; decisions rest on this, never on the text.
+/// The kind of failure. Callers branch on this, never on the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
     /// The password does not open the repository.
     InvalidPassword,
-    /// The place was read and holds no repository.
+    /// The location is readable and contains no repository.
     NotInitialized,
-    /// Another repository than the one that was opened is there now.
+    /// The location now holds a different repository than the one that was opened.
     Replaced,
-    /// The object store answered, and does not take the keys or does not let them do this. It says nothing of what is
-    /// there.
+    /// The object store rejected the credentials or denied the request. The repository may well exist.
     CredentialsRefused,
     /// The repository cannot be read or written.
     Unreachable,
-    /// The source of a backup cannot be read whole.
+    /// Part of the backup source cannot be read.
     SourceUnreadable,
     /// Anything else.
     Failed,
 }
 
-/// A failed call.
+/// A failed engine operation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct EngineError {
@@ -34,38 +32,36 @@ pub struct EngineError {
 }
 
 impl EngineError {
-    /// Builds the sentence from its three parts.
+    /// Builds the message `<context>: <why>. <advice>`.
     #[must_use]
-    pub fn new(class: ErrorClass, what: impl fmt::Display, why: impl fmt::Display, next: &str) -> Self {
+    pub fn new(class: ErrorClass, context: impl fmt::Display, why: impl fmt::Display, advice: &str) -> Self {
         let why = why.to_string();
         let why = why.trim().trim_end_matches('.');
         Self {
             class,
-            message: format!("{what}: {why}. {next}"),
+            message: format!("{context}: {why}. {advice}"),
         }
     }
 
-    /// The repository's directory cannot be read.
     pub(crate) fn unreadable(root: &Path, cause: &std::io::Error) -> Self {
         Self::new(
             ErrorClass::Unreachable,
-            format!("the repository's directory {} cannot be read", root.display()),
+            format!("cannot read the repository directory {}", root.display()),
             cause,
             "Check that the volume is mounted and readable for the mover's user",
         )
     }
 
-    /// A snapshot cannot be restored.
     pub(crate) fn not_restored(why: impl fmt::Display) -> Self {
         Self::new(
             ErrorClass::Failed,
-            "the snapshot cannot be restored",
+            "cannot restore the snapshot",
             why,
             "Check the snapshot's id and the target",
         )
     }
 
-    /// The class.
+    /// The kind of failure.
     #[must_use]
     pub fn class(&self) -> ErrorClass {
         self.class

@@ -1,62 +1,60 @@
-//! What can be done to a backup repository, whatever program wrote it.
+//! A common interface to Kopia and Restic backup repositories.
 //!
-//! **Promises.** One interface for every engine: [`Engine`] opens or creates, [`Repository`] lists, backs up and
-//! deletes. Calls take whole batches, so an engine may do in one step what it can. A listing is complete or an
-//! error: a directory that cannot be read is never an empty repository. A snapshot of a source that could not
-//! be read whole is never written. A panic inside an engine's library is an error like any other. No error
-//! text, debug output or recorded tag carries a password.
+//! [`Engine`] opens or creates a repository; [`Repository`] lists, backs up, restores and deletes snapshots.
 //!
-//! **Assumes.** Calls block and may use all CPUs allowed ([`bound_threads`]): keep them off an async executor.
-//! Deleting is two things here: [`Repository::delete`] asks for it, a later [`Repository::list`] proves it.
+//! - A listing is complete or an error: unreadable storage never looks like an empty repository.
+//! - A partly unreadable source produces no snapshot, unless the options allow it.
+//! - Library panics become errors. Passwords never appear in errors, debug output or tags.
+//! - Only a later [`Repository::list`] proves a [`Repository::delete`].
+//!
+//! Calls block and may use every CPU ([`init_thread_pool`]), so keep them off async executors.
 
+mod backend;
 mod error;
-mod keys;
 pub mod kopia;
-mod location;
-mod lock;
 mod request;
 pub mod restic;
-mod restored;
+mod restore;
 
+pub use backend::{Bucket, Location, S3Credentials};
 pub use error::{EngineError, ErrorClass};
-pub use location::{Bucket, Keys, Location};
-pub use restored::{Existing, Meter, RestoreOptions, Restored, Unset, What};
+pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored};
 
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// Tag that says which cluster took a snapshot (`docs/design.md` 3.7).
+/// Tag with the id of the cluster that took the snapshot (`docs/design.md` 3.7).
 pub const TAG_CLUSTER: &str = "holdfast-cluster";
 
-/// Tag that says for which Snapshot object it was taken (`docs/design.md` 3.7).
+/// Tag with the UID of the Snapshot object (`docs/design.md` 3.7).
 pub const TAG_SNAPSHOT: &str = "holdfast-snapshot";
 
-/// Name of the pin that [`Repository::pin`] writes where pins have names. Of all pins only this one is ever taken back.
+/// Name of the Kopia pin that [`Repository::pin`] sets. No other pin is ever removed.
 pub const PIN: &str = "holdfast";
 
-/// Tag that says the same where they have none: without it, a protection against removal is somebody else's.
+/// Tag that marks a Restic snapshot's delete protection as set by Holdfast.
 pub const TAG_PIN: &str = "holdfast-pin";
 
-/// Prefix of the tags that only Holdfast writes; a user's tag that begins with it is refused.
+/// Reserved tag prefix. User tags that start with it are rejected.
 pub const TAG_PREFIX: &str = "holdfast-";
 
-/// Folders that file systems and file servers make for themselves: a volume with no more than these is an empty one.
-pub const OF_A_FRESH_VOLUME: [&str; 4] = ["lost+found", ".snapshot", ".zfs", "@eaDir"];
+/// Directories created by filesystems and file servers. A volume that has only these counts as empty.
+pub const SYSTEM_DIRECTORIES: [&str; 4] = ["lost+found", ".snapshot", ".zfs", "@eaDir"];
 
-/// A password that shows itself to nobody: no `Display`, and `Debug` prints a placeholder.
+/// A secret string. It has no `Display`, and `Debug` prints a placeholder.
 #[derive(Clone)]
 pub struct Password(String);
 
 impl Password {
-    /// Takes the text as it is; trimming is the caller's business.
+    /// Wraps the text without trimming it.
     #[must_use]
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// The text itself, for the engine that needs it.
+    /// Returns the plain text.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
@@ -69,14 +67,14 @@ impl fmt::Debug for Password {
     }
 }
 
-/// Who and what a snapshot is of, as the repository records it.
+/// The `user@host:path` under which a repository records a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SourceIdentity {
     /// User name.
     pub username: String,
     /// Host name.
     pub hostname: String,
-    /// Logical path such as `/pvc/data`; never the place where the mover happened to mount it.
+    /// Logical path such as `/pvc/data`, independent of the mount point.
     pub path: String,
 }
 
@@ -97,34 +95,32 @@ pub struct BackupRequest {
     pub cluster: String,
     /// Value of [`TAG_SNAPSHOT`].
     pub snapshot_uid: String,
-    /// Further tags of the user.
+    /// User-defined tags.
     pub tags: BTreeMap<String, String>,
-    /// What is recorded with it for people.
+    /// Free-form description stored with the snapshot.
     pub description: Option<String>,
     /// How the source is read and stored.
-    pub how: How,
+    pub options: BackupOptions,
 }
 
-/// How a source is read and stored. The default is what each engine does by itself.
+/// Options for reading and storing a source. The default keeps each engine's own behaviour.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct How {
-    /// Rules for what is left out, as lines of a `.gitignore`, but none that takes back another. What the repository's
-    /// policies leave out for everybody is left out too; none: that alone.
+pub struct BackupOptions {
+    /// Exclusions in `.gitignore` syntax, without negations. They add to the repository's global rules.
     pub ignore: Option<Vec<String>>,
-    /// Whether directories with a `CACHEDIR.TAG` are left out. None: Kopia does, unless the repository's policies say
-    /// otherwise; Restic does not.
+    /// Skip directories with a `CACHEDIR.TAG`. With `None`, Kopia follows its policy (default: skip) and
+    /// Restic includes them.
     pub ignore_cache_dirs: Option<bool>,
-    /// Go on without a file that cannot be read; it is counted in [`Sizes::files_failed`]. Kopia alone can.
+    /// Skip unreadable files and count them in [`Sizes::files_failed`]. Kopia only.
     pub ignore_file_errors: bool,
-    /// The same of a directory.
+    /// Skip and count unreadable directories. Kopia only.
     pub ignore_dir_errors: bool,
-    /// Whether sockets, pipes and devices are left out, or fail the backup. None: as the repository's policies say.
-    /// Kopia alone; Restic records them.
+    /// Whether sockets, pipes and devices are skipped or fail the backup; `None` follows the repository's
+    /// policy. Kopia only: Restic stores them.
     pub ignore_unknown_types: Option<bool>,
-    /// Kopia's name of the algorithm that new data is compressed with. None: as the repository's policies say. Restic has
-    /// one for all.
+    /// Kopia compression algorithm; `None` follows the repository's policy. Restic always uses zstd.
     pub compressor: Option<String>,
-    /// Extensions, such as `.jpg`, of files that are stored as they are, beside those of the repository's policies.
+    /// File extensions, such as `.jpg`, to store uncompressed in addition to the repository's list.
     pub never_compress: Vec<String>,
 }
 
@@ -133,41 +129,39 @@ pub struct How {
 pub struct Sizes {
     /// Logical size of the source in bytes.
     pub size_bytes: u64,
-    /// Bytes the repository grew by (after deduplication and compression). Kopia: what the snapshot before it of
-    /// the same source does not refer to; known when a snapshot was just taken, recorded nowhere.
+    /// Bytes added after deduplication and compression. Kopia computes this against the previous snapshot of
+    /// the source, and only right after the backup.
     pub bytes_new: Option<u64>,
-    /// Files not in the parent snapshot. Kopia: new or changed, it does not tell them apart.
+    /// Files not in the parent snapshot. Kopia also counts modified files here.
     pub files_new: u64,
     /// Files changed since the parent. Kopia: always 0, see `files_new`.
     pub files_modified: u64,
     /// Files unchanged since the parent.
     pub files_unchanged: u64,
-    /// Files and directories that could not be read and are not in it: as [`How`] allowed, or whoever else took it.
+    /// Unreadable files and directories that the snapshot omits.
     pub files_failed: u64,
 }
 
-/// One snapshot as the repository has it.
+/// A snapshot as recorded in the repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SnapshotInfo {
-    /// Whole id.
+    /// Full snapshot id.
     pub id: String,
-    /// What it is of.
+    /// Identity of the source.
     pub source: SourceIdentity,
-    /// When it was begun.
+    /// Start of the backup.
     pub start: Timestamp,
-    /// When it ended, if recorded.
+    /// End of the backup, if recorded.
     pub end: Option<Timestamp>,
-    /// Value of [`TAG_CLUSTER`]; contradicting tags are joined by a comma, and so equal no cluster's UID.
+    /// Value of [`TAG_CLUSTER`]. Conflicting values are joined with commas and so match no cluster.
     pub cluster: Option<String>,
-    /// Value of [`TAG_SNAPSHOT`]; contradicting tags are joined likewise.
+    /// Value of [`TAG_SNAPSHOT`]. Conflicting values are joined with commas.
     pub snapshot_uid: Option<String>,
-    /// The repository's own record says that it is to be kept, whoever said so: a pin of Kopia, the protection against
-    /// removal that rustic writes. Restic's own program has none.
+    /// Whether any client set a Kopia pin or rustic's delete protection.
     pub pinned: bool,
-    /// [`Repository::pin`] said so, whoever else did.
+    /// Whether [`Repository::pin`] set a pin.
     pub pin_is_ours: bool,
-    /// What its files are, by content and in the engine's own writing: two records with one root are records of the same
-    /// files. None where it is not recorded.
+    /// Content id of the root directory, if recorded. Snapshots with the same root have the same files.
     pub root: Option<String>,
     /// All other tags; one without `=` has an empty value.
     pub tags: BTreeMap<String, String>,
@@ -175,12 +169,12 @@ pub struct SnapshotInfo {
     pub sizes: Option<Sizes>,
 }
 
-/// Everything a repository has at one moment.
+/// All snapshots in a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Listing {
-    /// The snapshots that could be read, by id.
+    /// Readable snapshots, sorted by id.
     pub snapshots: Vec<SnapshotInfo>,
-    /// Ids that are there but whose record could not be read. They count as present.
+    /// Ids of snapshots with unreadable metadata. They count as present.
     pub unreadable: Vec<String>,
 }
 
@@ -194,86 +188,78 @@ impl Listing {
     /// The readable snapshot with this id.
     #[must_use]
     pub fn find(&self, id: &str) -> Option<&SnapshotInfo> {
-        let place = self.snapshots.binary_search_by(|s| s.id.as_str().cmp(id)).ok()?;
-        self.snapshots.get(place)
+        let index = self.snapshots.binary_search_by(|s| s.id.as_str().cmp(id)).ok()?;
+        self.snapshots.get(index)
     }
 }
 
 /// How much a check reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
-    /// That everything a snapshot refers to is recorded and stored.
+    /// Verify that all referenced data is indexed and stored.
     Structure,
-    /// The same, and every byte is read and proven.
+    /// Also read and verify every byte.
     Data,
 }
 
-/// How much work reclaiming may be.
+/// The kind of maintenance to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Effort {
-    /// What is cheap. Restic: packs of which nothing is needed are marked, and marked ones freed; none is rewritten. Kopia:
-    /// the program's quick maintenance, which collects no contents.
+    /// Restic: mark and delete wholly unused packs, without repacking. Kopia: quick maintenance, without
+    /// garbage collection.
     Quick,
-    /// Everything.
+    /// Collect garbage and repack.
     Full,
 }
 
-/// Who maintains a repository, where its format has a record of that.
+/// The maintenance owner recorded in a Kopia repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Maintainer {
-    /// As recorded; empty: nobody yet.
+    /// Empty if no owner is set.
     pub name: String,
-    /// It is the name that creating a repository with this engine records: nobody was ever named on purpose.
-    pub by_creation: bool,
+    /// Whether this is the default owner recorded when Holdfast created the repository.
+    pub is_default: bool,
 }
 
-/// What deleting has freed, in bytes of storage.
+/// Storage reclaimed by a maintenance run, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Reclaimed {
-    /// Found without any snapshot that needs it, and freed by a later call when the engine's safety period is over.
-    /// Restic: told once, by the call that marks it. Kopia: told by every call until it is free.
+    /// Unreferenced data that a later run frees after the engine's safety period. Restic reports it once,
+    /// Kopia on every run until it is freed.
     pub marked_bytes: u64,
     /// Freed by this call.
     pub freed_bytes: u64,
 }
 
-/// A program or library that speaks one repository format.
+/// An implementation of one repository format.
 pub trait Engine: Send + Sync {
-    /// Whether deletions are only safe while nobody else writes. True for Kopia (its maintenance and manifest
-    /// compaction were seen to undo deletions of others); false for Restic, where one snapshot is one file.
-    fn deletes_need_silence(&self) -> bool;
+    /// Whether deletions are safe only without concurrent writers. True for Kopia, where another client's
+    /// manifest compaction can undo a deletion.
+    fn deletes_need_exclusive_access(&self) -> bool;
 
-    /// Whether the id of a snapshot may change while it stays what it is: pinning writes a new record of it.
+    /// Whether a snapshot's id can change, as it does when pinning rewrites its metadata.
     fn ids_may_change(&self) -> bool;
 
     /// Opens an existing repository.
     ///
     /// # Errors
-    /// [`ErrorClass::InvalidPassword`], [`ErrorClass::NotInitialized`] (nothing is there, positively),
-    /// [`ErrorClass::Unreachable`] (it cannot be told), [`ErrorClass::CredentialsRefused`] (as wherever a place cannot be
-    /// read or written), [`ErrorClass::Failed`].
+    /// [`ErrorClass::NotInitialized`] only if the location is readable and has no repository. If it is
+    /// unreadable, [`ErrorClass::Unreachable`] or [`ErrorClass::CredentialsRefused`].
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError>;
 
-    /// Creates a repository where none is, and opens it. What an interrupted creation left is replaced, where the engine
-    /// can tell it; anything else in the way is refused.
+    /// Creates and opens a repository, replacing recognizable leftovers of an interrupted creation.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] when a repository or foreign files are there already,
-    /// [`ErrorClass::Unreachable`] when the place cannot be read or written.
+    /// [`ErrorClass::Failed`] if the location has a repository or unrelated files,
+    /// [`ErrorClass::Unreachable`] if it is inaccessible.
     fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError>;
 
-    /// [`Engine::open`] in a directory.
-    ///
-    /// # Errors
-    /// As there.
+    /// [`Engine::open`] for a local directory.
     fn connect(&self, at: &Path, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         self.open(&at.into(), password)
     }
 
-    /// [`Engine::initialize`] in a directory.
-    ///
-    /// # Errors
-    /// As there.
+    /// [`Engine::initialize`] for a local directory.
     fn create(&self, at: &Path, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
         self.initialize(&at.into(), password)
     }
@@ -284,118 +270,94 @@ pub trait Repository: Send {
     /// Identity of the physical repository, stable for its life.
     fn unique_id(&self) -> &str;
 
-    /// Everything that is in the repository now, with a fresh view, sorted by id; it has also proven that the
-    /// repository is still the one that was opened.
+    /// Lists all snapshots without caching, and verifies the repository's unique id.
     ///
     /// # Errors
-    /// [`ErrorClass::Unreachable`] when any part cannot be listed, [`ErrorClass::Replaced`] when another
-    /// repository has taken the place.
+    /// [`ErrorClass::Unreachable`] if any part cannot be listed, [`ErrorClass::Replaced`] if the unique id
+    /// changed.
     fn list(&self) -> Result<Listing, EngineError>;
 
-    /// Takes the snapshots in order and calls `taken` with the item's number after each one is committed.
-    /// Stops at the first error; what was reported before stays.
+    /// Takes the snapshots in order, calling `taken` with the request's index after each commit. Stops at the
+    /// first error; earlier snapshots remain.
     ///
     /// # Errors
-    /// [`ErrorClass::SourceUnreadable`] when something in the source could not be read (no snapshot of that
-    /// item is written), [`ErrorClass::Unreachable`], [`ErrorClass::Failed`].
+    /// [`ErrorClass::SourceUnreadable`] if part of a source is unreadable. No snapshot of that source is
+    /// saved.
     fn back_up(
         &mut self,
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError>;
 
-    /// Asks to delete these snapshots. An absent or repeated id is no error. Success is a claim, not a proof;
-    /// after an error any part may have been deleted.
-    ///
-    /// # Errors
-    /// Any class; look again before concluding anything.
+    /// Deletes snapshots, ignoring absent and duplicate ids. Verify with [`Repository::list`]: success is not
+    /// proof, and after an error any subset may be gone.
     fn delete(&self, ids: &[String]) -> Result<(), EngineError>;
 
-    /// Has the repository's own record say that a snapshot is to be kept, or takes back that we said so: what others
-    /// wrote of it stays. Nothing is written where it is so already. The snapshot has another id afterwards, and is
-    /// otherwise what it was; after a crash it may be there under both. Success is a claim: look again.
+    /// Adds or removes Holdfast's pin, leaving other pins alone. A change gives the snapshot a new id, and
+    /// after a crash both ids may exist. Verify with [`Repository::list`].
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] when there is no such snapshot, [`ErrorClass::Unreachable`], [`ErrorClass::Replaced`].
+    /// [`ErrorClass::Failed`] if the snapshot does not exist.
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError>;
 
-    /// Writes the content of a snapshot below `to`, which is made when it is not there. Other files there stay, unless
-    /// the options say otherwise. File contents are read back by nobody: compare, or check the repository.
+    /// Restores a snapshot into the directory `to`, creating it if needed. Written contents are not read
+    /// back.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] when there is no such snapshot or the target cannot be written,
-    /// [`ErrorClass::Unreachable`]. The target may hold part of the files then.
+    /// [`ErrorClass::Failed`] if the snapshot does not exist or the target is unwritable,
+    /// [`ErrorClass::Unreachable`] on backend errors. The target may be partly written.
     fn restore(
         &self,
         id: &str,
         to: &Path,
-        how: &RestoreOptions,
-        meter: &Meter,
+        options: &RestoreOptions,
+        meter: &ProgressCounter,
     ) -> Result<Restored, EngineError>;
 
-    /// Checks what all snapshots refer to.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Failed`] with the first thing that is not as it should be, [`ErrorClass::Unreachable`].
+    /// Verifies the data of all snapshots. The first problem found is returned as [`ErrorClass::Failed`].
     fn check(&self, depth: Depth) -> Result<(), EngineError>;
 
-    /// Frees what no snapshot refers to, within the safety margins that the engine needs beside running backups. `maintainer`
-    /// is who the repository is to say maintains it; none: who creating it recorded. Nothing happens where another is
-    /// recorded. Without effect where the format has no such record. Nothing happens either where Kopia's maintenance would
-    /// delete objects of others.
+    /// Frees unreferenced data, within the safety margins that concurrent backups need.
     ///
     /// # Errors
-    /// [`ErrorClass::Unreachable`], [`ErrorClass::Replaced`], [`ErrorClass::Failed`]; what was freed before an error
-    /// is free.
+    /// Kopia fails without changes if the recorded owner is not `maintainer` (`None`: the default owner), or
+    /// if maintenance would delete unrelated objects.
     fn reclaim(&mut self, effort: Effort, maintainer: Option<&str>) -> Result<Reclaimed, EngineError>;
 
-    /// Who maintains the repository; none: its format has no such record.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Unreachable`], [`ErrorClass::Failed`].
+    /// The maintenance owner, or `None` if the format records none.
     fn maintainer(&self) -> Result<Option<Maintainer>, EngineError>;
 
-    /// Records who maintains it, whoever did before. Without effect where the format has no such record.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Unreachable`], [`ErrorClass::Replaced`], [`ErrorClass::Failed`].
+    /// Overwrites the maintenance owner. Does nothing if the format records none.
     fn set_maintainer(&mut self, name: &str) -> Result<(), EngineError>;
 
-    /// Gives the repository the parameters that the engine was made with, where it has others.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Unreachable`], [`ErrorClass::Failed`] when it does not take them.
-    fn adjust(&self) -> Result<(), EngineError> {
+    /// Applies the engine's configured repository parameters where they differ.
+    fn apply_parameters(&self) -> Result<(), EngineError> {
         Ok(())
     }
 
-    /// Those of these sources of which the repository's own policies expire snapshots: whatever program takes one there
-    /// without [`Repository::back_up`] deletes older ones. None where the format has no such policies.
+    /// The sources whose kopia policy expires snapshots, so that a backup by another client would delete
+    /// older ones. Always empty for Restic.
     ///
     /// # Errors
-    /// [`ErrorClass::Unreachable`], [`ErrorClass::Failed`]: also when none is known and not all can be asked about.
+    /// Also fails if no such source was found but some sources could not be checked.
     fn expiring(&self, sources: &[SourceIdentity]) -> Result<Vec<SourceIdentity>, EngineError> {
         let _ = sources;
         Ok(Vec::new())
     }
 
-    /// Bytes that the repository's data takes in storage now.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Unreachable`], [`ErrorClass::Failed`].
+    /// Bytes that the repository occupies in storage.
     fn stored_bytes(&self) -> Result<u64, EngineError>;
 }
 
-/// Bounds the threads of the engines' shared pool to the CPU limit of this process (the cgroup's quota is
-/// honoured), and keeps a panic in that pool from ending the process. Call once, early; later calls change
-/// nothing.
-pub fn bound_threads() {
+/// Sizes the global thread pool to the cgroup's CPU limit and stops panics in it from aborting the process.
+/// Call once at startup.
+pub fn init_thread_pool() {
     let threads = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let pool = rayon::ThreadPoolBuilder::new()
         .num_threads(threads)
-        // The panic's own text is on stderr already; what it left undone is found by the callers' counts.
+        // The panic message is already on stderr, and callers detect the unfinished work.
         .panic_handler(|_| eprintln!("a worker thread of the engine panicked"));
     if pool.build_global().is_err() {
-        eprintln!("the engine's thread pool was running already; its size stays as it is");
+        eprintln!("cannot resize the engine's thread pool: it is already running");
     }
 }

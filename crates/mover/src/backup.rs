@@ -1,25 +1,22 @@
-//! Taking snapshots.
+//! The backup operation: takes one snapshot per Snapshot object.
 //!
-//! **Promises.** One snapshot per item and UID, however often the Job is retried: a snapshot that carries this
-//! cluster's and the item's UID is reported instead of taken again. Each snapshot is one JSON line on standard
-//! output, `{"taken": …}`, written after it is committed; those found already there come first. Snapshots of the same
-//! sources that went away during the run are named: Kopia expires by its own policy, which the engine switches off.
-//!
-//! **Assumes.** UIDs of Snapshot objects are unique in a cluster and never used again.
+//! Retries are idempotent: a snapshot already tagged with this cluster and the object's UID is reported
+//! instead of taken again. Each committed snapshot is logged as a JSON line, `{"taken": …}`. Older snapshots
+//! of the same sources that disappear during the run are reported too.
 
-use crate::run::{Failed, failure, failure_of, say};
-use holdfast_engine::{BackupRequest, How, Listing, Repository, SnapshotInfo, SourceIdentity};
+use crate::run::{Failed, failure, failure_of, log};
+use holdfast_engine::{BackupOptions, BackupRequest, Listing, Repository, SnapshotInfo, SourceIdentity};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
-use holdfast_protocol::work::{self, BackupItem, cut};
+use holdfast_protocol::work::{self, BackupItem, short_id};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Takes what is not there yet, in item order.
+/// Takes the snapshots that do not exist yet, in item order.
 pub(crate) fn run(
     repository: &mut dyn Repository,
     cluster: &str,
     items: &[BackupItem],
 ) -> Result<OperationResult, Failed> {
-    refuse_repeated(items)?;
+    reject_duplicates(items)?;
     let mut known: BTreeMap<String, SnapshotInfo> = BTreeMap::new();
     let before = repository.list()?;
     for snapshot in before.snapshots.clone() {
@@ -30,8 +27,8 @@ pub(crate) fn run(
         else {
             continue;
         };
-        // Of several for one UID the oldest is the one that was, or should have been, reported.
-        if known.get(&uid).is_none_or(|held| snapshot.start < held.start) {
+        // With duplicates, an earlier attempt would have reported the oldest.
+        if known.get(&uid).is_none_or(|oldest| snapshot.start < oldest.start) {
             known.insert(uid, snapshot);
         }
     }
@@ -41,8 +38,8 @@ pub(crate) fn run(
     for (number, item) in items.iter().enumerate() {
         match known.get(&item.uid) {
             Some(info) => {
-                say(&format!(
-                    "a snapshot for {} is there already; it is not taken again",
+                log(&format!(
+                    "a snapshot for {} already exists; skipping the backup",
                     item.uid
                 ));
                 report(&item.uid, info, number == 0, &mut taken, &mut first);
@@ -51,25 +48,26 @@ pub(crate) fn run(
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
-    let done = repository.back_up(&requests, &mut |place, info| {
-        let Some((number, request)) = todo.get(place) else {
+    let done = repository.back_up(&requests, &mut |index, info| {
+        let Some((number, request)) = todo.get(index) else {
             return;
         };
         report(&request.snapshot_uid, info, *number == 0, &mut taken, &mut first);
     });
-    // A snapshot taken is a snapshot taken: a listing that fails now is no failure of the backup.
+    // The snapshots are committed, so a failed listing must not fail the backup.
     let vanished = match repository.list() {
         Ok(after) => vanished(items, &before, &after),
         Err(error) => {
-            say(&format!(
-                "whether older snapshots vanished meanwhile is not known: {error}"
+            log(&format!(
+                "cannot check whether older snapshots disappeared during the backup: {error}"
             ));
             Vec::new()
         }
     };
     if !vanished.is_empty() {
-        say(&format!(
-            "{} older snapshots of these sources vanished during the run, the first is {}; this run deleted nothing",
+        log(&format!(
+            "{} older snapshots of these sources disappeared during the backup (first: {}); this Job \
+             did not delete them",
             vanished.len(),
             vanished[0]
         ));
@@ -77,7 +75,7 @@ pub(crate) fn run(
     let vanished = vanished
         .iter()
         .take(MISSING_LIMIT)
-        .map(|id| cut(id).to_owned())
+        .map(|id| short_id(id).to_owned())
         .collect();
     let result = OperationResult::BackedUp {
         taken,
@@ -93,8 +91,8 @@ pub(crate) fn run(
     }
 }
 
-/// Ids of the items' sources that only the first listing has. One whose record was written anew under another id, as
-/// pinning does, is there.
+/// Ids of the items' snapshots that are in `before` but not in `after`, unless they were only rewritten under
+/// a new id.
 fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<String> {
     let renamed = |s: &SnapshotInfo| {
         let same = |now: &SnapshotInfo| {
@@ -105,7 +103,7 @@ fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<Stri
             .iter()
             .any(|now| same(now) && before.find(&now.id).is_none())
     };
-    let of_ours = |s: &&SnapshotInfo| {
+    let is_same_source = |s: &&SnapshotInfo| {
         items.iter().any(|item| {
             let source = &item.source;
             source.username == s.source.username
@@ -116,17 +114,17 @@ fn vanished(items: &[BackupItem], before: &Listing, after: &Listing) -> Vec<Stri
     let gone = before
         .snapshots
         .iter()
-        .filter(of_ours)
+        .filter(is_same_source)
         .filter(|s| !after.contains(&s.id) && !renamed(s));
     gone.map(|s| s.id.clone()).collect()
 }
 
-fn refuse_repeated(items: &[BackupItem]) -> Result<(), Failed> {
+fn reject_duplicates(items: &[BackupItem]) -> Result<(), Failed> {
     let mut seen = BTreeSet::new();
     match items.iter().find(|item| !seen.insert(&item.uid)) {
         None => Ok(()),
         Some(item) => {
-            let message = format!("the work document has two items for {}; send one", item.uid);
+            let message = format!("the job spec has duplicate items for {}", item.uid);
             Err(failure(FailureClass::InvalidWork, message).into())
         }
     }
@@ -144,12 +142,12 @@ fn request(cluster: &str, item: &BackupItem) -> BackupRequest {
         snapshot_uid: item.uid.clone(),
         tags: item.tags.clone(),
         description: item.description.clone(),
-        how: how(&item.how),
+        options: options(&item.options),
     }
 }
 
-fn how(asked: &work::How) -> How {
-    let work::How {
+fn options(requested: &work::BackupOptions) -> BackupOptions {
+    let work::BackupOptions {
         ignore,
         ignore_cache_dirs,
         ignore_file_errors,
@@ -157,8 +155,8 @@ fn how(asked: &work::How) -> How {
         ignore_unknown_types,
         compressor,
         never_compress,
-    } = asked.clone();
-    How {
+    } = requested.clone();
+    BackupOptions {
         ignore,
         ignore_cache_dirs,
         ignore_file_errors,
@@ -189,7 +187,7 @@ fn report(
         files_unchanged: sizes.files_unchanged,
         files_failed: sizes.files_failed,
     };
-    say(&serde_json::json!({ "taken": snapshot }).to_string());
+    log(&serde_json::json!({ "taken": snapshot }).to_string());
     *taken += 1;
     if is_first {
         *first = Some(snapshot);
@@ -201,14 +199,14 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use holdfast_engine::{
-        Depth, Effort, EngineError, Maintainer, Meter, Reclaimed, RestoreOptions, Restored,
+        Depth, Effort, EngineError, Maintainer, ProgressCounter, Reclaimed, RestoreOptions, Restored,
     };
     use holdfast_protocol::work::Source;
     use jiff::Timestamp;
     use std::cell::RefCell;
     use std::path::Path;
 
-    /// A repository whose program expires the oldest snapshot with every new one.
+    /// A repository that expires its oldest snapshot on every backup.
     struct Expiring(RefCell<Vec<SnapshotInfo>>);
 
     fn source(path: &str) -> Source {
@@ -282,7 +280,7 @@ mod tests {
             id: &str,
             _to: &Path,
             _how: &RestoreOptions,
-            _meter: &Meter,
+            _meter: &ProgressCounter,
         ) -> Result<Restored, EngineError> {
             panic!("asked to restore {id}");
         }
@@ -295,10 +293,10 @@ mod tests {
             panic!("asked to reclaim");
         }
         fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
-            panic!("asked who maintains");
+            panic!("unexpected call to maintainer");
         }
         fn set_maintainer(&mut self, _: &str) -> Result<(), EngineError> {
-            panic!("told who maintains");
+            panic!("unexpected call to set_maintainer");
         }
 
         fn stored_bytes(&self) -> Result<u64, EngineError> {
@@ -307,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_pinned_meanwhile_has_not_vanished() {
+    fn concurrently_pinned_snapshot_has_not_vanished() {
         let listing = |snapshots: &[SnapshotInfo]| Listing {
             snapshots: snapshots.to_vec(),
             unreadable: Vec::new(),
@@ -318,7 +316,7 @@ mod tests {
             source: source("/data"),
             tags: BTreeMap::new(),
             description: None,
-            how: Default::default(),
+            options: Default::default(),
         };
         let (a, renamed) = (snapshot("a", "/data"), snapshot("b", "/data"));
         let gone = |after: &[SnapshotInfo]| {
@@ -337,16 +335,16 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_of_the_same_source_that_vanished_are_named() {
-        let there = [("a", "/other"), ("b", "/data"), ("c", "/data")].map(|(id, path)| snapshot(id, path));
-        let mut repository = Expiring(RefCell::new(there.into()));
+    fn reports_vanished_snapshots_of_same_source() {
+        let existing = [("a", "/other"), ("b", "/data"), ("c", "/data")].map(|(id, path)| snapshot(id, path));
+        let mut repository = Expiring(RefCell::new(existing.into()));
         let item = |uid: &str| BackupItem {
             uid: uid.to_owned(),
             read_from: "/".to_owned(),
             source: source("/data"),
             tags: BTreeMap::new(),
             description: None,
-            how: Default::default(),
+            options: Default::default(),
         };
         let Ok(result) = run(&mut repository, "cluster", &[item("one"), item("two")]) else {
             panic!("a success");

@@ -1,28 +1,27 @@
-//! The program inside Holdfast's Jobs: one work document in, one termination message out.
+//! The mover: the process in Holdfast's Jobs that backs up, restores and deletes data in a repository.
 //!
-//! **Promises.** It ends with exit code 0 exactly when everything asked for is confirmed, and otherwise with 1 and
-//! a message that says why. A panic is a failed outcome. SIGTERM ends it at once with 143, also as process 1,
-//! for which the kernel has no default action. It never talks to the Kubernetes API, and only a listing needs
-//! the operator to answer.
-//!
-//! **Assumes.** The files of [`places::Places`] are mounted as `holdfast_protocol` says.
+//! It reads one job spec and writes its result to the termination message, also after a panic. It exits with
+//! 0 when the Job needs no retry, 1 on failure, and 143 on SIGTERM (handled explicitly, since it is PID 1).
+//! It never calls the Kubernetes API.
 
 mod backup;
-mod batch;
+mod bootstrap;
+mod delete;
 mod list;
 mod location;
 mod maintain;
 mod pin;
-mod places;
 mod plan;
 mod post;
 mod privileged;
+mod resolve;
 mod restore;
 mod run;
+mod settings;
 
 use holdfast_engine::Repository;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
-use places::Places;
+use settings::Settings;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use std::panic::catch_unwind;
 use std::process::ExitCode;
@@ -30,26 +29,26 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 const HELP: &str = "\
-holdfast-mover: backs up, restores, deletes, pins, lists in and maintains a backup repository; the program inside Holdfast's Jobs.
+holdfast-mover: runs one operation on a backup repository inside a Holdfast Job.
 
-It takes no arguments. What to do stands in the work document, how it went is written to the termination
-message. Exit code 0: everything asked for is confirmed. 1: not so, the message says why.
+Reads the operation from the job spec and writes the result to the termination message.
+Exits with 0 if the Job needs no retry, and with 1 otherwise.
 
-  --help       this text
-  --version    version of the program and of the protocol it speaks
+  --help       Print this help
+  --version    Print the mover and protocol versions
 
-Environment (for tests and other runtimes; the defaults are those of the Jobs):
-  HOLDFAST_WORK_PATH                  the work document (/etc/holdfast/work/work.json)
-  HOLDFAST_SECRET_DIR                 directory with the password file (/etc/holdfast/secret)
-  HOLDFAST_BACKEND_DIR                directory with the keys of an object store (/etc/holdfast/backend)
-  HOLDFAST_CACHE_DIR                  where the kopia program keeps what it has read, where that is said to be (/cache)
-  HOLDFAST_TOKEN_PATH                 token for posting listings (/var/run/secrets/holdfast/token)
-  HOLDFAST_TERMINATION_PATH           where the outcome is written (/dev/termination-log)
-  HOLDFAST_RESULTS_PATIENCE_SECONDS   how long one chunk of a listing is offered before giving up (60)
-  KOPIA_BIN                           the kopia program (the one in PATH)
+Environment (defaults in parentheses):
+  HOLDFAST_WORK_PATH                  Job spec (/etc/holdfast/work/work.json)
+  HOLDFAST_SECRET_DIR                 Directory with the repository password (/etc/holdfast/secret)
+  HOLDFAST_BACKEND_DIR                Directory with the S3 credentials (/etc/holdfast/backend)
+  HOLDFAST_CACHE_DIR                  kopia cache, if the job spec configures one (/cache)
+  HOLDFAST_TOKEN_PATH                 Token for posting to the operator (/var/run/secrets/holdfast/token)
+  HOLDFAST_TERMINATION_PATH           Termination message (/dev/termination-log)
+  HOLDFAST_RESULTS_PATIENCE_SECONDS   How long to retry posting a chunk of a snapshot list (60)
+  KOPIA_BIN                           kopia binary (found in PATH)
 ";
 
-/// The program: reads what to do from where a Job mounts it, and answers with its exit code.
+/// Runs the mover and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -68,17 +67,16 @@ pub fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         [first, ..] => {
-            eprintln!("holdfast-mover takes no argument `{first}`; see --help");
+            eprintln!("holdfast-mover: unexpected argument `{first}`; see --help");
             ExitCode::from(2)
         }
     }
 }
 
-/// Carries out a work document on a repository that is open already, and answers with what the program would leave as
-/// its termination message: for tests that put an engine of theirs in the place of a real one.
+/// Runs a job spec against an open repository, for tests with a fake engine.
 #[must_use]
-pub fn on(repository: &mut dyn Repository, document: &str) -> Outcome {
-    run::on(repository, document, &Places::from_environment())
+pub fn run_with_repository(repository: &mut dyn Repository, spec: &str) -> Outcome {
+    run::run_with_repository(repository, spec, &Settings::from_environment())
 }
 
 fn work() -> ExitCode {
@@ -87,23 +85,23 @@ fn work() -> ExitCode {
         if let Err(cause) =
             signal_hook::flag::register_conditional_shutdown(signal, code, Arc::clone(&always))
         {
-            eprintln!("signal {signal} cannot be handled ({cause}); going on without");
+            eprintln!("cannot install a handler for signal {signal}: {cause}");
         }
     }
-    // Named once for the process: should a dependency switch a second provider on, rustls would refuse to choose.
+    // rustls needs an explicit provider if a dependency enables a second one.
     if rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .is_err()
     {
         eprintln!("a TLS provider was installed already");
     }
-    // Backups run as their application's user, deletions as the repository's: what they share is the group.
+    // Backups and deletions may run as different users that share only a group.
     rustix::process::umask(rustix::fs::Mode::WOTH);
-    let places = Places::from_environment();
-    let settled = privileged::become_whom_the_document_names(&places);
-    holdfast_engine::bound_threads();
-    let outcome = catch_unwind(|| match settled {
-        Ok(()) => run::perform(&places),
+    let settings = Settings::from_environment();
+    let switched = privileged::switch_user(&settings);
+    holdfast_engine::init_thread_pool();
+    let outcome = catch_unwind(|| match switched {
+        Ok(()) => run::perform(&settings),
         Err(failure) => run::outcome(Err(failure.into()), None),
     })
     .unwrap_or_else(|_| Outcome {
@@ -111,23 +109,24 @@ fn work() -> ExitCode {
         unique_id: None,
         error: Some(Failure {
             class: FailureClass::OperationFailed,
-            message: "the mover panicked; the container's log has the place. Report it; nothing is confirmed"
-                .to_owned(),
+            message:
+                "the mover panicked and its result is unknown. Please report this bug with the pod's log"
+                    .to_owned(),
         }),
         result: OperationResult::None,
     });
-    finish(&places, &outcome)
+    finish(&settings, &outcome)
 }
 
 /// Writes the outcome and turns it into an exit code.
-fn finish(places: &Places, outcome: &Outcome) -> ExitCode {
+fn finish(settings: &Settings, outcome: &Outcome) -> ExitCode {
     if let Some(failure) = &outcome.error {
         eprintln!("failed ({:?}): {}", failure.class, failure.message);
     }
-    if let Err(cause) = std::fs::write(&places.termination, outcome.encode()) {
+    if let Err(cause) = std::fs::write(&settings.termination, outcome.encode()) {
         eprintln!(
-            "the outcome cannot be written to {}: {cause}",
-            places.termination.display()
+            "cannot write the termination message to {}: {cause}",
+            settings.termination.display()
         );
         return ExitCode::FAILURE;
     }

@@ -1,21 +1,15 @@
-//! Where the repository of a work document is.
-//!
-//! **Promises.** Keys are read from the mounted files and are in no text. A path that holds nothing does not hide a Kopia
-//! repository at the top of the volume.
+//! Builds the repository location from the job spec and the mounted S3 credentials.
 
 use crate::run::failure;
-use holdfast_engine::{Bucket, Keys, Location, Password, kopia};
+use holdfast_engine::{Bucket, Location, Password, S3Credentials, kopia};
 use holdfast_protocol::outcome::{Failure, FailureClass};
 use holdfast_protocol::work::{BucketAccess, EngineKind, RepositoryAccess};
 use holdfast_protocol::{BACKEND_CA, REPOSITORY_DIR};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The location, with the keys below `backend`.
-///
-/// # Errors
-/// A failed connection: keys or certificates that are not there or not text.
-pub(crate) fn of(access: &RepositoryAccess, backend: &Path) -> Result<Location, Failure> {
+/// Fails if a required credential or CA file in `backend` is missing, empty or not UTF-8.
+pub(crate) fn resolve(access: &RepositoryAccess, backend: &Path) -> Result<Location, Failure> {
     let Some(bucket) = &access.bucket else {
         return Ok(Location::Directory(directory(access, Path::new(REPOSITORY_DIR))));
     };
@@ -28,64 +22,65 @@ pub(crate) fn of(access: &RepositoryAccess, backend: &Path) -> Result<Location, 
         insecure_skip_verify,
         private_ca,
     } = bucket;
-    let needed = |name: &str| read(backend, name)?.ok_or_else(|| refused(name, "it is not there"));
+    let required = |name: &str| read(backend, name)?.ok_or_else(|| invalid(name, "the key is missing"));
     Ok(Location::Bucket(Bucket {
         name: name.clone(),
         prefix: prefix.clone(),
         endpoint: endpoint.clone(),
         region: region.clone(),
-        plain: *disable_tls,
-        unverified: *insecure_skip_verify,
-        authorities: if *private_ca {
-            Some(needed(BACKEND_CA)?)
+        disable_tls: *disable_tls,
+        insecure_skip_verify: *insecure_skip_verify,
+        ca_bundle: if *private_ca {
+            Some(required(BACKEND_CA)?)
         } else {
             None
         },
-        keys: Keys {
-            id: needed("AWS_ACCESS_KEY_ID")?,
-            secret: Password::new(needed("AWS_SECRET_ACCESS_KEY")?),
+        keys: S3Credentials {
+            id: required("AWS_ACCESS_KEY_ID")?,
+            secret: Password::new(required("AWS_SECRET_ACCESS_KEY")?),
             session: read(backend, "AWS_SESSION_TOKEN")?.map(Password::new),
         },
     }))
 }
 
-/// Manifests of other operators may mean by the path where the volume is mounted, with the repository at its top. A new one
-/// inside of that would hide all its snapshots, and restores would find nothing (`docs/backends.md`).
+/// Falls back to a Kopia repository at the volume root if the path is empty. Other operators use `path` as
+/// the mount point, and a new nested repository would hide their snapshots (`docs/backends.md`).
 fn directory(access: &RepositoryAccess, volume: &Path) -> PathBuf {
-    let named = Path::new(&access.path);
-    let is_at_the_top = match access.engine {
+    let configured = Path::new(&access.path);
+    let use_root = match access.engine {
         EngineKind::Kopia => {
-            let holds_nothing = match std::fs::read_dir(named) {
+            let is_empty = match std::fs::read_dir(configured) {
                 Ok(mut entries) => entries.next().is_none(),
                 Err(cause) => cause.kind() == ErrorKind::NotFound,
             };
-            holds_nothing && volume.join(kopia::FORMAT).exists()
+            is_empty && volume.join(kopia::FORMAT).exists()
         }
         EngineKind::Restic => false,
     };
-    if is_at_the_top { volume } else { named }.to_owned()
+    if use_root { volume } else { configured }.to_owned()
 }
 
-fn refused(name: &str, why: &str) -> Failure {
+fn invalid(name: &str, why: &str) -> Failure {
     failure(
         FailureClass::BackendUnreachable,
         format!(
-            "the object store cannot be asked: {why} (`{name}`). Check spec.backend.s3 of the repository, and the Secret and the ConfigMap that it names"
+            "cannot load the S3 credentials or CA bundle: {why} (`{name}`). Check the repository's \
+             spec.backend.s3 and the Secret and ConfigMap it references"
         ),
     )
 }
 
-/// The file's text without the line end that Secrets made from files have; none: no such file.
+/// Reads a file without trailing newlines; `None` if it does not exist.
 fn read(directory: &Path, name: &str) -> Result<Option<String>, Failure> {
     let bytes = match std::fs::read(directory.join(name)) {
         Ok(bytes) => bytes,
         Err(cause) if cause.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(cause) => return Err(refused(name, &cause.kind().to_string())),
+        Err(cause) => return Err(invalid(name, &cause.kind().to_string())),
     };
-    let text = String::from_utf8(bytes).map_err(|_| refused(name, "it is not UTF-8 text"))?;
+    let text = String::from_utf8(bytes).map_err(|_| invalid(name, "the value is not UTF-8"))?;
     let text = text.trim_end_matches(['\n', '\r']);
     if text.is_empty() {
-        return Err(refused(name, "it is empty"));
+        return Err(invalid(name, "the value is empty"));
     }
     Ok(Some(text.to_owned()))
 }
@@ -116,11 +111,11 @@ mod tests {
     }
 
     #[test]
-    fn a_repository_at_the_top_of_the_volume_is_meant_unless_the_path_holds_anything() {
+    fn empty_path_falls_back_to_repository_at_volume_root() {
         let volume = tempfile::tempdir().expect("a directory");
-        let (top, named) = (volume.path(), volume.path().join("repo"));
-        let of = |engine| {
-            let path = named.display().to_string();
+        let (root, configured) = (volume.path(), volume.path().join("repo"));
+        let resolve = |engine| {
+            let path = configured.display().to_string();
             directory(
                 &RepositoryAccess {
                     engine,
@@ -128,21 +123,21 @@ mod tests {
                     bucket: None,
                     ..access()
                 },
-                top,
+                root,
             )
         };
-        assert_eq!(of(EngineKind::Kopia), named);
-        std::fs::write(top.join(kopia::FORMAT), "").expect("written");
-        assert_eq!(of(EngineKind::Kopia), top);
-        assert_eq!(of(EngineKind::Restic), named);
-        std::fs::create_dir(&named).expect("made");
-        assert_eq!(of(EngineKind::Kopia), top);
-        std::fs::write(named.join("q"), "").expect("written");
-        assert_eq!(of(EngineKind::Kopia), named);
+        assert_eq!(resolve(EngineKind::Kopia), configured);
+        std::fs::write(root.join(kopia::FORMAT), "").expect("written");
+        assert_eq!(resolve(EngineKind::Kopia), root);
+        assert_eq!(resolve(EngineKind::Restic), configured);
+        std::fs::create_dir(&configured).expect("made");
+        assert_eq!(resolve(EngineKind::Kopia), root);
+        std::fs::write(configured.join("q"), "").expect("written");
+        assert_eq!(resolve(EngineKind::Kopia), configured);
     }
 
     #[test]
-    fn keys_and_authorities_are_read_from_the_mounted_files() {
+    fn reads_credentials_and_ca_from_mounted_files() {
         let dir = tempfile::tempdir().expect("a directory");
         let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("written");
         for (name, text) in [
@@ -150,24 +145,27 @@ mod tests {
             ("AWS_SECRET_ACCESS_KEY", ""),
             (BACKEND_CA, "PEM"),
         ] {
-            let said = of(&access(), dir.path()).expect_err(name).message;
-            assert!(said.contains("spec.backend.s3"), "{said}");
+            let message = resolve(&access(), dir.path()).expect_err(name).message;
+            assert!(message.contains("spec.backend.s3"), "{message}");
             write(name, text);
         }
-        let said = of(&access(), dir.path()).expect_err("empty").message;
-        assert!(said.contains("it is empty (`AWS_SECRET_ACCESS_KEY`)"), "{said}");
+        let message = resolve(&access(), dir.path()).expect_err("empty").message;
+        assert!(
+            message.contains("the value is empty (`AWS_SECRET_ACCESS_KEY`)"),
+            "{message}"
+        );
         write("AWS_SECRET_ACCESS_KEY", "hidden\n");
-        let Location::Bucket(bucket) = of(&access(), dir.path()).expect("a location") else {
+        let Location::Bucket(bucket) = resolve(&access(), dir.path()).expect("a location") else {
             panic!("no bucket");
         };
         assert_eq!(
             (bucket.keys.id.as_str(), bucket.keys.secret.expose()),
             ("id", "hidden")
         );
-        assert_eq!(bucket.authorities.as_deref(), Some("PEM"));
-        assert!(bucket.keys.session.is_none() && bucket.plain);
+        assert_eq!(bucket.ca_bundle.as_deref(), Some("PEM"));
+        assert!(bucket.keys.session.is_none() && bucket.disable_tls);
         write("AWS_SESSION_TOKEN", "token");
-        let Location::Bucket(bucket) = of(&access(), dir.path()).expect("a location") else {
+        let Location::Bucket(bucket) = resolve(&access(), dir.path()).expect("a location") else {
             panic!("no bucket");
         };
         assert_eq!(bucket.keys.session.expect("a token").expose(), "token");

@@ -1,37 +1,34 @@
-//! Maintaining a repository: freeing what no snapshot needs.
+//! The maintenance operation: frees repository data that no snapshot references.
 //!
-//! **Promises.** Nothing is done where the repository says that another maintains it, unless it is to be taken over. The
-//! record is written before anything is freed.
-//!
-//! **Assumes.** No delete batch runs beside it: the operator sees to that.
+//! It is skipped if another client owns maintenance, unless the job spec takes over. The operator ensures
+//! that no delete Job runs concurrently.
 
-use crate::run::{Failed, say};
+use crate::run::{Failed, log};
 use holdfast_core::maintenance::lease::{Found, Lease, Takeover, lease};
 use holdfast_engine::{Effort, Maintainer, Repository};
 use holdfast_protocol::outcome::OperationResult;
-use holdfast_protocol::work::{self, Claim};
+use holdfast_protocol::work::{self, Ownership};
 
-/// One run.
 pub fn run(
     repository: &mut dyn Repository,
     effort: work::Effort,
-    claim: &Claim,
+    ownership: &Ownership,
 ) -> Result<OperationResult, Failed> {
     let recorded = repository.maintainer()?;
-    let takeover = if claim.take_over {
+    let takeover = if ownership.take_over {
         Takeover::Force
     } else {
         Takeover::Never
     };
-    match lease(found(recorded.as_ref()), &claim.owner, takeover) {
+    match lease(found(recorded.as_ref()), &ownership.owner, takeover) {
         Lease::Ours => {}
         Lease::Claim => {
-            say(&format!("recording {} as the maintainer", claim.owner));
-            repository.set_maintainer(&claim.owner)?;
+            log(&format!("setting the maintenance owner to {}", ownership.owner));
+            repository.set_maintainer(&ownership.owner)?;
         }
         Lease::Yield => {
             let owner = recorded.map(|maintainer| maintainer.name).unwrap_or_default();
-            say(&format!("{owner} maintains the repository; nothing is done"));
+            log(&format!("skipping maintenance: the owner is {owner}"));
             return Ok(OperationResult::NotOwner { owner });
         }
     }
@@ -39,24 +36,24 @@ pub fn run(
         work::Effort::Quick => Effort::Quick,
         work::Effort::Full => Effort::Full,
     };
-    let reclaimed = repository.reclaim(effort, Some(&claim.owner))?;
-    say(&format!(
+    let reclaimed = repository.reclaim(effort, Some(&ownership.owner))?;
+    log(&format!(
         "freed {} bytes, marked {} bytes",
         reclaimed.freed_bytes, reclaimed.marked_bytes
     ));
     Ok(OperationResult::Maintained {
         freed_bytes: reclaimed.freed_bytes,
         marked_bytes: reclaimed.marked_bytes,
-        // The run is done whether or not this can be read.
+        // Maintenance succeeded even if the size is unreadable.
         stored_bytes: repository.stored_bytes().ok(),
-        owner: recorded.map(|_| claim.owner.clone()),
+        owner: recorded.map(|_| ownership.owner.clone()),
     })
 }
 
 fn found(recorded: Option<&Maintainer>) -> Found<'_> {
     match recorded {
-        None => Found::NotKept,
-        Some(maintainer) if maintainer.name.is_empty() || maintainer.by_creation => Found::Nobody,
-        Some(maintainer) => Found::Somebody(&maintainer.name),
+        None => Found::Unsupported,
+        Some(maintainer) if maintainer.name.is_empty() || maintainer.is_default => Found::Unowned,
+        Some(maintainer) => Found::Owner(&maintainer.name),
     }
 }

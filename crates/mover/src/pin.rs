@@ -1,18 +1,14 @@
-//! Pinning a snapshot in the repository, and taking that back.
+//! The pin operation: adds or removes the pin that protects a snapshot from retention in the repository.
 //!
-//! **Promises.** Only the snapshot that the object records is touched: by its id, or, where its record was written anew, by
-//! the rule that heals ids in a delete batch. What is answered was read back after the last write, with the id that the
-//! snapshot has then. What is so already is only answered, so a Job that is run again after a crash finds the new id and
-//! writes nothing. Nothing is deleted: where a crash left the snapshot under two ids, the one that is as asked for is
-//! answered, and deleting the object deletes both.
-//!
-//! **Assumes.** No delete batch runs beside it where the engine minds: the operator sees to that.
+//! Pinning changes the snapshot's id, so the result is read back and reports the new id. A retried Job finds
+//! the rewritten snapshot and writes nothing. If a crash left both ids, the one in the requested state is
+//! reported and neither is deleted. The operator keeps conflicting delete Jobs away.
 
-use crate::plan::{self, Fate, Ids};
-use crate::run::{Failed, failure, say};
+use crate::plan::{self, Action, IdStability};
+use crate::run::{Failed, failure, log};
 use holdfast_engine::{Listing, Repository, SnapshotInfo};
-use holdfast_protocol::letters::Letter;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::{BatchMember, PinItem};
 use std::collections::BTreeSet;
 
@@ -21,32 +17,35 @@ pub(crate) fn run(
     repository: &dyn Repository,
     cluster: &str,
     item: &PinItem,
-    ids: Ids,
+    ids: IdStability,
 ) -> Result<OperationResult, Failed> {
     let found = find(&repository.list()?, cluster, item, ids)?;
-    if is_as_asked(&found, item) {
-        say(&format!("snapshot {} is so already", found.id));
-        return Ok(answer(item, &found));
+    if has_requested_state(&found, item) {
+        log(&format!(
+            "snapshot {} already has the requested pin state",
+            found.id
+        ));
+        return Ok(result(item, &found));
     }
     repository.pin(&found.id, item.on)?;
     let now = read_back(&repository.list()?, &found, item)?;
-    if !is_as_asked(&now, item) {
+    if !has_requested_state(&now, item) {
         return Err(failed(format!(
-            "the program reported success, and snapshot {} is {} as before; it is tried again",
+            "the engine reported success, but snapshot {} is still {}; the operation is retried",
             now.id,
             if now.pinned { "pinned" } else { "not pinned" }
         )));
     }
-    say(&format!("snapshot {} is called {} now", found.id, now.id));
-    Ok(answer(item, &now))
+    log(&format!("snapshot {} now has id {}", found.id, now.id));
+    Ok(result(item, &now))
 }
 
-/// Pinned by anybody is pinned; only our own pin is ever taken back.
-fn is_as_asked(found: &SnapshotInfo, item: &PinItem) -> bool {
+/// Any client's pin satisfies a pin request; unpinning removes only Holdfast's pin.
+fn has_requested_state(found: &SnapshotInfo, item: &PinItem) -> bool {
     if item.on { found.pinned } else { !found.pin_is_ours }
 }
 
-fn answer(item: &PinItem, found: &SnapshotInfo) -> OperationResult {
+fn result(item: &PinItem, found: &SnapshotInfo) -> OperationResult {
     OperationResult::Pinned {
         uid: item.uid.clone(),
         snapshot_id: found.id.clone(),
@@ -55,8 +54,8 @@ fn answer(item: &PinItem, found: &SnapshotInfo) -> OperationResult {
     }
 }
 
-/// The snapshot that the object records, by what it is called now.
-fn find(listing: &Listing, cluster: &str, item: &PinItem, ids: Ids) -> Result<SnapshotInfo, Failed> {
+/// Finds the snapshot under its current id.
+fn find(listing: &Listing, cluster: &str, item: &PinItem, ids: IdStability) -> Result<SnapshotInfo, Failed> {
     let member = BatchMember {
         uid: item.uid.clone(),
         snapshot_id: item.snapshot_id.clone(),
@@ -66,56 +65,62 @@ fn find(listing: &Listing, cluster: &str, item: &PinItem, ids: Ids) -> Result<Sn
         seen_here: true,
     };
     let id = &item.snapshot_id;
-    let recorded = match plan::fate(&member, listing, cluster) {
-        Fate::Delete => listing.find(id),
-        Fate::AlreadyGone => None,
-        Fate::Keep(Letter::OtherCluster) => {
+    let recorded = match plan::action(&member, listing, cluster) {
+        Action::Delete => listing.find(id),
+        Action::AlreadyGone => None,
+        Action::Keep(ResultCode::OtherCluster) => {
             return Err(failed(format!(
-                "snapshot {id} carries the tag of another cluster and was not touched; pin it there, or with the repository's own program"
+                "snapshot {id} belongs to another cluster and was not changed; pin it from that \
+                 cluster or with the engine's CLI"
             )));
         }
-        Fate::Keep(
-            Letter::Deleted
-            | Letter::Absent
-            | Letter::NeverSeen
-            | Letter::Failed
-            | Letter::StillThere
-            | Letter::Mismatch
-            | Letter::RepositoryReplaced
-            | Letter::Unjustified
-            | Letter::Pinned,
+        Action::Keep(
+            ResultCode::Deleted
+            | ResultCode::Absent
+            | ResultCode::NeverSeen
+            | ResultCode::Failed
+            | ResultCode::StillListed
+            | ResultCode::Mismatch
+            | ResultCode::RepositoryReplaced
+            | ResultCode::Unjustified
+            | ResultCode::Pinned,
         ) => {
             return Err(failed(format!(
-                "snapshot {id} cannot be read, or has another source or start time than the object records, and was not touched; check the repository"
+                "snapshot {id} was not changed: it is unreadable, or its source or start time differs \
+                 from the Snapshot's status. Check the repository"
             )));
         }
     };
     let other = match ids {
-        Ids::MayChange => plan::other_id(&member, listing, cluster, &BTreeSet::from([id.as_str()])),
-        Ids::Fixed => None,
+        IdStability::MayChange => {
+            plan::rewritten_id(&member, listing, cluster, &BTreeSet::from([id.as_str()]))
+        }
+        IdStability::Fixed => None,
     };
     let other = other.and_then(|other| listing.find(other));
-    let called = [recorded, other].into_iter().flatten();
-    let mut called: Vec<&SnapshotInfo> = called.collect();
-    // Of two, the one that is as asked for.
-    called.sort_by_key(|found| !is_as_asked(found, item));
-    called.first().map(|found| (*found).clone()).ok_or_else(|| {
+    let candidates = [recorded, other].into_iter().flatten();
+    let mut candidates: Vec<&SnapshotInfo> = candidates.collect();
+    // Prefer the copy that is already in the requested state.
+    candidates.sort_by_key(|found| !has_requested_state(found, item));
+    candidates.first().map(|found| (*found).clone()).ok_or_else(|| {
         failed(format!(
-            "snapshot {id} is not in the repository, under this id or another one; look for another program that deletes there"
+            "snapshot {id} is not in the repository; check whether another client deleted it"
         ))
     })
 }
 
-/// What it is called now: it was seen a moment ago, so that it is known again whoever's tag it carries.
+/// Finds the rewritten snapshot by comparing with `before`, which also works for adopted snapshots with
+/// another object's tag.
 fn read_back(listing: &Listing, before: &SnapshotInfo, item: &PinItem) -> Result<SnapshotInfo, Failed> {
     let all = listing.snapshots.iter();
-    let is_it = |one: &&SnapshotInfo| one.id == before.id || plan::is_another_record(before, one);
-    all.filter(is_it)
-        .min_by_key(|one| !is_as_asked(one, item))
+    let is_same = |info: &&SnapshotInfo| info.id == before.id || plan::is_rewritten_copy(before, info);
+    all.filter(is_same)
+        .min_by_key(|info| !has_requested_state(info, item))
         .cloned()
         .ok_or_else(|| {
             failed(format!(
-                "snapshot {} is not in the repository any more after it was written to, under this id or another one; look for another program that deletes there",
+                "snapshot {} disappeared from the repository after its pin was changed; check whether \
+                 another client deleted it",
                 before.id
             ))
         })
@@ -130,8 +135,8 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use holdfast_engine::{
-        BackupRequest, Depth, Effort, EngineError, Maintainer, Meter, Reclaimed, RestoreOptions, Restored,
-        SourceIdentity,
+        BackupRequest, Depth, Effort, EngineError, Maintainer, ProgressCounter, Reclaimed, RestoreOptions,
+        Restored, SourceIdentity,
     };
     use holdfast_protocol::work::Source;
     use jiff::Timestamp;
@@ -139,12 +144,11 @@ mod tests {
     use std::collections::BTreeMap;
     use std::path::Path;
 
-    /// A repository that gives what it pins another id.
+    /// A repository in which pinning changes the id.
     struct Fake {
-        there: RefCell<Vec<SnapshotInfo>>,
+        stored: RefCell<Vec<SnapshotInfo>>,
         writes: Cell<usize>,
-        /// Its writes are lost.
-        deaf: bool,
+        drops_writes: bool,
     }
 
     fn start() -> Timestamp {
@@ -185,11 +189,11 @@ mod tests {
         }
     }
 
-    fn fake(there: &[SnapshotInfo]) -> Fake {
+    fn fake(stored: &[SnapshotInfo]) -> Fake {
         Fake {
-            there: RefCell::new(there.to_vec()),
+            stored: RefCell::new(stored.to_vec()),
             writes: Cell::new(0),
-            deaf: false,
+            drops_writes: false,
         }
     }
 
@@ -198,7 +202,7 @@ mod tests {
             "fake"
         }
         fn list(&self) -> Result<Listing, EngineError> {
-            let mut snapshots = self.there.borrow().clone();
+            let mut snapshots = self.stored.borrow().clone();
             snapshots.sort_by(|a, b| a.id.cmp(&b.id));
             Ok(Listing {
                 snapshots,
@@ -217,12 +221,12 @@ mod tests {
         }
         fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
             self.writes.set(self.writes.get() + 1);
-            if self.deaf {
+            if self.drops_writes {
                 return Ok(());
             }
-            for one in self.there.borrow_mut().iter_mut().filter(|one| one.id == id) {
-                one.id = format!("{id}-{}", self.writes.get());
-                (one.pinned, one.pin_is_ours) = (on, on);
+            for info in self.stored.borrow_mut().iter_mut().filter(|info| info.id == id) {
+                info.id = format!("{id}-{}", self.writes.get());
+                (info.pinned, info.pin_is_ours) = (on, on);
             }
             Ok(())
         }
@@ -231,7 +235,7 @@ mod tests {
             id: &str,
             _: &Path,
             _: &RestoreOptions,
-            _: &Meter,
+            _: &ProgressCounter,
         ) -> Result<Restored, EngineError> {
             panic!("asked to restore {id}");
         }
@@ -242,18 +246,18 @@ mod tests {
             panic!("asked to reclaim");
         }
         fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
-            panic!("asked who maintains");
+            panic!("unexpected call to maintainer");
         }
         fn set_maintainer(&mut self, _: &str) -> Result<(), EngineError> {
-            panic!("told who maintains");
+            panic!("unexpected call to set_maintainer");
         }
         fn stored_bytes(&self) -> Result<u64, EngineError> {
             panic!("asked for the size");
         }
     }
 
-    fn told(fake: &Fake, item: &PinItem) -> Result<(String, bool, bool), String> {
-        match run(fake, "here", item, Ids::MayChange) {
+    fn run_pin(fake: &Fake, item: &PinItem) -> Result<(String, bool, bool), String> {
+        match run(fake, "here", item, IdStability::MayChange) {
             Ok(OperationResult::Pinned {
                 uid,
                 snapshot_id,
@@ -269,77 +273,86 @@ mod tests {
     }
 
     #[test]
-    fn the_new_id_is_told_and_a_repeated_job_finds_it_and_writes_nothing() {
-        let there = fake(&[snapshot("a", (false, false))]);
+    fn reports_new_id_and_retry_writes_nothing() {
+        let stored = fake(&[snapshot("a", (false, false))]);
         let pinned = Ok(("a-1".to_owned(), true, true));
-        assert_eq!(told(&there, &item("a", true)), pinned);
-        // The first Job's answer was lost: the object still records the old id.
-        assert_eq!(told(&there, &item("a", true)), pinned);
-        assert_eq!(there.writes.get(), 1);
+        assert_eq!(run_pin(&stored, &item("a", true)), pinned);
+        // The first Job's result was lost, so the Snapshot still has the old id.
+        assert_eq!(run_pin(&stored, &item("a", true)), pinned);
+        assert_eq!(stored.writes.get(), 1);
         assert_eq!(
-            told(&there, &item("a-1", false)),
+            run_pin(&stored, &item("a-1", false)),
             Ok(("a-1-2".to_owned(), false, false))
         );
     }
 
     #[test]
-    fn what_was_adopted_carries_the_tag_of_the_object_before_and_is_found_after_the_write() {
+    fn adopted_snapshot_is_found_after_pinning() {
         let mut adopted = snapshot("a", (false, false));
         adopted.snapshot_uid = Some("of-the-object-before".to_owned());
-        let there = fake(&[adopted]);
-        assert_eq!(told(&there, &item("a", true)), Ok(("a-1".to_owned(), true, true)));
+        let stored = fake(&[adopted]);
         assert_eq!(
-            told(&there, &item("a-1", false)),
+            run_pin(&stored, &item("a", true)),
+            Ok(("a-1".to_owned(), true, true))
+        );
+        assert_eq!(
+            run_pin(&stored, &item("a-1", false)),
             Ok(("a-1-2".to_owned(), false, false))
         );
     }
 
     #[test]
-    fn anothers_pin_is_enough_and_is_never_taken_back() {
-        let there = fake(&[snapshot("a", (true, false))]);
+    fn foreign_pin_suffices_and_is_never_removed() {
+        let stored = fake(&[snapshot("a", (true, false))]);
         for on in [true, false] {
-            assert_eq!(told(&there, &item("a", on)), Ok(("a".to_owned(), true, false)));
+            assert_eq!(
+                run_pin(&stored, &item("a", on)),
+                Ok(("a".to_owned(), true, false))
+            );
         }
-        assert_eq!(there.writes.get(), 0);
+        assert_eq!(stored.writes.get(), 0);
     }
 
     #[test]
-    fn of_two_records_of_one_snapshot_the_one_as_asked_is_told_and_none_is_deleted() {
-        let there = fake(&[snapshot("a", (false, false)), snapshot("b", (true, true))]);
-        assert_eq!(told(&there, &item("a", true)), Ok(("b".to_owned(), true, true)));
+    fn duplicate_in_requested_state_is_reported() {
+        let stored = fake(&[snapshot("a", (false, false)), snapshot("b", (true, true))]);
         assert_eq!(
-            told(&there, &item("b", false)),
+            run_pin(&stored, &item("a", true)),
+            Ok(("b".to_owned(), true, true))
+        );
+        assert_eq!(
+            run_pin(&stored, &item("b", false)),
             Ok(("a".to_owned(), false, false))
         );
-        assert_eq!((there.writes.get(), there.there.borrow().len()), (0, 2));
+        assert_eq!((stored.writes.get(), stored.stored.borrow().len()), (0, 2));
     }
 
     #[test]
-    fn what_is_not_certainly_it_is_not_touched() {
+    fn ambiguous_or_mismatched_snapshot_is_not_changed() {
         let other = |change: &dyn Fn(&mut SnapshotInfo)| {
-            let mut one = snapshot("a", (false, false));
-            change(&mut one);
-            fake(&[one])
+            let mut info = snapshot("a", (false, false));
+            change(&mut info);
+            fake(&[info])
         };
-        for there in [
+        for stored in [
             fake(&[]),
             fake(&[snapshot("b", (false, false)), snapshot("c", (false, false))]),
-            other(&|one| one.cluster = Some("there".to_owned())),
-            other(&|one| one.source.path = "/elsewhere".to_owned()),
-            other(&|one| one.start = Timestamp::from_second(9).unwrap()),
+            other(&|info| info.cluster = Some("there".to_owned())),
+            other(&|info| info.source.path = "/elsewhere".to_owned()),
+            other(&|info| info.start = Timestamp::from_second(9).unwrap()),
         ] {
-            assert!(told(&there, &item("a", true)).is_err());
-            assert_eq!(there.writes.get(), 0);
+            assert!(run_pin(&stored, &item("a", true)).is_err());
+            assert_eq!(stored.writes.get(), 0);
         }
     }
 
     #[test]
     fn success_without_effect_is_a_failure() {
-        let there = Fake {
-            deaf: true,
+        let stored = Fake {
+            drops_writes: true,
             ..fake(&[snapshot("a", (false, false))])
         };
-        let why = told(&there, &item("a", true)).unwrap_err();
-        assert!(why.contains("not pinned as before"), "{why}");
+        let why = run_pin(&stored, &item("a", true)).unwrap_err();
+        assert!(why.contains("still not pinned"), "{why}");
     }
 }

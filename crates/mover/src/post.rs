@@ -1,12 +1,10 @@
-//! Posting chunks to the operator's HTTPS port.
+//! HTTPS client that posts snapshot listings and restore progress from a Job to the operator.
 //!
-//! **Promises.** Only the CA of the work document is trusted, only the address of the work document is connected
-//! to, whatever a name server, a proxy variable or a redirect says. The token is read anew for every try, since
-//! the kubelet renews it, and appears in no text. Each chunk is offered for the time of `Places::patience`, with
-//! growing pauses, unless the operator refuses it for good.
+//! It trusts only the CA and connects only to the address in the job spec, ignoring DNS, proxies and
+//! redirects. The token is re-read for every request, because the kubelet rotates it.
 
-use crate::places::Places;
-use crate::run::say;
+use crate::run::log;
+use crate::settings::Settings;
 use holdfast_protocol::chunks;
 use holdfast_protocol::restore::{Progress, progress_path};
 use holdfast_protocol::work::ResultsEndpoint;
@@ -21,23 +19,22 @@ use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 use ureq::{Agent, Error};
 
-/// Longest pause between two tries.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Sends the chunks of one scan.
-pub(crate) struct Poster {
+pub(crate) struct ResultsClient {
     agent: Agent,
     authority: String,
     scan: String,
     token: PathBuf,
-    patience: Duration,
+    timeout: Duration,
 }
 
-/// Every name is the operator's address: movers need no DNS.
+/// Resolves every name to the operator's address, so movers need no DNS.
 #[derive(Debug)]
-struct OneAddress(SocketAddr);
+struct FixedResolver(SocketAddr);
 
-impl Resolver for OneAddress {
+impl Resolver for FixedResolver {
     fn resolve(
         &self,
         _uri: &Uri,
@@ -50,17 +47,14 @@ impl Resolver for OneAddress {
     }
 }
 
-/// How one try ended.
-enum Refusal {
-    /// Trying again makes no sense.
-    ForGood(String),
-    /// It may yet succeed.
-    Yet(String),
+enum PostError {
+    Permanent(String),
+    Transient(String),
 }
 
-impl Poster {
+impl ResultsClient {
     /// Reads the endpoint; errors say which field is wrong.
-    pub(crate) fn new(endpoint: &ResultsEndpoint, places: &Places) -> Result<Self, String> {
+    pub(crate) fn new(endpoint: &ResultsEndpoint, settings: &Settings) -> Result<Self, String> {
         let address: SocketAddr = endpoint
             .address
             .parse()
@@ -92,57 +86,57 @@ impl Poster {
             .timeout_global(Some(Duration::from_secs(30)))
             .build();
         Ok(Self {
-            agent: Agent::with_parts(config, DefaultConnector::default(), OneAddress(address)),
+            agent: Agent::with_parts(config, DefaultConnector::default(), FixedResolver(address)),
             authority: format!("{}:{}", endpoint.server_name, address.port()),
             scan: endpoint.scan.clone(),
-            token: places.token.clone(),
-            patience: places.patience,
+            token: settings.token.clone(),
+            timeout: settings.timeout,
         })
     }
 
-    /// Offers one chunk until it is taken, refused for good, or patience ends.
+    /// Posts a chunk, retrying transient errors with backoff until the timeout.
     pub(crate) fn post(&self, number: u32, body: &[u8]) -> Result<(), String> {
-        let begun = Instant::now();
-        let mut pause = Duration::from_millis(250);
+        let started = Instant::now();
+        let mut backoff = Duration::from_millis(250);
         loop {
-            let why = match self.offer(number, body) {
+            let why = match self.try_post(number, body) {
                 Ok(()) => return Ok(()),
-                Err(Refusal::ForGood(why)) => {
+                Err(PostError::Permanent(why)) => {
                     return Err(format!(
-                        "the operator refused chunk {number} of the listing: {why}"
+                        "the operator rejected chunk {number} of the snapshot list: {why}"
                     ));
                 }
-                Err(Refusal::Yet(why)) => why,
+                Err(PostError::Transient(why)) => why,
             };
-            if begun.elapsed() + pause > self.patience {
-                let seconds = self.patience.as_secs();
+            if started.elapsed() + backoff > self.timeout {
+                let seconds = self.timeout.as_secs();
                 return Err(format!(
-                    "chunk {number} of the listing could not be posted within {seconds} s: {why}. Check that the \
-                     operator runs and that network policies let movers reach its port"
+                    "cannot post chunk {number} of the snapshot list within {seconds} s: {why}. Check \
+                     that the operator is running and that NetworkPolicies let mover pods reach it"
                 ));
             }
-            say(&format!("chunk {number} not taken yet ({why}); trying again"));
-            sleep(pause);
-            pause = (pause * 2).min(LONGEST_PAUSE);
+            log(&format!("posting chunk {number} failed ({why}); retrying"));
+            sleep(backoff);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
-    /// Tells how far a restore is, once: the next one says more.
-    pub(crate) fn tell(&self, progress: &Progress) -> Result<(), String> {
+    /// Posts progress without retrying; the next update supersedes it.
+    pub(crate) fn post_progress(&self, progress: &Progress) -> Result<(), String> {
         let body = serde_json::to_vec(progress).map_err(|e| e.to_string())?;
         self.send(&progress_path(&self.scan), &body)
-            .map_err(|refusal| match refusal {
-                Refusal::ForGood(why) | Refusal::Yet(why) => why,
+            .map_err(|error| match error {
+                PostError::Permanent(why) | PostError::Transient(why) => why,
             })
     }
 
-    fn offer(&self, number: u32, body: &[u8]) -> Result<(), Refusal> {
+    fn try_post(&self, number: u32, body: &[u8]) -> Result<(), PostError> {
         self.send(&chunks::path(&self.scan, number), body)
     }
 
-    fn send(&self, path: &str, body: &[u8]) -> Result<(), Refusal> {
+    fn send(&self, path: &str, body: &[u8]) -> Result<(), PostError> {
         let token = std::fs::read_to_string(&self.token)
-            .map_err(|cause| Refusal::Yet(format!("the token cannot be read: {cause}")))?;
+            .map_err(|cause| PostError::Transient(format!("the token cannot be read: {cause}")))?;
         let url = format!("https://{}{path}", self.authority);
         let response = self
             .agent
@@ -150,16 +144,16 @@ impl Poster {
             .header("authorization", format!("Bearer {}", token.trim()))
             .header("content-type", "application/json")
             .send(body)
-            .map_err(|e| Refusal::Yet(e.to_string()))?;
+            .map_err(|e| PostError::Transient(e.to_string()))?;
         let status = response.status().as_u16();
         let mut text = response.into_body().read_to_string().unwrap_or_default();
         text.truncate(text.char_indices().nth(200).map_or(text.len(), |(end, _)| end));
         let why = format!("status {status} {}", text.trim());
         match status {
             200..=299 => Ok(()),
-            // Malformed, too large, contradicting: the same bytes will not do better.
-            400 | 403 | 409 | 410 | 413 | 415 | 422 => Err(Refusal::ForGood(why)),
-            _ => Err(Refusal::Yet(why)),
+            // Resending the same body cannot succeed.
+            400 | 403 | 409 | 410 | 413 | 415 | 422 => Err(PostError::Permanent(why)),
+            _ => Err(PostError::Transient(why)),
         }
     }
 }

@@ -1,13 +1,11 @@
-//! A mover that starts as root, and whose repository's files belong to another user.
+//! Switches a process that started as root to the UID that owns the repository's files.
 //!
-//! **Promises.** It becomes that user before it opens the repository, and so does every program that it starts: what it
-//! writes there belongs to whom it always belongs. What its container was given to read or set whatever a volume holds
-//! stays; the right to become somebody does not.
-//!
-//! **Assumes.** No other thread runs yet: the kernel keeps users and capabilities for each.
+//! The process and its children keep the container's capabilities except `SETUID`, so they can still access
+//! every file on the volume. This must run before other threads start, because Linux tracks credentials per
+//! thread.
 
-use crate::places::Places;
-use crate::run::{failure, read_document, say};
+use crate::run::{failure, log, read_spec};
+use crate::settings::Settings;
 use holdfast_protocol::outcome::{Failure, FailureClass};
 use rustix::io;
 use rustix::process::Uid;
@@ -16,40 +14,40 @@ use rustix::thread::{
     set_keep_capabilities, set_thread_res_uid,
 };
 
-/// Becomes the user that the work document names, if it names one.
-pub(crate) fn become_whom_the_document_names(places: &Places) -> Result<(), Failure> {
-    // A document that cannot be read is told of by who needs what else is in it.
-    let named = read_document(&places.work).ok().and_then(|d| d.repository.user);
-    let Some(user) = named else {
+/// Switches to the job spec's `repository.user`, if set.
+pub(crate) fn switch_user(settings: &Settings) -> Result<(), Failure> {
+    // An invalid job spec is reported later, when the operation reads it.
+    let configured = read_spec(&settings.work).ok().and_then(|d| d.repository.user);
+    let Some(user) = configured else {
         return Ok(());
     };
     become_user(user).map_err(|cause| {
         let message = format!(
-            "the mover cannot become user {user}, whose the repository's files are: {cause}. Its container has to start \
-             as root with the capability SETUID"
+            "cannot switch to user {user}, the owner of the repository's files: {cause}. The mover \
+             container must start as root with the SETUID capability"
         );
         failure(FailureClass::OperationFailed, message)
     })
 }
 
 fn become_user(user: u32) -> io::Result<()> {
-    let stays = capabilities(None)?.permitted - CapabilitySet::SETUID;
-    // Without this the change of user would take all of them.
+    let retained = capabilities(None)?.permitted - CapabilitySet::SETUID;
+    // Otherwise changing the UID drops all capabilities.
     set_keep_capabilities(true)?;
     let id = Uid::from_raw(user);
     set_thread_res_uid(id, id, id)?;
     set_capabilities(
         None,
         CapabilitySets {
-            effective: stays,
-            permitted: stays,
-            inheritable: stays,
+            effective: retained,
+            permitted: retained,
+            inheritable: retained,
         },
     )?;
-    // A program that is started has those of the ambient set alone.
-    for one in stays.iter() {
-        configure_capability_in_ambient_set(one, true)?;
+    // Child processes inherit only ambient capabilities.
+    for capability in retained.iter() {
+        configure_capability_in_ambient_set(capability, true)?;
     }
-    say(&format!("this mover started as root and is user {user} now"));
+    log(&format!("switched from root to user {user}"));
     Ok(())
 }

@@ -1,28 +1,23 @@
-//! Looking up which snapshot a restore is of, and restoring it.
+//! The restore operation: writes a snapshot into the mounted target volume.
 //!
-//! **Promises.** The repository is only read. Only a snapshot of the source that was recorded is restored, whatever id
-//! it has by now. Into a target that holds files nothing is written unless the work document says what becomes of
-//! them; what an earlier try of the same restore left is no obstacle. Everything that could not be set is a line on
-//! standard output, and counted in the answer. A record that cannot be read is never taken for an absent snapshot, and
-//! a target that holds a repository is not written to. Progress is told on the way; if nobody answers, the work goes on.
-//!
-//! **Assumes.** Nobody else writes to the target meanwhile.
+//! The repository is only read. A non-empty target is rejected unless the job spec allows it or a marker file
+//! shows an earlier attempt of the same restore. A target that contains a backup repository is always
+//! rejected. Metadata that cannot be restored is logged and counted.
 
-use crate::places::Places;
-use crate::plan::Ids;
-use crate::post::Poster;
-use crate::run::{Failed, failure, say};
-use holdfast_core::restore::{Candidate, Choice, Whose, choose, other_names};
+use crate::plan::IdStability;
+use crate::post::ResultsClient;
+use crate::resolve::{all_readable, source_of};
+use crate::run::{Failed, failure, log};
+use crate::settings::Settings;
 use holdfast_engine::{
-    Existing as There, Listing, Meter, OF_A_FRESH_VOLUME, Repository, RestoreOptions, Restored, SnapshotInfo,
-    Unset, What,
+    Attribute, Existing as EngineExisting, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions,
+    Restored, SYSTEM_DIRECTORIES, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
-    EXAMPLE_LENGTH, EXAMPLES_LIMIT, Existing, Found, NAMES_LIMIT, NotSet, Progress, Refused, RestoreAnswer,
-    RestoreItem, Wanted, example,
+    EXAMPLES_LIMIT, Existing, Progress, Rejection, RestoreItem, RestoreResult, Unrestored, example,
 };
-use holdfast_protocol::work::{ResultsEndpoint, Source};
+use holdfast_protocol::work::ResultsEndpoint;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
@@ -30,182 +25,87 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// How often progress is told.
-const PACE: Duration = Duration::from_secs(5);
-/// Most lines about what could not be set.
-const LINES: usize = 10_000;
-/// Paths that an ambiguous answer names.
-const PATHS: usize = 10;
-/// Where file servers show their own snapshots of a volume. On some, removing a folder there destroys one.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum log lines about unrestored metadata.
+const MAX_LOG_LINES: usize = 10_000;
+/// Directories where file servers expose volume snapshots. On some servers, deleting an entry destroys the
+/// snapshot.
 const SERVER_SNAPSHOTS: [&str; 2] = [".snapshot", ".zfs"];
-/// Begins the name of the file that says whose unfinished work is in the target.
+/// Name prefix of the file that marks an unfinished restore.
 const MARKER: &str = ".holdfast-restore-";
-/// Begins the name of the file that every repository of Kopia has.
+/// Name prefix of a Kopia repository's format file.
 const KOPIA_FORMAT: &str = "kopia.repository";
-/// What every repository in restic's format has.
+/// Entries that every Restic repository has.
 const RESTIC_PARTS: [&str; 3] = ["config", "keys", "snapshots"];
 
-/// Looks up which snapshot it is.
-pub(crate) fn resolve(
-    repository: &dyn Repository,
-    cluster: &str,
-    wanted: &Wanted,
-) -> Result<OperationResult, Failed> {
-    resolve_in(&repository.list()?, cluster, wanted)
-}
-
-fn resolve_in(listing: &Listing, cluster: &str, wanted: &Wanted) -> Result<OperationResult, Failed> {
-    let answer =
-        |found: Option<&SnapshotInfo>, of_identity: usize, paths: Vec<String>, others: Vec<String>| {
-            let found = found.map(|info| Found {
-                snapshot_id: info.id.clone(),
-                source: source_of(info),
-                start_time: info.start,
-                size_bytes: info.sizes.map(|s| s.size_bytes),
-                other_cluster: info.cluster.clone().filter(|c| c != cluster),
-            });
-            match &found {
-                Some(found) => say(&format!("it is snapshot {}", found.snapshot_id)),
-                None => say("there is no such snapshot"),
-            }
-            OperationResult::Restore(RestoreAnswer::Resolved {
-                found,
-                of_identity: of_identity as u64,
-                paths,
-                others,
-            })
-        };
-    let of_identity = |info: &&SnapshotInfo| {
-        info.source.username == wanted.username
-            && info.source.hostname == wanted.hostname
-            && wanted.path.as_ref().is_none_or(|path| *path == info.source.path)
-    };
-    if let Some(id) = &wanted.snapshot_id {
-        let all: Vec<&SnapshotInfo> = listing.snapshots.iter().filter(of_identity).collect();
-        let found = all.iter().find(|info| info.id == *id).copied();
-        if found.is_none() {
-            all_readable(listing)?;
-        }
-        return Ok(answer(found, all.len(), Vec::new(), Vec::new()));
-    }
-    // The one that is wanted may be among those.
-    all_readable(listing)?;
-    let candidates: Vec<Candidate> = listing.snapshots.iter().map(candidate).collect();
-    let whose = wanted.others.as_ref().map(|others| Whose {
-        namespace: others.namespace.clone(),
-        cluster: others.cluster.clone(),
-    });
-    let wanted = holdfast_core::restore::Wanted {
-        username: wanted.username.clone(),
-        hostname: wanted.hostname.clone(),
-        path: wanted.path.clone(),
-        offset: wanted.offset,
-        as_of: wanted.as_of,
-        cluster: cluster.to_owned(),
-    };
-    Ok(match choose(&candidates, &wanted) {
-        Choice::Found(found) => answer(listing.find(&found.id), 1, Vec::new(), Vec::new()),
-        Choice::Nothing { of_identity } => {
-            let names = whose.map(|whose| other_names(&candidates, &wanted, &whose));
-            let cut = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
-            let names = names.into_iter().flatten().take(NAMES_LIMIT).map(cut);
-            answer(None, of_identity, Vec::new(), names.collect())
-        }
-        Choice::Ambiguous(paths) => {
-            let count = paths.len();
-            answer(None, count, paths.into_iter().take(PATHS).collect(), Vec::new())
-        }
-    })
-}
-
-/// What cannot be read now may be a snapshot that is asked for: it is no answer that there is none.
-fn all_readable(listing: &Listing) -> Result<(), Failed> {
-    match listing.unreadable.as_slice() {
-        [] => Ok(()),
-        [first, ..] => {
-            let message = format!(
-                "{} records of snapshots cannot be read, the first is {first}, so that it is not known which snapshot \
-                 it is. Repair the repository's storage, or name a snapshot that can be read",
-                listing.unreadable.len()
-            );
-            Err(failure(FailureClass::BackendUnreachable, message).into())
-        }
-    }
-}
-
-fn candidate(info: &SnapshotInfo) -> Candidate {
-    Candidate {
-        id: info.id.clone(),
-        username: info.source.username.clone(),
-        hostname: info.source.hostname.clone(),
-        path: info.source.path.clone(),
-        start: info.start,
-        cluster: info.cluster.clone(),
-    }
-}
-
-fn source_of(info: &SnapshotInfo) -> Source {
-    Source {
-        username: info.source.username.clone(),
-        hostname: info.source.hostname.clone(),
-        path: info.source.path.clone(),
-    }
-}
-
-/// Restores.
 pub(crate) fn run(
     repository: &dyn Repository,
     item: &RestoreItem,
-    ids: Ids,
+    ids: IdStability,
     endpoint: Option<&ResultsEndpoint>,
-    places: &Places,
+    settings: &Settings,
 ) -> Result<OperationResult, Failed> {
     let to = Path::new(&item.to);
     let id = pick(&repository.list()?, item, ids)?;
     let Prepared { marker, resumed } = prepare(to, item)?;
-    let how = RestoreOptions {
-        existing: match item.how.existing {
-            Existing::Keep => There::Keep,
-            Existing::Replace => There::Replace,
-            // With an older marker there is nothing but what an earlier try of ours left.
-            Existing::Refuse if resumed => There::Replace,
-            Existing::Refuse => There::Refuse,
+    let options = RestoreOptions {
+        existing: match item.options.existing {
+            Existing::Keep => EngineExisting::Keep,
+            Existing::Replace => EngineExisting::Replace,
+            // The target holds only files from an earlier attempt.
+            Existing::Reject if resumed => EngineExisting::Replace,
+            Existing::Reject => EngineExisting::Reject,
         },
-        delete_others: item.how.delete_others,
-        owners: item.how.owners,
-        sparse: item.how.sparse && item.how.existing == Existing::Refuse,
-        all_or_fail: item.how.all_or_fail,
+        delete_extra: item.options.delete_extra,
+        owners: item.options.owners,
+        sparse: item.options.sparse && item.options.existing == Existing::Reject,
+        strict_metadata: item.options.strict_metadata,
     };
-    say(&format!("restoring snapshot {id} into {}", to.display()));
-    let poster = endpoint.map(|endpoint| Poster::new(endpoint, places));
-    let meter = Meter::default();
-    let restored = watched(&meter, poster, || repository.restore(&id, to, &how, &meter))?;
+    log(&format!("restoring snapshot {id} into {}", to.display()));
+    let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
+    let meter = ProgressCounter::default();
+    let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter))?;
     if let Some(marker) = marker
         && let Err(cause) = fs::remove_file(&marker)
         && cause.kind() != io::ErrorKind::NotFound
     {
-        say(&format!("{} stays behind: {cause}", marker.display()));
+        log(&format!(
+            "cannot remove the marker file {}: {cause}",
+            marker.display()
+        ));
     }
-    answer(id, restored, item.how.all_or_fail)
+    to_result(id, restored, item.options.strict_metadata)
 }
 
-fn answer(snapshot_id: String, restored: Restored, all_or_fail: bool) -> Result<OperationResult, Failed> {
-    let Restored { files, bytes, unset } = restored;
-    let not_set = unset.as_deref().map(count);
-    for one in unset.iter().flatten().take(LINES) {
-        say(&format!("not set: {}: {}", one.path, one.what.words()));
+fn to_result(
+    snapshot_id: String,
+    restored: Restored,
+    strict_metadata: bool,
+) -> Result<OperationResult, Failed> {
+    let Restored {
+        files,
+        bytes,
+        mismatches,
+    } = restored;
+    let not_set = mismatches.as_deref().map(count);
+    for entry in mismatches.iter().flatten().take(MAX_LOG_LINES) {
+        log(&format!(
+            "not restored: {}: {}",
+            entry.path,
+            entry.attribute.describe()
+        ));
     }
-    let lacks = not_set.as_ref().filter(|n| all_or_fail && !n.is_nothing());
-    let failure = lacks.map(|n| {
+    let incomplete = not_set.as_ref().filter(|n| strict_metadata && !n.is_empty());
+    let failure = incomplete.map(|n| {
         let first = n.examples.first().cloned().unwrap_or_default();
         let message = format!(
-            "the files are restored, and not everything could be set, the first is {first}. Run movers that may, or \
-             set ignorePermissionErrors to true"
+            "the files were restored, but some metadata could not be set (first: {first}). Set \
+             spec.mover.privilegedMode or spec.options.ignorePermissionErrors to true"
         );
         failure(FailureClass::OperationFailed, message)
     });
-    say(&format!("{files} files with {bytes} bytes are restored"));
-    let result = OperationResult::Restore(RestoreAnswer::Restored {
+    log(&format!("restored {files} files, {bytes} bytes"));
+    let result = OperationResult::Restore(RestoreResult::Restored {
         snapshot_id,
         files,
         bytes,
@@ -220,72 +120,72 @@ fn answer(snapshot_id: String, restored: Restored, all_or_fail: bool) -> Result<
     }
 }
 
-fn count(all: &[Unset]) -> NotSet {
-    let mut counted = NotSet::default();
-    for one in all {
-        match one.what {
-            What::Owner(..) => counted.owners += 1,
-            What::Mode(_) => counted.modes += 1,
-            What::Time => counted.times += 1,
-            What::Xattr(_) => counted.xattrs += 1,
-            What::Special => counted.special_files += 1,
+fn count(all: &[Mismatch]) -> Unrestored {
+    let mut counted = Unrestored::default();
+    for entry in all {
+        match entry.attribute {
+            Attribute::Owner(..) => counted.owners += 1,
+            Attribute::Mode(_) => counted.modes += 1,
+            Attribute::Time => counted.times += 1,
+            Attribute::Xattr(_) => counted.xattrs += 1,
+            Attribute::Special => counted.special_files += 1,
         }
     }
     let examples = all.iter().take(EXAMPLES_LIMIT);
     counted.examples = examples
-        .map(|one| example(&one.path, &one.what.words()))
+        .map(|entry| example(&entry.path, &entry.attribute.describe()))
         .collect();
     counted
 }
 
-fn refused(why: Refused, message: String) -> Failed {
+fn rejected(why: Rejection, message: String) -> Failed {
     Failed {
         failure: failure(FailureClass::OperationFailed, message),
-        result: Box::new(OperationResult::Restore(RestoreAnswer::Refused { why })),
+        result: Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),
     }
 }
 
-/// The snapshot that was recorded, if it is surely there.
-fn pick(listing: &Listing, item: &RestoreItem, ids: Ids) -> Result<String, Failed> {
+/// The current id of the snapshot to restore.
+fn pick(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Result<String, Failed> {
     if let Some(id) = find(listing, item, ids) {
         return Ok(id);
     }
-    if ids == Ids::MayChange || listing.unreadable.contains(&item.snapshot_id) {
+    if ids == IdStability::MayChange || listing.unreadable.contains(&item.snapshot_id) {
         all_readable(listing)?;
     }
     let message = format!(
-        "there is no snapshot {} of {} in the repository: it was deleted since. Restore another one",
+        "snapshot {} of {} is no longer in the repository. Restore a different snapshot",
         item.snapshot_id, item.source.path
     );
-    Err(refused(Refused::SnapshotNotFound, message))
+    Err(rejected(Rejection::SnapshotNotFound, message))
 }
 
-/// The snapshot by its id, or the only one of the same source and start where ids may change.
-fn find(listing: &Listing, item: &RestoreItem, ids: Ids) -> Option<String> {
+/// Finds the snapshot by id or, if ids can change, as the only one with the same source and start time.
+fn find(listing: &Listing, item: &RestoreItem, ids: IdStability) -> Option<String> {
     let of_source = |info: &&SnapshotInfo| source_of(info) == item.source;
     if let Some(info) = listing.find(&item.snapshot_id).filter(of_source) {
         return Some(info.id.clone());
     }
     match (ids, item.start_time) {
-        (Ids::MayChange, Some(start)) => {
+        (IdStability::MayChange, Some(start)) => {
             let mut same = listing.snapshots.iter().filter(of_source).filter(|info| {
-                // Some record whole seconds only.
+                // Kubernetes timestamps have only whole seconds.
                 let coarse = start.subsec_nanosecond() == 0;
                 info.start == start || (coarse && info.start.as_second() == start.as_second())
             });
             let found = same.next()?;
             same.next().is_none().then(|| found.id.clone())
         }
-        (Ids::MayChange, None) | (Ids::Fixed, _) => None,
+        (IdStability::MayChange, None) | (IdStability::Fixed, _) => None,
     }
 }
 
 /// A target that may be written to.
 #[derive(Debug)]
 struct Prepared {
-    /// The file that says that it is ours.
+    /// The marker file, if the target was empty.
     marker: Option<PathBuf>,
-    /// It was there before: an earlier try left off here.
+    /// Whether an earlier attempt left the marker.
     resumed: bool,
 }
 
@@ -297,12 +197,12 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
     kopia || restic
 }
 
-/// Proves that the target may be written to, and marks it as ours where it was empty.
+/// Checks that the target may be written, and creates the marker file in an empty target.
 fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
     let unwritable = |cause: &io::Error| {
         let message = format!(
-            "the target {} cannot be written: {cause}. Check that the volume is mounted and writable for the mover's \
-             user",
+            "cannot write to the target {}: {cause}. Check that the volume is mounted and writable by \
+             the mover's user",
             to.display()
         );
         Failed::from(failure(FailureClass::OperationFailed, message))
@@ -311,29 +211,30 @@ fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
     for entry in fs::read_dir(to).map_err(|cause| unwritable(&cause))? {
         names.push(entry.map_err(|cause| unwritable(&cause))?.file_name());
     }
-    let empty = item.how.existing == Existing::Refuse && !item.how.delete_others;
+    let empty = item.options.existing == Existing::Reject && !item.options.delete_extra;
     let marker = to.join(format!("{MARKER}{}", item.uid));
     if empty && names.iter().any(|name| marker.file_name() == Some(name)) {
-        say("an earlier try of this restore left off here; going on");
+        log("resuming an earlier attempt of this restore");
         return Ok(Prepared {
             marker: Some(marker),
             resumed: true,
         });
     }
     if is_repository(&names, to) {
-        let message = "the target holds a repository, which may be the only copy of backups. Nothing was written. \
-                       Restore to another claim, or empty the volume if the repository is not needed";
-        return Err(refused(Refused::TargetIsRepository, message.to_owned()));
+        let message = "the target volume contains a backup repository. Nothing was written. Restore to another PVC, \
+         or empty the volume if the repository is no longer needed";
+        return Err(rejected(Rejection::TargetIsRepository, message.to_owned()));
     }
     let servers = SERVER_SNAPSHOTS
         .iter()
-        .find(|own| names.iter().any(|name| name == *own));
-    if let Some(name) = servers.filter(|_| item.how.delete_others) {
+        .find(|system_dir| names.iter().any(|name| name == *system_dir));
+    if let Some(name) = servers.filter(|_| item.options.delete_extra) {
         let message = format!(
-            "the target shows its file server's snapshots in {name:?}, and spec.options.enableFileDeletion would delete \
-             them. Nothing was written. Hide that folder on the server, or make a Restore with overwriteFiles instead"
+            "spec.options.enableFileDeletion would delete the file server's snapshots in the target's \
+             {name:?} directory. Nothing was written. Hide that directory on the server, or use \
+             overwriteFiles instead"
         );
-        return Err(refused(Refused::TargetNotEmpty, message));
+        return Err(rejected(Rejection::TargetNotEmpty, message));
     }
     if !empty {
         return Ok(Prepared {
@@ -343,30 +244,35 @@ fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
     }
     if let Some(name) = names
         .iter()
-        .find(|name| OF_A_FRESH_VOLUME.iter().all(|own| name != own))
+        .find(|name| SYSTEM_DIRECTORIES.iter().all(|system_dir| name != system_dir))
     {
         let name = name.to_string_lossy();
         let message = format!(
-            "the target holds files already, among them {name:?}, and nothing says what is to become of them. Nothing \
-             was written. Set spec.options.overwriteFiles or skipExisting on a new Restore, or empty the volume"
+            "the target volume is not empty (it contains {name:?}). Nothing was written. Create a new \
+             Restore with spec.options.overwriteFiles or skipExisting, or empty the volume"
         );
-        return Err(refused(Refused::TargetNotEmpty, message));
+        return Err(rejected(Rejection::TargetNotEmpty, message));
     }
-    fs::write(&marker, "A restore by Holdfast is not finished.\n").map_err(|cause| unwritable(&cause))?;
+    fs::write(&marker, "A Holdfast restore into this volume has not finished.\n")
+        .map_err(|cause| unwritable(&cause))?;
     Ok(Prepared {
         marker: Some(marker),
         resumed: false,
     })
 }
 
-/// Tells the progress now and then while `work` goes on.
-fn watched<T>(meter: &Meter, poster: Option<Result<Poster, String>>, work: impl FnOnce() -> T) -> T {
-    let (done, ended) = channel::<()>();
+/// Runs `work` while periodically logging and posting progress. Posting is best effort.
+fn with_progress<T>(
+    meter: &ProgressCounter,
+    client: Option<Result<ResultsClient, String>>,
+    work: impl FnOnce() -> T,
+) -> T {
+    let (done, finished) = channel::<()>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            let mut heard = true;
+            let mut first_error = true;
             loop {
-                match ended.recv_timeout(PACE) {
+                match finished.recv_timeout(PROGRESS_INTERVAL) {
                     Err(RecvTimeoutError::Timeout) => {}
                     Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
                 }
@@ -374,19 +280,21 @@ fn watched<T>(meter: &Meter, poster: Option<Result<Poster, String>>, work: impl 
                     bytes_done: meter.done(),
                     bytes_total: meter.total(),
                 };
-                say(&format!(
-                    "{} of {} bytes are restored",
+                log(&format!(
+                    "restored {} of {} bytes",
                     progress.bytes_done, progress.bytes_total
                 ));
-                let told = match &poster {
-                    Some(Ok(poster)) => poster.tell(&progress),
+                let reported = match &client {
+                    Some(Ok(client)) => client.post_progress(&progress),
                     Some(Err(why)) => Err(why.clone()),
                     None => Ok(()),
                 };
-                if let Err(why) = told
-                    && std::mem::take(&mut heard)
+                if let Err(why) = reported
+                    && std::mem::take(&mut first_error)
                 {
-                    say(&format!("the progress reaches nobody ({why}); the work goes on"));
+                    log(&format!(
+                        "cannot post progress to the operator ({why}); the restore continues"
+                    ));
                 }
             }
         });
@@ -400,9 +308,10 @@ fn watched<T>(meter: &Meter, poster: Option<Result<Poster, String>>, work: impl 
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::resolve::resolve_in;
     use holdfast_engine::SourceIdentity;
-    use holdfast_protocol::restore::How;
-    use holdfast_protocol::restore::Others;
+    use holdfast_protocol::restore::{IdentityScope, SnapshotQuery, WriteOptions};
+    use holdfast_protocol::work::Source;
     use jiff::Timestamp;
     use std::collections::BTreeMap;
 
@@ -437,18 +346,18 @@ mod tests {
             },
             start_time: start.map(|s| Timestamp::from_second(s).unwrap()),
             to: String::new(),
-            how: How {
-                existing: Existing::Refuse,
-                delete_others: false,
+            options: WriteOptions {
+                existing: Existing::Reject,
+                delete_extra: false,
                 owners: true,
                 sparse: true,
-                all_or_fail: false,
+                strict_metadata: false,
             },
         }
     }
 
     #[test]
-    fn only_the_recorded_source_is_restored_whatever_its_id_is_by_now() {
+    fn finds_snapshot_by_id_or_unique_source_and_start() {
         let listing = Listing {
             snapshots: vec![
                 info("a", "/a", 1),
@@ -459,12 +368,12 @@ mod tests {
             unreadable: Vec::new(),
         };
         for (id, start, ids, found) in [
-            ("a", Some(1), Ids::Fixed, Some("a")),
-            ("b", Some(1), Ids::Fixed, None),
-            ("gone", Some(1), Ids::Fixed, None),
-            ("gone", Some(1), Ids::MayChange, Some("a")),
-            ("gone", Some(2), Ids::MayChange, None),
-            ("gone", None, Ids::MayChange, None),
+            ("a", Some(1), IdStability::Fixed, Some("a")),
+            ("b", Some(1), IdStability::Fixed, None),
+            ("gone", Some(1), IdStability::Fixed, None),
+            ("gone", Some(1), IdStability::MayChange, Some("a")),
+            ("gone", Some(2), IdStability::MayChange, None),
+            ("gone", None, IdStability::MayChange, None),
         ] {
             assert_eq!(
                 find(&listing, &item(id, start), ids).as_deref(),
@@ -475,13 +384,13 @@ mod tests {
     }
 
     #[test]
-    fn other_names_of_the_path_are_told_when_they_are_asked_for() {
+    fn reports_other_identities_only_on_request() {
         let listing = Listing {
             snapshots: vec![info("a", "/a", 1), info("b", "/b", 2)],
             unreadable: Vec::new(),
         };
-        let told = |username: &str, others: Option<Others>| {
-            let wanted = Wanted {
+        let reported = |username: &str, others: Option<IdentityScope>| {
+            let wanted = SnapshotQuery {
                 username: username.to_owned(),
                 hostname: "n".to_owned(),
                 path: Some("/a".to_owned()),
@@ -491,35 +400,38 @@ mod tests {
                 others,
             };
             match resolve_in(&listing, "c", &wanted) {
-                Ok(OperationResult::Restore(RestoreAnswer::Resolved { others, .. })) => others,
+                Ok(OperationResult::Restore(RestoreResult::Resolved { others, .. })) => others,
                 Ok(other) => panic!("{other:?}"),
                 Err(failed) => panic!("{:?}", failed.failure),
             }
         };
-        let of = |namespace: Option<&str>| {
-            Some(Others {
+        let scope = |namespace: Option<&str>| {
+            Some(IdentityScope {
                 namespace: namespace.map(str::to_owned),
                 cluster: None,
             })
         };
-        assert_eq!(told("new", of(None)), ["p@n"]);
-        assert_eq!(told("new", of(Some("n"))), ["p@n"]);
+        assert_eq!(reported("new", scope(None)), ["p@n"]);
+        assert_eq!(reported("new", scope(Some("n"))), ["p@n"]);
         assert_eq!(
-            told("new", of(Some("m"))),
+            reported("new", scope(Some("m"))),
             ["p@n"],
-            "under the host that is asked for"
+            "same hostname as the query"
         );
-        assert!(told("new", None).is_empty(), "nobody asks");
-        assert!(told("p", of(None)).is_empty(), "the name has snapshots");
+        assert!(reported("new", None).is_empty(), "not requested");
+        assert!(
+            reported("p", scope(None)).is_empty(),
+            "the identity has snapshots"
+        );
     }
 
     #[test]
-    fn a_record_that_cannot_be_read_is_no_absent_snapshot() {
+    fn unreadable_snapshot_is_not_treated_as_absent() {
         let mut listing = Listing {
             snapshots: vec![info("a", "/a", 1)],
             unreadable: vec!["bad".to_owned()],
         };
-        let wanted = |id: Option<&str>| Wanted {
+        let wanted = |id: Option<&str>| SnapshotQuery {
             username: "p".to_owned(),
             hostname: "n".to_owned(),
             path: Some("/a".to_owned()),
@@ -529,32 +441,36 @@ mod tests {
             others: None,
         };
         let found = |listing: &Listing, id: Option<&str>| match resolve_in(listing, "c", &wanted(id)) {
-            Ok(OperationResult::Restore(RestoreAnswer::Resolved { found, .. })) => {
+            Ok(OperationResult::Restore(RestoreResult::Resolved { found, .. })) => {
                 Ok(found.map(|found| found.snapshot_id))
             }
             Ok(other) => panic!("{other:?}"),
             Err(failed) => Err(failed.failure.class),
         };
         let a = Some("a".to_owned());
-        let away = FailureClass::BackendUnreachable;
+        let unreachable = FailureClass::BackendUnreachable;
         assert_eq!(found(&listing, Some("a")), Ok(a.clone()), "read by its id");
-        assert_eq!(found(&listing, Some("bad")), Err(away));
-        assert_eq!(found(&listing, None), Err(away), "a newer one may be there");
-        let picked = |listing: &Listing, id: &str, ids: Ids| {
+        assert_eq!(found(&listing, Some("bad")), Err(unreachable));
+        assert_eq!(
+            found(&listing, None),
+            Err(unreachable),
+            "the unreadable snapshot may be newer"
+        );
+        let picked = |listing: &Listing, id: &str, ids: IdStability| {
             pick(listing, &item(id, None), ids).map_err(|failed| (failed.failure.class, failed.result))
         };
-        let why = Refused::SnapshotNotFound;
+        let why = Rejection::SnapshotNotFound;
         let gone = (
             FailureClass::OperationFailed,
-            Box::new(OperationResult::Restore(RestoreAnswer::Refused { why })),
+            Box::new(OperationResult::Restore(RestoreResult::Rejected { why })),
         );
-        assert_eq!(picked(&listing, "a", Ids::Fixed), Ok("a".to_owned()));
-        let unknown = (away, Box::new(OperationResult::None));
-        assert_eq!(picked(&listing, "bad", Ids::Fixed), Err(unknown.clone()));
-        assert_eq!(picked(&listing, "gone", Ids::MayChange), Err(unknown));
-        assert_eq!(picked(&listing, "gone", Ids::Fixed), Err(gone.clone()));
+        assert_eq!(picked(&listing, "a", IdStability::Fixed), Ok("a".to_owned()));
+        let unknown = (unreachable, Box::new(OperationResult::None));
+        assert_eq!(picked(&listing, "bad", IdStability::Fixed), Err(unknown.clone()));
+        assert_eq!(picked(&listing, "gone", IdStability::MayChange), Err(unknown));
+        assert_eq!(picked(&listing, "gone", IdStability::Fixed), Err(gone.clone()));
         listing.unreadable.clear();
-        assert_eq!(picked(&listing, "gone", Ids::MayChange), Err(gone));
+        assert_eq!(picked(&listing, "gone", IdStability::MayChange), Err(gone));
         assert_eq!(
             (found(&listing, None), found(&listing, Some("bad"))),
             (Ok(a), Ok(None))
@@ -562,16 +478,16 @@ mod tests {
     }
 
     #[test]
-    fn files_that_are_restored_are_not_tried_again_for_what_could_not_be_set() {
+    fn metadata_failure_does_not_retry_job() {
         let restored = Restored {
-            unset: Some(vec![Unset {
+            mismatches: Some(vec![Mismatch {
                 path: "a".to_owned(),
-                what: What::Time,
+                attribute: Attribute::Time,
             }]),
             ..Restored::default()
         };
-        let Err(failed) = answer("s".to_owned(), restored, true) else {
-            panic!("not all is set");
+        let Err(failed) = to_result("s".to_owned(), restored, true) else {
+            panic!("expected a failure");
         };
         let mut outcome = holdfast_protocol::outcome::Outcome {
             version: holdfast_protocol::VERSION,
@@ -579,26 +495,29 @@ mod tests {
             error: Some(failed.failure),
             result: *failed.result,
         };
-        assert!(crate::run::confirmed(&outcome), "the letter says what is missing");
-        outcome.result = OperationResult::Restore(RestoreAnswer::Refused {
-            why: Refused::TargetNotEmpty,
+        assert!(
+            crate::run::confirmed(&outcome),
+            "the result reports the missing metadata"
+        );
+        outcome.result = OperationResult::Restore(RestoreResult::Rejected {
+            why: Rejection::TargetNotEmpty,
         });
         assert!(!crate::run::confirmed(&outcome));
     }
 
     #[test]
-    fn a_target_that_holds_a_repository_is_never_written_to() {
-        let is_refused = |path: &Path, how: Existing, delete_others: bool| {
+    fn target_with_repository_is_rejected() {
+        let is_rejected = |path: &Path, options: Existing, delete_extra: bool| {
             let mut item = item("a", None);
-            item.how.existing = how;
-            item.how.delete_others = delete_others;
-            let why = RestoreAnswer::Refused {
-                why: Refused::TargetIsRepository,
+            item.options.existing = options;
+            item.options.delete_extra = delete_extra;
+            let why = RestoreResult::Rejected {
+                why: Rejection::TargetIsRepository,
             };
             prepare(path, &item).is_err_and(|failed| *failed.result == OperationResult::Restore(why))
         };
         let all = [
-            (Existing::Refuse, false),
+            (Existing::Reject, false),
             (Existing::Keep, false),
             (Existing::Replace, false),
             (Existing::Replace, true),
@@ -606,25 +525,28 @@ mod tests {
         for format in ["kopia.repository.f", "kopia.repository"] {
             let dir = tempfile::tempdir().unwrap();
             fs::write(dir.path().join(format), "").unwrap();
-            for (how, delete_others) in all {
-                assert!(is_refused(dir.path(), how, delete_others), "{format} {how:?}");
+            for (options, delete_extra) in all {
+                assert!(
+                    is_rejected(dir.path(), options, delete_extra),
+                    "{format} {options:?}"
+                );
             }
         }
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("config"), "").unwrap();
         fs::create_dir(dir.path().join("keys")).unwrap();
         assert!(
-            !is_refused(dir.path(), Existing::Replace, true),
+            !is_rejected(dir.path(), Existing::Replace, true),
             "an application's own files"
         );
         fs::create_dir(dir.path().join("snapshots")).unwrap();
-        for (how, delete_others) in all {
-            assert!(is_refused(dir.path(), how, delete_others), "{how:?}");
+        for (options, delete_extra) in all {
+            assert!(is_rejected(dir.path(), options, delete_extra), "{options:?}");
         }
     }
 
     #[test]
-    fn what_of_our_own_looks_like_a_repository_is_gone_on_with() {
+    fn resumes_restore_of_data_that_looks_like_a_repository() {
         let dir = tempfile::tempdir().unwrap();
         let item = item("a", None);
         assert!(prepare(dir.path(), &item).is_ok());
@@ -633,14 +555,14 @@ mod tests {
     }
 
     #[test]
-    fn a_target_with_files_is_refused_unless_it_is_our_own_unfinished_work() {
+    fn non_empty_target_is_rejected_unless_resuming() {
         let dir = tempfile::tempdir().unwrap();
         let item = item("a", None);
-        for own in OF_A_FRESH_VOLUME {
-            fs::create_dir(dir.path().join(own)).unwrap();
+        for system_dir in SYSTEM_DIRECTORIES {
+            fs::create_dir(dir.path().join(system_dir)).unwrap();
         }
         let fresh = prepare(dir.path(), &item).ok().unwrap();
-        assert!(!fresh.resumed, "nothing of ours is there to be replaced");
+        assert!(!fresh.resumed, "first attempt");
         let marker = fresh.marker.unwrap();
         fs::write(dir.path().join("half"), "x").unwrap();
         assert!(prepare(dir.path(), &item).ok().unwrap().resumed, "tried again");
@@ -653,17 +575,17 @@ mod tests {
             "{}",
             failed.failure.message
         );
-        let why = RestoreAnswer::Refused {
-            why: Refused::TargetNotEmpty,
+        let why = RestoreResult::Rejected {
+            why: Rejection::TargetNotEmpty,
         };
         assert_eq!(*failed.result, OperationResult::Restore(why));
-        assert!(!marker.exists(), "nothing is written into it");
+        assert!(!marker.exists(), "a rejected target is not modified");
         let mut other = item.clone();
         other.uid = "another".to_owned();
         fs::write(&marker, "").unwrap();
         assert!(
             prepare(dir.path(), &other).is_err(),
-            "somebody else's unfinished work"
+            "marker of a different restore"
         );
     }
 }

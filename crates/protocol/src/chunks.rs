@@ -1,10 +1,8 @@
-//! Long results in numbered chunks: complete or not at all (`docs/design.md` section 7).
+//! Transfers a snapshot listing from a Job to the operator in numbered JSON chunks (`docs/design.md` section
+//! 7).
 //!
-//! **Promises.** [`Assembly`] yields a listing only when every chunk from 0 to the announced total arrived and
-//! the digest over all bodies in order agrees with the one in the termination message. A chunk that arrives
-//! twice with the same bytes is harmless; with other bytes it voids the scan.
-//!
-//! **Assumes.** Bodies are JSON arrays of [`ListedSnapshot`]; one body is at most [`CHUNK_LIMIT`] bytes.
+//! [`Assembly`] returns the listing only if every chunk arrived and the digest matches the Job's termination
+//! message. An identical duplicate chunk is harmless; a differing one invalidates the scan.
 
 use crate::work::Source;
 use jiff::Timestamp;
@@ -15,32 +13,32 @@ use std::collections::BTreeMap;
 /// Largest body of one chunk in bytes.
 pub const CHUNK_LIMIT: usize = 512 * 1024;
 
-/// Most bytes one scan may hold in the operator's memory.
+/// Maximum bytes that the operator buffers per scan.
 pub const SCAN_LIMIT: usize = 64 * 1024 * 1024;
 
 /// One snapshot of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ListedSnapshot {
-    /// Whole id in the repository.
+    /// Full snapshot id.
     pub snapshot_id: String,
-    /// What it is of.
+    /// Identity of the source.
     pub source: Source,
-    /// When it was begun.
+    /// Start of the backup.
     pub start_time: Timestamp,
     /// Logical size in bytes, when the repository records it.
     pub size_bytes: Option<u64>,
     /// Tag `holdfast-cluster`.
     pub cluster: Option<String>,
-    /// Tag `holdfast-snapshot`: UID of the object it was taken for.
+    /// Tag `holdfast-snapshot`: UID of the Snapshot object.
     pub snapshot_uid: Option<String>,
-    /// The repository itself says that it is to be kept.
+    /// Whether any client pinned the snapshot in the repository.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pinned: bool,
-    /// We said so there, whoever else did.
+    /// Whether Holdfast's pin is set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub pin_is_ours: bool,
-    /// It was taken without something that could not be read.
+    /// Whether unreadable entries were omitted.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,
 }
@@ -51,10 +49,7 @@ pub fn path(scan: &str, number: u32) -> String {
     format!("/v1/results/{scan}/chunks/{number}")
 }
 
-/// Splits a listing into bodies of at most `limit` bytes (a single larger row gets a body of its own).
-///
-/// # Errors
-/// Only if a row cannot be written as JSON.
+/// Splits a listing into JSON arrays of at most `limit` bytes. An oversized row gets its own array.
 pub fn split(rows: &[ListedSnapshot], limit: usize) -> Result<Vec<Vec<u8>>, serde_json::Error> {
     let mut bodies = Vec::new();
     let mut body: Vec<u8> = vec![b'['];
@@ -84,26 +79,26 @@ pub fn digest<'a>(bodies: impl IntoIterator<Item = &'a [u8]>) -> String {
     hasher.finalize().iter().map(|b| format!("{b:02x}")).collect()
 }
 
-/// Why a scan is void.
+/// Why a scan's listing was discarded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ScanVoid {
+pub enum InvalidScan {
     /// A chunk is missing.
-    #[error("chunk {0} of {1} never arrived; the listing is void and will be asked for again")]
+    #[error("chunk {0} of {1} of the snapshot list never arrived; the scan will be repeated")]
     Missing(u32, u32),
     /// The digest disagrees.
-    #[error("the listing's digest differs from the one the mover announced; the listing is void")]
+    #[error("the digest of the received snapshot list differs from the digest that the Job reported")]
     Digest,
     /// A chunk came twice with different bytes.
-    #[error("chunk {0} arrived twice with different content; the listing is void")]
+    #[error("chunk {0} of the snapshot list arrived twice with different content")]
     Conflict(u32),
-    /// More bytes than one scan may hold.
-    #[error("the listing is larger than {SCAN_LIMIT} bytes; it is void")]
+    /// The listing exceeds [`SCAN_LIMIT`].
+    #[error("the snapshot list is larger than {SCAN_LIMIT} bytes")]
     TooLarge,
     /// A body is not a list of snapshots.
-    #[error("chunk {0} cannot be read: {1}; the listing is void")]
+    #[error("cannot parse chunk {0} of the snapshot list: {1}")]
     Malformed(u32, String),
     /// The number of rows disagrees.
-    #[error("the listing has {0} snapshots, the mover announced {1}; it is void")]
+    #[error("received {0} snapshots, but the Job reported {1}")]
     Count(u64, u64),
 }
 
@@ -112,63 +107,57 @@ pub enum ScanVoid {
 pub struct Assembly {
     bodies: BTreeMap<u32, Vec<u8>>,
     bytes: usize,
-    void: Option<ScanVoid>,
+    error: Option<InvalidScan>,
 }
 
 impl Assembly {
-    /// Takes one chunk.
-    ///
-    /// # Errors
-    /// [`ScanVoid`] when it contradicts an earlier one or the scan grows too large; the scan stays void.
-    pub fn push(&mut self, number: u32, body: Vec<u8>) -> Result<(), ScanVoid> {
-        if let Some(void) = &self.void {
-            return Err(void.clone());
+    /// Adds a chunk. A conflicting duplicate or an oversized listing invalidates the scan permanently.
+    pub fn push(&mut self, number: u32, body: Vec<u8>) -> Result<(), InvalidScan> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
         }
         let outcome = match self.bodies.get(&number) {
             Some(known) if *known == body => Ok(()),
-            Some(_) => Err(ScanVoid::Conflict(number)),
-            None if self.bytes + body.len() > SCAN_LIMIT => Err(ScanVoid::TooLarge),
+            Some(_) => Err(InvalidScan::Conflict(number)),
+            None if self.bytes + body.len() > SCAN_LIMIT => Err(InvalidScan::TooLarge),
             None => {
                 self.bytes += body.len();
                 self.bodies.insert(number, body);
                 Ok(())
             }
         };
-        if let Err(void) = &outcome {
-            self.void = Some(void.clone());
+        if let Err(error) = &outcome {
+            self.error = Some(error.clone());
             self.bodies.clear();
         }
         outcome
     }
 
-    /// The listing, if it is whole.
-    ///
-    /// # Errors
-    /// [`ScanVoid`] with what is wrong.
+    /// Returns the listing if it matches the reported chunk count, snapshot count and digest.
     pub fn finish(
         &self,
         chunks: u32,
         snapshots: u64,
         announced: &str,
-    ) -> Result<Vec<ListedSnapshot>, ScanVoid> {
-        if let Some(void) = &self.void {
-            return Err(void.clone());
+    ) -> Result<Vec<ListedSnapshot>, InvalidScan> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
         }
         if let Some(missing) = (0..chunks).find(|n| !self.bodies.contains_key(n)) {
-            return Err(ScanVoid::Missing(missing, chunks));
+            return Err(InvalidScan::Missing(missing, chunks));
         }
-        let ours = self.bodies.range(..chunks);
-        if digest(ours.clone().map(|(_, b)| b.as_slice())) != announced {
-            return Err(ScanVoid::Digest);
+        let bodies = self.bodies.range(..chunks);
+        if digest(bodies.clone().map(|(_, b)| b.as_slice())) != announced {
+            return Err(InvalidScan::Digest);
         }
         let mut rows = Vec::new();
-        for (number, body) in ours {
+        for (number, body) in bodies {
             let part: Vec<ListedSnapshot> =
-                serde_json::from_slice(body).map_err(|e| ScanVoid::Malformed(*number, e.to_string()))?;
+                serde_json::from_slice(body).map_err(|e| InvalidScan::Malformed(*number, e.to_string()))?;
             rows.extend(part);
         }
         if rows.len() as u64 != snapshots {
-            return Err(ScanVoid::Count(rows.len() as u64, snapshots));
+            return Err(InvalidScan::Count(rows.len() as u64, snapshots));
         }
         Ok(rows)
     }
@@ -199,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_arrive_in_any_order() {
+    fn chunks_assemble_in_any_order() {
         let all = rows(10_000);
         let bodies = split(&all, CHUNK_LIMIT).expect("json");
         assert!(bodies.len() > 3 && bodies.iter().all(|b| b.len() <= CHUNK_LIMIT));
@@ -213,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_chunk_makes_the_scan_void() {
+    fn missing_chunk_invalidates_scan() {
         let bodies = split(&rows(10_000), CHUNK_LIMIT).expect("json");
         let sum = digest(bodies.iter().map(Vec::as_slice));
         for gap in 0..bodies.len() {
@@ -224,22 +213,22 @@ mod tests {
             let total = bodies.len() as u32;
             assert_eq!(
                 assembly.finish(total, 10_000, &sum),
-                Err(ScanVoid::Missing(gap as u32, total))
+                Err(InvalidScan::Missing(gap as u32, total))
             );
         }
     }
 
     #[test]
-    fn contradicting_chunks_void_the_scan_for_good() {
+    fn conflicting_chunk_invalidates_scan_permanently() {
         let mut assembly = Assembly::default();
         assembly.push(0, b"[]".to_vec()).expect("taken");
-        assert_eq!(assembly.push(0, b"[ ]".to_vec()), Err(ScanVoid::Conflict(0)));
-        assert_eq!(assembly.push(1, b"[]".to_vec()), Err(ScanVoid::Conflict(0)));
-        assert_eq!(assembly.finish(0, 0, ""), Err(ScanVoid::Conflict(0)));
+        assert_eq!(assembly.push(0, b"[ ]".to_vec()), Err(InvalidScan::Conflict(0)));
+        assert_eq!(assembly.push(1, b"[]".to_vec()), Err(InvalidScan::Conflict(0)));
+        assert_eq!(assembly.finish(0, 0, ""), Err(InvalidScan::Conflict(0)));
     }
 
     #[test]
-    fn an_empty_listing_is_one_empty_chunk() {
+    fn empty_listing_is_one_empty_chunk() {
         let bodies = split(&[], CHUNK_LIMIT).expect("json");
         assert_eq!(bodies, vec![b"[]".to_vec()]);
     }

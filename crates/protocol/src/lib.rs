@@ -1,62 +1,60 @@
-//! What operator and mover say to each other.
+//! The wire format between the operator and the mover, the process that runs in Holdfast's Jobs.
 //!
-//! **Promises.** One work document goes in ([`work::WorkDocument`]), one termination message comes out
-//! ([`outcome::Outcome`]); both are versioned, and a reader refuses what it does not know instead of guessing.
-//! A batch's result is one letter per member ([`letters`]); a string that is missing or of the wrong length
-//! confirms nothing. Long results travel in numbered chunks ([`chunks`]) that arrive complete or not at all.
+//! The mover reads one job spec ([`work::MoverJobSpec`]) and writes one termination message
+//! ([`outcome::Outcome`]). Both are versioned. Snapshot listings are too large for a termination message and
+//! are posted in [`chunks`].
 //!
-//! **Assumes.** The work document rides in an annotation of the pod template and is read through the downward
-//! API, so it is created together with the Job and cannot be swapped (`docs/design.md` section 7).
-//! No Secret is ever part of it: credentials are mounted as files.
+//! The job spec is a pod template annotation read through the downward API, so it is created atomically with
+//! the Job (`docs/design.md` section 7). It contains no secrets; credentials are mounted as files.
 
 pub mod chunks;
-pub mod letters;
 pub mod outcome;
 pub mod restore;
+pub mod result_codes;
 pub mod work;
 
-/// Version of the work document and of the outcome that this build writes and reads.
+/// Version of the job spec and the outcome.
 pub const VERSION: u32 = 1;
 
-/// Annotation on the pod template that carries the work document (`docs/design.md` section 7).
+/// Pod template annotation that holds the job spec.
 pub const WORK_ANNOTATION: &str = "kopiur.home-operations.com/work";
 
-/// Environment of a mover, for tests: seconds to wait before connecting.
+/// Test-only environment variable: seconds that the mover waits before connecting.
 pub const TEST_CONNECT_DELAY: &str = "HOLDFAST_TEST_CONNECT_DELAY_SECONDS";
 
-/// Where the mover finds its work document inside the container (downward API volume).
+/// Path of the job spec in the container (downward API volume).
 pub const WORK_PATH: &str = "/etc/holdfast/work/work.json";
 
 /// Directory with the repository's password, one file per key of the Secret.
 pub const SECRET_DIR: &str = "/etc/holdfast/secret";
 
-/// Directory with what an object store is asked with, one file per key of the Secret, and the authorities to trust.
+/// Directory with the object store's credentials, one file per Secret key, and its CA bundle.
 pub const BACKEND_DIR: &str = "/etc/holdfast/backend";
 
-/// File in [`BACKEND_DIR`] with the authorities to trust.
+/// Name of the CA bundle in [`BACKEND_DIR`].
 pub const BACKEND_CA: &str = "ca.crt";
 
 /// Where a filesystem repository is mounted in a mover.
 pub const REPOSITORY_DIR: &str = "/repository";
 
-/// Where a mover keeps what it has read of a repository, if that has a volume of its own.
+/// Mount path of the optional cache volume.
 pub const CACHE_DIR: &str = "/cache";
 
 /// Where source volumes are mounted read-only in a backup mover; one directory per PVC name.
 pub const SOURCE_DIR: &str = "/data";
 
-/// Where the target volume is mounted in a restore mover. Its parent is a writable directory of the pod's own: the kopia
-/// program removes a placeholder beside what it has restored, and fails where it may not write there.
+/// Mount path of the restore target. The parent must be writable, because kopia tries to remove a placeholder
+/// file next to the target.
 pub const RESTORE_DIR: &str = "/restore/target";
 
-/// Projected ServiceAccount token for posting long results.
+/// Projected ServiceAccount token for posting listings and progress.
 pub const TOKEN_PATH: &str = "/var/run/secrets/holdfast/token";
 
 /// Audience of that token (checked by TokenReview).
 pub const TOKEN_AUDIENCE: &str = "holdfast-results";
 
-/// Termination message limit in bytes that a mover keeps to; the kubelet cuts at 4,096.
+/// Maximum termination message size in bytes. The kubelet truncates at 4,096.
 pub const MESSAGE_LIMIT: usize = 3_500;
 
-/// Largest work document in bytes; a batch is cut so that it stays below (`docs/design.md` 3.6).
+/// Maximum job spec size in bytes. Delete batches are split to fit (`docs/design.md` 3.6).
 pub const WORK_LIMIT: usize = 128 * 1024;

@@ -1,14 +1,14 @@
-//! The termination message: the truth about what a mover did.
+//! The result that a Job reports to the operator in its container's termination message.
 //!
-//! **Promises.** At most [`crate::MESSAGE_LIMIT`] bytes; the error text is cut, never the letters, which come
-//! last. A message that is cut, empty or foreign decodes to an error, and an error confirms nothing.
+//! Only the error text is truncated to fit [`crate::MESSAGE_LIMIT`]. A truncated, empty or unrelated message
+//! fails to decode and confirms nothing.
 
-use crate::letters::{self, Letter};
-use crate::restore::RestoreAnswer;
+use crate::restore::RestoreResult;
+use crate::result_codes::{self, ResultCode};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// What a mover reports when it ends.
+/// The mover's final report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Outcome {
@@ -17,40 +17,40 @@ pub struct Outcome {
     /// Unique id of the repository that was connected; absent when the connection failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
-    /// Why the operation failed; absent on success. Beside letters it says why the first `F` failed (or that the
-    /// repository was replaced), and the letters count; without letters it is the repository's failure.
+    /// Why the operation failed; absent on success. If a delete batch also has result codes, they remain
+    /// valid and this explains the first failure.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<Failure>,
-    /// What was done. Last, so that the letters end the message.
+    /// The operation's result. Serialized last.
     pub result: OperationResult,
 }
 
-/// A failure: a class that conditions and metrics carry, and a sentence for people.
+/// A classified failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Failure {
-    /// Named class.
+    /// Used in conditions and metrics.
     pub class: FailureClass,
     /// What happened, why, what to do next. No secrets.
     pub message: String,
 }
 
-/// Classes of failure. Those of the repository count against no member of a batch.
+/// Kinds of failure. Repository-level failures do not count against individual deletions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum FailureClass {
     /// The password does not open the repository.
     InvalidPassword,
     /// There is no repository and creating one is not allowed.
     RepositoryNotInitialized,
-    /// The repository has another unique id than the one recorded.
+    /// The repository's unique id differs from the recorded id.
     RepositoryReplaced,
-    /// The object store does not take the keys, or does not let them do what was asked.
+    /// The object store rejected the credentials or denied the request.
     CredentialsRefused,
     /// The backend cannot be read or written (missing directory, permissions, I/O).
     BackendUnreachable,
     /// The source of a backup cannot be read.
     SourceUnreadable,
-    /// The work document was refused.
+    /// The job spec is invalid.
     InvalidWork,
     /// The operation itself failed.
     OperationFailed,
@@ -59,62 +59,60 @@ pub enum FailureClass {
     Unknown,
 }
 
-/// Sources of which the repository itself expires snapshots.
+/// Sources whose kopia policy expires snapshots independently of Holdfast.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Expiring {
-    /// How many; 0: its policies were read, and there is none.
+    /// Number of such sources.
     pub sources: u64,
-    /// The first, as `user@host:path`; at most [`SOURCE_LIMIT`] characters of it.
-    // Always there: an operator of an earlier version asks for it.
+    /// The first source as `user@host:path`, truncated to [`SOURCE_LIMIT`] characters.
+    // Always serialized, because older operators require the field.
     #[serde(default)]
     pub first: String,
 }
 
-/// Most characters of a source that an outcome names.
+/// Maximum characters of a source name in an outcome.
 pub const SOURCE_LIMIT: usize = 500;
 
-/// Most characters that an outcome has of why parameters are not set.
-pub const WHY_LIMIT: usize = 300;
+/// Maximum characters of `parameters_refused`.
+pub const REASON_LIMIT: usize = 300;
 
-/// Most missing ids that an outcome names, so that it stays within [`crate::MESSAGE_LIMIT`].
+/// Maximum number of missing ids in an outcome, to fit [`crate::MESSAGE_LIMIT`].
 pub const MISSING_LIMIT: usize = 64;
 
-/// What each operation answers.
+/// The result of each operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum OperationResult {
     /// Nothing beyond the error.
     None,
-    /// Connected (the unique id stands in the outcome).
+    /// Connected to the repository.
     #[serde(rename_all = "camelCase")]
     Bootstrapped {
         /// Whether the repository was created by this run.
         created: bool,
         /// Snapshots in the repository.
         snapshots: u64,
-        /// Whether the repository's own policies expire snapshots of this cluster; absent: it could not be read.
+        /// This cluster's sources with an expiring kopia policy; absent if unknown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expiring: Option<Expiring>,
-        /// Why the repository has not the parameters that were asked for; at most [`WHY_LIMIT`] characters. Absent: it has
-        /// them, or none were asked for.
+        /// Why the requested parameters could not be set, in at most [`REASON_LIMIT`] characters.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         parameters_refused: Option<String>,
     },
-    /// Snapshots taken, in item order; only the first is given in a message, the rest are logged as JSON lines.
+    /// Snapshots were taken. Only the first is included; all are logged as JSON lines.
     BackedUp {
-        /// How many items were taken.
+        /// Number of snapshots taken.
         taken: u64,
         /// The first (a Snapshot's own Job has exactly one).
         #[serde(skip_serializing_if = "Option::is_none")]
         first: Option<TakenSnapshot>,
-        /// Snapshots of the same sources that were there before the run and not after it, cut by
-        /// [`crate::work::cut`], at most [`MISSING_LIMIT`]. The run deletes nothing, so others did: a program of
-        /// somebody's, or retention that the repository itself applies.
+        /// Short ids ([`crate::work::short_id`]) of snapshots of the same sources that another client or kopia's
+        /// retention deleted during the run. At most [`MISSING_LIMIT`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         vanished: Vec<String>,
     },
-    /// A listing was posted: complete only if the operator assembled exactly this.
+    /// A listing was posted. The operator checks the received chunks against these values.
     Listed {
         /// Number of snapshots.
         snapshots: u64,
@@ -123,61 +121,62 @@ pub enum OperationResult {
         /// SHA-256 of all chunk bodies in order, hex.
         digest: String,
     },
-    /// Of a restore.
-    Restore(RestoreAnswer),
-    /// Of a maintenance run that was made.
+    /// Result of a resolve or restore operation.
+    Restore(RestoreResult),
+    /// Maintenance ran.
     #[serde(rename_all = "camelCase")]
     Maintained {
         /// Bytes of storage that the run freed.
         freed_bytes: u64,
         /// Bytes that no snapshot needs, and that a later run frees when the engine's safety period is over.
         marked_bytes: u64,
-        /// Bytes that the repository takes in storage now, when that could be read.
+        /// Repository size in bytes after the run, if readable.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         stored_bytes: Option<u64>,
-        /// Who maintains it, as the repository says; absent where its format has no record of that.
+        /// The maintenance owner, if the format records one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         owner: Option<String>,
     },
-    /// A snapshot is as it was asked for, read back after the last write.
+    /// The requested pin state was verified in the repository.
     #[serde(rename_all = "camelCase")]
     Pinned {
-        /// UID of the Snapshot object it is for.
+        /// UID of the Snapshot object.
         uid: String,
-        /// Whole id that the snapshot has now.
+        /// The snapshot's current full id.
         snapshot_id: String,
-        /// The repository's record says that it is to be kept, whoever said so.
+        /// Whether any client pinned the snapshot.
         pinned: bool,
-        /// We said so.
+        /// Whether Holdfast's pin is set.
         ours: bool,
     },
-    /// Nothing was done: another maintains the repository.
+    /// Maintenance was skipped because another client owns it.
     NotOwner {
-        /// Who, as the repository says.
+        /// The recorded owner.
         owner: String,
     },
-    /// A delete batch's letters in member order (see [`letters`]).
+    /// Result of a delete batch.
     Batch {
-        /// Kept ids that are not in the listing, cut as they came, each once, at most [`MISSING_LIMIT`]: what the
-        /// letters `V` are about.
+        /// Distinct short ids from `kept` that are not in the repository (result code `V`). At most
+        /// [`MISSING_LIMIT`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         missing: Vec<String>,
-        /// One letter per member.
-        letters: String,
+        /// One character per deletion, in batch order.
+        #[serde(rename = "letters")]
+        result_codes: String,
     },
 }
 
-/// One snapshot as the engine wrote it.
+/// A newly created snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct TakenSnapshot {
-    /// UID of the Snapshot object it is for.
+    /// UID of the Snapshot object.
     pub uid: String,
-    /// Whole id in the repository.
+    /// Full snapshot id.
     pub snapshot_id: String,
     /// When the run began, as recorded in the repository.
     pub start_time: Timestamp,
-    /// When it ended.
+    /// When the run ended.
     pub end_time: Timestamp,
     /// Logical size of the source in bytes.
     pub size_bytes: u64,
@@ -190,21 +189,21 @@ pub struct TakenSnapshot {
     pub files_modified: u64,
     /// Files unchanged since the parent.
     pub files_unchanged: u64,
-    /// Files and directories that could not be read and are not in it, as the policy allows.
+    /// Unreadable files and directories that the policy allowed the backup to skip.
     #[serde(default)]
     pub files_failed: u64,
 }
 
-/// Why a termination message was not understood.
+/// Why a termination message could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum OutcomeError {
-    /// Empty, cut or foreign text.
+    /// The text is empty, truncated or not an outcome.
     #[error("the mover left no readable result ({0})")]
     Malformed(String),
 }
 
 impl Outcome {
-    /// Encodes within [`crate::MESSAGE_LIMIT`] bytes, cutting the error's text if needed.
+    /// Encodes as JSON, truncating the error text to fit [`crate::MESSAGE_LIMIT`].
     #[must_use]
     pub fn encode(&self) -> String {
         let mut shortened = self.clone();
@@ -228,10 +227,7 @@ impl Outcome {
         }
     }
 
-    /// Decodes a termination message.
-    ///
-    /// # Errors
-    /// [`OutcomeError`] when it is empty, cut, of another version or not an outcome.
+    /// Decodes a termination message. Fails if it is malformed or has a different version.
     pub fn decode(text: &str) -> Result<Self, OutcomeError> {
         let outcome: Outcome =
             serde_json::from_str(text.trim()).map_err(|e| OutcomeError::Malformed(e.to_string()))?;
@@ -245,11 +241,14 @@ impl Outcome {
         Ok(outcome)
     }
 
-    /// The letters of a batch of `members`, or `None` when this outcome confirms nothing.
+    /// The result codes of a batch of `members` deletions; `None` if the outcome confirms nothing.
     #[must_use]
-    pub fn letters(&self, members: usize) -> Option<Vec<Letter>> {
+    pub fn result_codes(&self, members: usize) -> Option<Vec<ResultCode>> {
         match &self.result {
-            OperationResult::Batch { missing: _, letters } => letters::read(letters, members),
+            OperationResult::Batch {
+                missing: _,
+                result_codes,
+            } => result_codes::read(result_codes, members),
             OperationResult::None
             | OperationResult::Bootstrapped { .. }
             | OperationResult::BackedUp { .. }
@@ -266,7 +265,7 @@ impl Outcome {
 mod tests {
     use super::*;
 
-    fn batch(letters: &str, message: &str) -> Outcome {
+    fn batch(result_codes: &str, message: &str) -> Outcome {
         Outcome {
             version: crate::VERSION,
             unique_id: Some("u".repeat(64)),
@@ -276,30 +275,30 @@ mod tests {
             }),
             result: OperationResult::Batch {
                 missing: vec!["f".repeat(crate::work::KEPT_ID_LENGTH); MISSING_LIMIT],
-                letters: letters.to_owned(),
+                result_codes: result_codes.to_owned(),
             },
         }
     }
 
     #[test]
-    fn the_letters_are_never_cut() {
+    fn result_codes_are_never_truncated() {
         let outcome = batch(&"D".repeat(200), &"ä\"\n".repeat(5000));
         let text = outcome.encode();
         assert!(text.len() <= crate::MESSAGE_LIMIT, "{}", text.len());
         let back = Outcome::decode(&text).expect("decodes");
-        assert_eq!(back.letters(200).map(|l| l.len()), Some(200));
+        assert_eq!(back.result_codes(200).map(|l| l.len()), Some(200));
         let OperationResult::Batch { missing, .. } = back.result else {
             panic!("a batch");
         };
         assert_eq!(missing.len(), MISSING_LIMIT);
         assert!(
             text.ends_with(&format!("{}\"}}}}}}", "D".repeat(200))),
-            "letters last"
+            "result codes come last"
         );
     }
 
     #[test]
-    fn the_longest_answer_to_a_connection_fits() {
+    fn largest_bootstrap_result_fits() {
         let outcome = Outcome {
             version: crate::VERSION,
             unique_id: Some("u".repeat(64)),
@@ -311,7 +310,7 @@ mod tests {
                     sources: u64::MAX,
                     first: "€".repeat(SOURCE_LIMIT),
                 }),
-                parameters_refused: Some("€".repeat(WHY_LIMIT)),
+                parameters_refused: Some("€".repeat(REASON_LIMIT)),
             },
         };
         let text = outcome.encode();
@@ -320,14 +319,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_message_confirms_nothing() {
+    fn truncated_message_is_rejected() {
         let text = batch(&"D".repeat(200), "").encode();
         assert!(Outcome::decode(&text[..text.len() - 1]).is_err());
         assert!(Outcome::decode("").is_err());
     }
 
     #[test]
-    fn another_version_confirms_nothing() {
+    fn other_version_is_rejected() {
         let mut outcome = batch("D", "");
         outcome.version = crate::VERSION + 1;
         assert!(Outcome::decode(&serde_json::to_string(&outcome).expect("json")).is_err());

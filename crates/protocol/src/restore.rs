@@ -1,51 +1,52 @@
-//! What is asked of a mover that restores, and what it answers.
+//! Requests and results of restore Jobs.
 //!
-//! **Promises.** Which snapshot is looked up in one run and restored in another: what is restored was recorded before,
-//! and a retry does not choose again. A refusal is named, so that the operator need not read a sentence.
+//! One Job resolves which snapshot to restore and a second Job restores it, so a retry never selects a
+//! different snapshot.
 
 use crate::work::Source;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Most examples of what could not be set that an answer carries, so that it stays within [`crate::MESSAGE_LIMIT`].
+/// Maximum number of example paths in a result, to fit [`crate::MESSAGE_LIMIT`].
 pub const EXAMPLES_LIMIT: usize = 10;
 
-/// Most names that an answer carries.
+/// Maximum number of other identities in a result.
 pub const NAMES_LIMIT: usize = 4;
 
-/// Most characters of one example.
+/// Maximum characters per example.
 pub const EXAMPLE_LENGTH: usize = 120;
 
-/// Which snapshot is wanted.
+/// Selects the snapshot to restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Wanted {
+pub struct SnapshotQuery {
     /// User name.
     pub username: String,
     /// Host name.
     pub hostname: String,
-    /// Path; any when there is only one.
+    /// Source path. Optional if the identity has only one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
-    /// This very snapshot of the identity.
+    /// Selects this exact snapshot of the identity.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_id: Option<String>,
-    /// How many to go back from the newest.
+    /// Number of snapshots to go back from the newest.
     #[serde(default)]
     pub offset: u32,
-    /// Only what was begun at this time or before.
+    /// Considers only snapshots started at or before this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<Timestamp>,
-    /// Whose snapshots of the path are told of by name where the identity has none; absent: nobody's.
+    /// Where to look for other identities with this path if the identity has no snapshots. Absent disables
+    /// the search.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub others: Option<Others>,
+    pub others: Option<IdentityScope>,
 }
 
-/// Whose snapshots are told of.
+/// Limits which other identities a result may reveal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Others {
-    /// This namespace's; absent: all, the repository is of one namespace.
+pub struct IdentityScope {
+    /// Only identities of this namespace. Absent for a namespaced Repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// `spec.identityDefaults.cluster` of the repository.
@@ -57,91 +58,95 @@ pub struct Others {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RestoreItem {
-    /// What it is restored for: the Restore's UID, and with a populator the claim's.
+    /// Identifies the restore across retries: the Restore's UID, or the PVC's with a populator.
     pub uid: String,
-    /// Id of the snapshot, whole.
+    /// Full snapshot id.
     pub snapshot_id: String,
-    /// What it has to be of; another snapshot is not restored.
+    /// The source that the snapshot must have.
     pub source: Source,
-    /// When it was begun, to the second: finds a snapshot whose id has changed since.
+    /// Start time, used to find a snapshot whose id has changed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
     /// Directory inside the container to write to.
     pub to: String,
-    /// How.
-    pub how: How,
+    /// How files are written.
+    #[serde(rename = "how")]
+    pub options: WriteOptions,
 }
 
 /// How files are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct How {
-    /// What becomes of files that are in the target.
+pub struct WriteOptions {
+    /// How to treat existing files.
     pub existing: Existing,
-    /// Files that the snapshot does not have are deleted.
-    pub delete_others: bool,
-    /// Owners are restored.
+    /// Delete files that are not in the snapshot.
+    #[serde(rename = "deleteOthers")]
+    pub delete_extra: bool,
+    /// Restore owners and groups.
     pub owners: bool,
-    /// Runs of zeros take no room, where nothing is overwritten.
+    /// Write runs of zeros as holes. Applies only to an empty target.
     pub sparse: bool,
-    /// What cannot be set makes the restore fail.
-    pub all_or_fail: bool,
+    /// Fail if any metadata cannot be restored.
+    #[serde(rename = "allOrFail")]
+    pub strict_metadata: bool,
 }
 
-/// What becomes of files that are in the target.
+/// How to treat files that already exist in the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Existing {
-    /// There must be none.
-    Refuse,
-    /// They are replaced.
+    /// Require an empty target.
+    #[serde(rename = "refuse")]
+    Reject,
+    /// Overwrite existing files.
     Replace,
-    /// They stay.
+    /// Keep existing files.
     Keep,
 }
 
-/// What a mover that restores answers.
+/// Result of a resolve or restore operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub enum RestoreAnswer {
-    /// Which snapshot it is.
+pub enum RestoreResult {
+    /// The snapshot query was evaluated.
     Resolved {
-        /// The snapshot; none when nothing fits.
+        /// The matching snapshot, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        found: Option<Found>,
-        /// Snapshots of the identity, whenever they were begun.
+        found: Option<ResolvedSnapshot>,
+        /// Number of snapshots of the identity, regardless of time.
         of_identity: u64,
-        /// Paths, when there is more than one and none was named; at most ten.
+        /// Up to ten candidate paths, if the query was ambiguous.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         paths: Vec<String>,
-        /// Names (`user@host`) that have snapshots of the path while the identity has none, and other paths that it may have
-        /// had (`user@host:path`); at most
-        /// [`NAMES_LIMIT`], each cut to [`EXAMPLE_LENGTH`].
+        /// If the identity has no snapshots: other identities with this path (`user@host`) and possible
+        /// former paths (`user@host:path`). At most [`NAMES_LIMIT`], each truncated to [`EXAMPLE_LENGTH`].
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         others: Vec<String>,
     },
-    /// Everything of the snapshot is in the target.
+    /// All files were restored.
     Restored {
         /// Id of the snapshot.
         snapshot_id: String,
-        /// Files of the snapshot.
+        /// Number of files.
         files: u64,
-        /// Their logical bytes.
+        /// Logical size of the files in bytes.
         bytes: u64,
-        /// What could not be set; absent when the engine cannot tell.
+        /// Metadata that was not restored; absent if unknown.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        not_set: Option<NotSet>,
+        not_set: Option<Unrestored>,
     },
     /// Nothing was written.
-    Refused {
-        /// Why.
-        why: Refused,
+    #[serde(rename = "refused")]
+    Rejected {
+        /// The reason for the rejection.
+        why: Rejection,
     },
 }
 
 /// Why nothing was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Refused {
+pub enum Rejection {
     /// There is no such snapshot.
     SnapshotNotFound,
     /// The target holds files.
@@ -153,47 +158,47 @@ pub enum Refused {
     Unknown,
 }
 
-/// A snapshot that was found.
+/// The snapshot that a query selected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Found {
-    /// Whole id.
+pub struct ResolvedSnapshot {
+    /// Full snapshot id.
     pub snapshot_id: String,
-    /// What it is of.
+    /// Identity of the source.
     pub source: Source,
-    /// When it was begun.
+    /// Start of the backup.
     pub start_time: Timestamp,
     /// Logical size in bytes, when the repository records it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<u64>,
-    /// Another cluster that took it.
+    /// The cluster that took the snapshot, if it is not this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_cluster: Option<String>,
 }
 
-/// How many files could not be set as the snapshot has them, and the first of them.
+/// Numbers of files whose metadata was not restored, by attribute.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct NotSet {
+pub struct Unrestored {
     /// Owner or group.
     pub owners: u64,
     /// Mode.
     pub modes: u64,
-    /// Time of change.
+    /// Modification time.
     pub times: u64,
     /// Extended attributes.
     pub xattrs: u64,
-    /// Devices, sockets and the like that are not there.
+    /// Devices, sockets and pipes that could not be created.
     pub special_files: u64,
-    /// A path and what it lacks, at most [`EXAMPLES_LIMIT`] of them.
+    /// Up to [`EXAMPLES_LIMIT`] entries of the form `path: attribute`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub examples: Vec<String>,
 }
 
-impl NotSet {
-    /// Whether everything could be set.
+impl Unrestored {
+    /// Whether all metadata was restored.
     #[must_use]
-    pub fn is_nothing(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         let Self {
             owners,
             modes,
@@ -206,33 +211,33 @@ impl NotSet {
     }
 }
 
-/// How far a restore is, as it is posted now and then.
+/// Restore progress, posted periodically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Progress {
-    /// Bytes written or found as they should be.
+    /// Bytes written or already correct.
     pub bytes_done: u64,
-    /// Bytes there will be; 0 while unknown.
+    /// Total bytes to restore; 0 while unknown.
     pub bytes_total: u64,
 }
 
-/// Path of the progress of one run on the operator's HTTPS port.
+/// URL path for posting progress to the operator.
 #[must_use]
 pub fn progress_path(scan: &str) -> String {
     format!("/v1/results/{scan}/progress")
 }
 
-/// An example cut to what an answer takes.
+/// Formats `path: attribute` in at most [`EXAMPLE_LENGTH`] characters.
 #[must_use]
-pub fn example(path: &str, lacks: &str) -> String {
-    let room = EXAMPLE_LENGTH.saturating_sub(lacks.chars().count() + 2);
+pub fn example(path: &str, attribute: &str) -> String {
+    let available = EXAMPLE_LENGTH.saturating_sub(attribute.chars().count() + 2);
     let length = path.chars().count();
-    if length <= room {
-        return format!("{path}: {lacks}");
+    if length <= available {
+        return format!("{path}: {attribute}");
     }
-    // The end of a path tells more than its beginning.
-    let end: String = path.chars().skip(length - room.saturating_sub(1)).collect();
-    format!("…{end}: {lacks}")
+    // The end of a path is the most informative part.
+    let end: String = path.chars().skip(length - available.saturating_sub(1)).collect();
+    format!("…{end}: {attribute}")
 }
 
 #[cfg(test)]
@@ -241,13 +246,13 @@ mod tests {
     use crate::outcome::{OperationResult, Outcome};
 
     #[test]
-    fn the_longest_answer_fits_a_termination_message() {
+    fn largest_restore_result_fits() {
         let long = "ä".repeat(5_000);
-        let answer = RestoreAnswer::Restored {
+        let answer = RestoreResult::Restored {
             snapshot_id: "f".repeat(64),
             files: u64::MAX,
             bytes: u64::MAX,
-            not_set: Some(NotSet {
+            not_set: Some(Unrestored {
                 owners: u64::MAX,
                 modes: u64::MAX,
                 times: u64::MAX,
@@ -268,12 +273,12 @@ mod tests {
     }
 
     #[test]
-    fn the_most_names_fit_a_termination_message() {
+    fn largest_resolve_result_fits() {
         let outcome = Outcome {
             version: crate::VERSION,
             unique_id: Some("u".repeat(64)),
             error: None,
-            result: OperationResult::Restore(RestoreAnswer::Resolved {
+            result: OperationResult::Restore(RestoreResult::Resolved {
                 found: None,
                 of_identity: 0,
                 paths: Vec::new(),
@@ -286,10 +291,10 @@ mod tests {
     }
 
     #[test]
-    fn an_example_keeps_the_end_of_its_path() {
+    fn example_keeps_end_of_path() {
         assert_eq!(example("a/b", "owner 0:0"), "a/b: owner 0:0");
-        let cut = example(&format!("{}/end", "x".repeat(500)), "mode");
-        assert!(cut.starts_with('…') && cut.ends_with("/end: mode"));
-        assert_eq!(cut.chars().count(), EXAMPLE_LENGTH);
+        let truncated = example(&format!("{}/end", "x".repeat(500)), "mode");
+        assert!(truncated.starts_with('…') && truncated.ends_with("/end: mode"));
+        assert_eq!(truncated.chars().count(), EXAMPLE_LENGTH);
     }
 }

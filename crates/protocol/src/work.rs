@@ -1,27 +1,25 @@
-//! The work document: what a mover Job is asked to do.
+//! The job spec: the JSON document that tells a Job which repository to open and which operation to run.
 //!
-//! **Promises.** Decoding refuses unknown versions, unknown operations and unknown fields, with the reason.
-//!
-//! **Assumes.** Paths inside are container paths of this crate's constants, never paths of a node.
+//! Decoding rejects unknown versions, operations and fields. All paths are container paths.
 
-use crate::restore::{RestoreItem, Wanted};
+use crate::restore::{RestoreItem, SnapshotQuery};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One Job's work. Serialised as JSON into the annotation [`crate::WORK_ANNOTATION`].
+/// The spec of one mover Job, serialized into the annotation [`crate::WORK_ANNOTATION`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct WorkDocument {
+pub struct MoverJobSpec {
     /// Must equal [`crate::VERSION`].
     pub version: u32,
-    /// UID of the namespace `kube-system`: which cluster this mover works for (`docs/design.md` 3.7).
+    /// Cluster id: the UID of the `kube-system` namespace (`docs/design.md` 3.7).
     pub cluster: String,
     /// How to reach the repository.
     pub repository: RepositoryAccess,
     /// What to do once connected.
     pub operation: Operation,
-    /// Where long results are posted; absent when the operation has none.
+    /// Where to post listings and progress, if the operation has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub results: Option<ResultsEndpoint>,
 }
@@ -30,11 +28,11 @@ pub struct WorkDocument {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RepositoryAccess {
-    /// Which engine speaks to it.
+    /// The repository format.
     pub engine: EngineKind,
     /// Directory of the repository inside the container (below [`crate::REPOSITORY_DIR`]); empty with `bucket`.
     pub path: String,
-    /// The bucket that the repository is in; absent for one in a directory.
+    /// S3 settings; absent for a filesystem repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketAccess>,
     /// Key of the mounted Secret that holds the password.
@@ -43,29 +41,30 @@ pub struct RepositoryAccess {
     /// still learn it; every other operation fails with `RepositoryReplaced` on a different id.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
-    /// The user that a mover which starts as root becomes before it opens the repository, with its other capabilities: so
-    /// that what it writes there belongs to whom it always belongs. Absent: it stays who it is.
+    /// UID that a mover started as root switches to, keeping its other capabilities, so that repository files
+    /// keep one owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<u32>,
-    /// How much the kopia program keeps of it in [`crate::CACHE_DIR`]. Absent: the default, and not there.
+    /// Limits of kopia's cache in [`crate::CACHE_DIR`]. If absent, default limits and a temporary directory
+    /// are used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<CacheSizes>,
-    /// What a Kopia repository is made with, and is to have. Only a bootstrap has it.
+    /// Kopia format and parameters. Only set for a bootstrap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kopia: Option<KopiaFormat>,
 }
 
-/// MiB that the kopia program keeps of a repository while a mover runs: as a rule, and at most.
+/// kopia cache sizes in MiB, as `[soft limit, hard limit]`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CacheSizes {
     /// Contents of files.
     pub contents: [u32; 2],
-    /// Folders and indexes.
+    /// Directory listings and indexes.
     pub metadata: [u32; 2],
 }
 
-/// What fits a pod that says nothing of it.
+/// Small enough for a pod without a cache volume.
 impl Default for CacheSizes {
     fn default() -> Self {
         Self {
@@ -75,67 +74,67 @@ impl Default for CacheSizes {
     }
 }
 
-/// What a Kopia repository is made with, and which parameters it is to have. Absent: as the program chooses, and as it is.
+/// Format and parameters of a Kopia repository. Absent fields keep kopia's default or the current value.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct KopiaFormat {
-    /// Encryption of a new one.
+    /// Encryption algorithm of a new repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<String>,
-    /// Splitter of a new one.
+    /// Splitter of a new repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splitter: Option<String>,
-    /// Hash of a new one.
+    /// Hash algorithm of a new repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
-    /// Error correction of a new one, and its overhead in percent.
+    /// Error correction algorithm of a new repository, and its overhead in percent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ecc: Option<(String, u32)>,
-    /// Least age of an epoch, in seconds.
+    /// Minimum epoch duration in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch_min_seconds: Option<u64>,
 }
 
-/// A bucket on an S3 server. Its keys are files in [`crate::BACKEND_DIR`], named as in the Secret.
+/// An S3 bucket. The credentials are files in [`crate::BACKEND_DIR`], named after the Secret's keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BucketAccess {
-    /// Its name.
+    /// Bucket name.
     pub name: String,
-    /// What the keys of the repository begin with.
+    /// Object key prefix.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub prefix: String,
-    /// `host` or `host:port`; absent: Amazon's.
+    /// `host` or `host:port`; absent for AWS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
     /// Region.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub region: Option<String>,
-    /// Talk without TLS.
+    /// Use plain HTTP.
     #[serde(default)]
     pub disable_tls: bool,
     /// Do not check the server's certificate.
     #[serde(default)]
     pub insecure_skip_verify: bool,
-    /// The authorities to trust are in the file [`crate::BACKEND_CA`] beside the keys.
+    /// Trust the CA bundle in [`crate::BACKEND_CA`].
     #[serde(default)]
     pub private_ca: bool,
 }
 
-/// Engines a mover may be asked to use.
+/// The supported backup engines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EngineKind {
-    /// The kopia program, which ships in the mover image.
+    /// The kopia CLI, shipped in the mover image.
     Kopia,
     /// rustic_core, in process, restic's repository format.
     Restic,
 }
 
-/// What a mover does. Exactly one per Job.
+/// The single operation that a Job performs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Operation {
-    /// Connect, and create the repository when allowed and absent. Answers with the unique id.
+    /// Connect, creating the repository if it is absent and creation is allowed. Reports the unique id.
     Bootstrap {
         /// Whether an absent repository may be created. Never true once a unique id was recorded.
         create: bool,
@@ -145,62 +144,62 @@ pub enum Operation {
         /// What to back up; one item for a Snapshot's own Job.
         items: Vec<BackupItem>,
     },
-    /// Delete the members' snapshots and read back (`docs/design.md` 3.6).
+    /// Delete snapshots and verify that they are gone (`docs/design.md` 3.6).
     DeleteBatch {
-        /// The members in the order of the answer's letters.
+        /// The deletions, in the order of the result codes.
         members: Vec<BatchMember>,
-        /// Groups of ids that retention kept when it pruned members, each id cut by [`cut`]. Once for each group,
-        /// however many members point to it: whole and repeated they would not fit (`docs/design.md` 3.7).
+        /// Groups of short ids ([`short_id`]) that retention kept. Prunes refer to a group by index to keep the
+        /// spec small (`docs/design.md` 3.7).
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         kept: Vec<Vec<String>>,
-        /// Ids that living objects record and that could be taken for another id of a member's snapshot: never deleted
-        /// on its account.
+        /// Ids that belong to other Snapshots and must not be mistaken for a rewritten id of a deleted one.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         others: Vec<String>,
     },
-    /// Have the repository's own record say that a snapshot is to be kept, or take back that we said so, and read it back.
+    /// Add or remove Holdfast's pin in the repository and verify the change.
     Pin {
-        /// Which.
+        /// The snapshot and its desired pin state.
         item: PinItem,
     },
     /// List every snapshot and post it in chunks (`docs/design.md` section 7).
     List {},
-    /// Look up which snapshot a restore is of. Nothing is written anywhere.
+    /// Find the snapshot to restore. Read-only.
     Resolve {
-        /// What is asked for.
-        wanted: Wanted,
+        /// The selection criteria.
+        wanted: SnapshotQuery,
     },
     /// Write the content of a snapshot into a mounted volume. The repository is only read.
     Restore {
-        /// What and where.
+        /// The snapshot and the target.
         item: RestoreItem,
     },
-    /// Maintain the repository: free what no snapshot needs.
+    /// Run maintenance to free unreferenced data.
     Maintain {
-        /// How much.
+        /// Quick or full maintenance.
         effort: Effort,
-        /// For whom.
-        claim: Claim,
+        /// The owner to run as.
+        #[serde(rename = "claim")]
+        ownership: Ownership,
     },
 }
 
-/// How much a maintenance run does.
+/// The kind of maintenance to run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Effort {
-    /// What is cheap.
+    /// Inexpensive housekeeping only.
     Quick,
-    /// Everything.
+    /// Garbage collection and repacking.
     Full,
 }
 
-/// For whom a repository is maintained, where its format has a record of that.
+/// The desired maintenance owner. Only Kopia records one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Claim {
-    /// The name that is to stand in the repository.
+pub struct Ownership {
+    /// The owner name to record.
     pub owner: String,
-    /// Whether it is written over the name of another.
+    /// Whether to replace a different owner.
     pub take_over: bool,
 }
 
@@ -212,42 +211,43 @@ pub struct BackupItem {
     pub uid: String,
     /// Directory inside the container to read.
     pub read_from: String,
-    /// Who and what the snapshot is of, as the repository records it.
+    /// The identity to record.
     pub source: Source,
-    /// Further tags of the user.
+    /// User-defined tags.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tags: BTreeMap<String, String>,
-    /// What is recorded with it for people.
+    /// Free-form description stored with the snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
     /// How the source is read and stored.
     #[serde(default)]
-    pub how: How,
+    #[serde(rename = "how")]
+    pub options: BackupOptions,
 }
 
-/// How a source is read and stored, as the policy says it. Absent: as the engine and the repository's own policies do.
+/// Backup options from the SnapshotPolicy. Absent fields follow the engine and the repository's policies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct How {
-    /// Rules for what is left out.
+pub struct BackupOptions {
+    /// Exclusions in `.gitignore` syntax.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore: Option<Vec<String>>,
-    /// Whether directories with a `CACHEDIR.TAG` are left out.
+    /// Skip directories with a `CACHEDIR.TAG`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_cache_dirs: Option<bool>,
-    /// Go on without files that cannot be read.
+    /// Skip unreadable files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_file_errors: bool,
-    /// Go on without directories that cannot be read.
+    /// Skip unreadable directories.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_dir_errors: bool,
-    /// Whether sockets, pipes and devices are left out, or fail the backup.
+    /// Whether sockets, pipes and devices are skipped or fail the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_unknown_types: Option<bool>,
-    /// Algorithm for new data.
+    /// Compression algorithm for new data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compressor: Option<String>,
-    /// Extensions of files that are stored as they are.
+    /// File extensions to store uncompressed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub never_compress: Vec<String>,
 }
@@ -260,30 +260,28 @@ pub struct Source {
     pub username: String,
     /// Default: the namespace.
     pub hostname: String,
-    /// Default: `/pvc/<claim>`; as the repository records it.
+    /// Default: `/pvc/<PVC name>`.
     pub path: String,
 }
 
-/// One member of a delete batch.
+/// One deletion in a batch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BatchMember {
     /// UID of the Snapshot object.
     pub uid: String,
-    /// Id of the snapshot in the repository, whole.
+    /// Full snapshot id.
     pub snapshot_id: String,
-    /// What the object recorded about the source; a listed snapshot with another one is not deleted.
+    /// The expected source. A snapshot with a different source is not deleted.
     pub source: Source,
-    /// What the object recorded about the start, compared to the second; a listed snapshot with another one
-    /// is not deleted. Absent when the object has none: then the source alone is compared.
+    /// The expected start time, compared to the second. If absent, only the source is compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
-    /// Set on what retention pruned: which group of `kept` has to be wholly in the listing for it to be deleted.
-    /// Absent on everything else.
+    /// For a retention prune, the index of the `kept` group whose snapshots must all exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub justified_by: Option<u32>,
-    /// The object recorded that its snapshot was taken into the repository of this unique id. Only then does an
-    /// absent id say that it is gone; without it, it may be in another repository.
+    /// Whether the Snapshot recorded this repository's unique id. Only then does an absent id prove that the
+    /// data is gone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub seen_here: bool,
 }
@@ -294,29 +292,29 @@ pub struct BatchMember {
 pub struct PinItem {
     /// UID of the Snapshot object.
     pub uid: String,
-    /// Id of the snapshot in the repository, as the object records it; what it is called now may be another one.
+    /// The id in the Snapshot's status, which may be stale.
     pub snapshot_id: String,
-    /// What the object recorded about the source; a listed snapshot with another one is not touched.
+    /// The expected source. A snapshot with a different source is not changed.
     pub source: Source,
-    /// What the object recorded about the start. Absent: only the recorded id is believed.
+    /// The expected start time. If absent, only the exact id matches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub start_time: Option<Timestamp>,
-    /// Pin, or take our pin back.
+    /// True adds Holdfast's pin, false removes it.
     pub on: bool,
 }
 
-/// Characters of a kept id that travel: 64 bits of a hash, which no two snapshots of a repository share.
+/// Length of a short id: 64 bits, enough to be unique in a repository.
 pub const KEPT_ID_LENGTH: usize = 16;
 
-/// A kept id as it travels: its first [`KEPT_ID_LENGTH`] characters.
+/// The first [`KEPT_ID_LENGTH`] characters of a snapshot id.
 #[must_use]
-pub fn cut(id: &str) -> &str {
+pub fn short_id(id: &str) -> &str {
     id.char_indices()
         .nth(KEPT_ID_LENGTH)
         .map_or(id, |(end, _)| &id[..end])
 }
 
-/// Where long results go: the operator's HTTPS port.
+/// The operator's HTTPS endpoint for listings and progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ResultsEndpoint {
@@ -326,19 +324,20 @@ pub struct ResultsEndpoint {
     pub server_name: String,
     /// The operator's own CA, PEM.
     pub ca: String,
-    /// Identifies this scan in the URL path; the UID of the object it is for, or a random one.
+    /// Identifies the run in the URL path: the owning object's UID or a random id.
     pub scan: String,
 }
 
-/// Why a work document was refused.
+/// Why a job spec was rejected.
 #[derive(Debug, thiserror::Error)]
-pub enum WorkError {
+pub enum SpecError {
     /// Not JSON of the expected shape; the field is in the text.
-    #[error("the work document cannot be read: {0}; operator and mover images must be of the same release")]
+    #[error("cannot parse the job spec: {0}; use operator and mover images from the same release")]
     Malformed(#[from] serde_json::Error),
-    /// Another version.
+    /// Unsupported protocol version.
     #[error(
-        "the work document has version {found}, this mover reads {}; use the mover image of the operator's release",
+        "the job spec has version {found} but this mover supports {}; use operator and mover images \
+         from the same release",
         crate::VERSION
     )]
     Version {
@@ -347,19 +346,16 @@ pub enum WorkError {
     },
 }
 
-impl WorkDocument {
-    /// Decodes and checks the version first, so that a newer document is named as such.
-    ///
-    /// # Errors
-    /// [`WorkError`] when the text is not a document of this version.
-    pub fn parse(text: &str) -> Result<Self, WorkError> {
+impl MoverJobSpec {
+    /// Decodes a job spec. The version is checked first, so a newer spec is not reported as malformed.
+    pub fn parse(text: &str) -> Result<Self, SpecError> {
         #[derive(Deserialize)]
         struct Head {
             version: u32,
         }
         let head: Head = serde_json::from_str(text)?;
         if head.version != crate::VERSION {
-            return Err(WorkError::Version { found: head.version });
+            return Err(SpecError::Version { found: head.version });
         }
         Ok(serde_json::from_str(text)?)
     }
@@ -370,7 +366,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_without_a_justification_decodes_as_before() {
+    fn batch_without_kept_groups_round_trips() {
         let source = r#"{"username":"p","hostname":"h","path":"/d"}"#;
         let member = format!(r#"{{"uid":"u","snapshotId":"s","source":{source}}}"#);
         let text = format!(r#"{{"deleteBatch":{{"members":[{member}]}}}}"#);
@@ -392,9 +388,9 @@ mod tests {
     }
 
     #[test]
-    fn kept_ids_are_cut_and_short_ones_are_whole() {
-        assert_eq!(cut(&"a".repeat(64)), "a".repeat(16));
-        assert_eq!(cut("id-1"), "id-1");
-        assert_eq!(cut(&"ä".repeat(20)), "ä".repeat(16));
+    fn short_id_truncates_only_long_ids() {
+        assert_eq!(short_id(&"a".repeat(64)), "a".repeat(16));
+        assert_eq!(short_id("id-1"), "id-1");
+        assert_eq!(short_id(&"ä".repeat(20)), "ä".repeat(16));
     }
 }

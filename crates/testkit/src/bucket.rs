@@ -1,9 +1,9 @@
-//! The bucket that a command works on.
+//! Command-line arguments that select an S3 bucket.
 
 use anyhow::{Context, Result};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 
-/// Where it is. Credentials come from the environment, as every S3 client reads them.
+/// An S3 bucket. Credentials come from the standard `AWS_*` environment variables.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Bucket {
     /// URL of the S3 server.
@@ -15,7 +15,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// A client for it.
+    /// Creates a client for the bucket.
     pub fn open(&self) -> Result<AmazonS3> {
         AmazonS3Builder::from_env()
             .with_endpoint(&self.endpoint)
@@ -23,6 +23,6 @@ impl Bucket {
             .with_bucket_name(&self.name)
             .with_region("us-east-1")
             .build()
-            .context("the bucket cannot be used")
+            .context("invalid bucket settings")
     }
 }

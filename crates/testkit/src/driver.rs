@@ -1,8 +1,8 @@
-//! A driver that does what the platform's drivers do, as far as an accountant can see it.
+//! A fake Cozystack backup driver that runs BackupJobs by writing archives to a real S3 bucket.
 //!
-//! Promise: real archives in a real bucket. As with the real ones, a run goes on when its BackupJob is deleted, a
-//! Backup is made once and already Ready, some milliseconds before its job turns Succeeded, and deleting it frees
-//! nothing. Kinds: `Etcd` records where the archive is, its size and checksum; `MongoDB` records only where.
+//! Like the real drivers, it keeps running when its BackupJob is deleted, creates the Backup as Ready just
+//! before the BackupJob succeeds, and frees nothing when a Backup is deleted. The `Etcd` strategy reports
+//! URI, size and checksum; `MongoDB` reports only the URI.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex};
@@ -22,11 +22,10 @@ use sha2::{Digest as _, Sha256};
 
 use crate::bucket::Bucket;
 
-/// Annotation on a BackupJob: how many bytes its archive is to have.
+/// BackupJob annotation that sets the archive size in bytes.
 const BYTES: &str = "standin.holdfast/bytes";
-/// What an archive has when the job does not say.
 const DEFAULT_BYTES: usize = 1 << 20;
-/// Group of the strategies that the platform's controllers carry out.
+/// API group of Cozystack's backup strategies.
 const GROUP: &str = "strategy.backups.cozystack.io";
 
 /// Arguments of `holdfast-testkit driver`.
@@ -36,7 +35,7 @@ pub struct Args {
     bucket: Bucket,
 }
 
-/// Carries out BackupJobs until the process is ended.
+/// Runs BackupJobs until the process is stopped.
 pub async fn run(args: &Args) -> Result<()> {
     let client = Client::try_default().await?;
     let store = args.bucket.open()?;
@@ -44,9 +43,9 @@ pub async fn run(args: &Args) -> Result<()> {
         client: client.clone(),
         store,
         bucket: args.bucket.name.clone(),
-        taken: Mutex::default(),
+        started: Mutex::default(),
     });
-    println!("carrying out BackupJobs into s3://{}", args.bucket.name);
+    println!("running BackupJobs, writing to s3://{}", args.bucket.name);
     watcher(Api::<BackupJob>::all(client), watcher::Config::default())
         .default_backoff()
         .applied_objects()
@@ -55,12 +54,12 @@ pub async fn run(args: &Args) -> Result<()> {
             async move {
                 let uid = job.uid().unwrap_or_default();
                 let fresh = job.status.as_ref().is_none_or(|status| status.phase.is_none())
-                    && driver.taken.lock().is_ok_and(|mut taken| taken.insert(uid));
+                    && driver.started.lock().is_ok_and(|mut started| started.insert(uid));
                 if fresh {
                     tokio::spawn(async move {
                         let name = format!("{}/{}", job.namespace().unwrap_or_default(), job.name_any());
-                        match driver.carry_out(&job).await {
-                            Ok(what) => println!("{name}: {what}"),
+                        match driver.run_job(&job).await {
+                            Ok(summary) => println!("{name}: {summary}"),
                             Err(error) => println!("{name}: {error:#}"),
                         }
                     });
@@ -76,31 +75,31 @@ struct Driver {
     client: Client,
     store: AmazonS3,
     bucket: String,
-    /// UIDs of jobs that were begun: a watch may show one twice.
-    taken: Mutex<HashSet<String>>,
+    /// UIDs of started BackupJobs, since a watch may deliver an object twice.
+    started: Mutex<HashSet<String>>,
 }
 
-/// What an archive's Backup says of it.
-struct Made {
+/// An uploaded archive and the fields that its Backup reports.
+struct Archive {
     uri: String,
     artifact: Value,
     metadata: Value,
 }
 
 impl Driver {
-    async fn carry_out(&self, job: &BackupJob) -> Result<String> {
+    async fn run_job(&self, job: &BackupJob) -> Result<String> {
         let classes: Api<BackupClass> = Api::all(self.client.clone());
         let class = classes
             .get(&job.spec.backup_class_name)
             .await
-            .with_context(|| format!("the BackupClass {}", job.spec.backup_class_name))?;
+            .with_context(|| format!("cannot get BackupClass {}", job.spec.backup_class_name))?;
         let Some(strategy) = class.spec.strategy_for(&job.spec.application_ref).cloned() else {
-            return Ok("its class has no strategy for this kind of application".to_owned());
+            return Ok("ignored: the BackupClass has no strategy for this application kind".to_owned());
         };
         if strategy.api_group.as_deref() != Some(GROUP) {
-            return Ok("its strategy is somebody else's".to_owned());
+            return Ok("ignored: the strategy belongs to another driver".to_owned());
         }
-        let namespace = job.namespace().context("a job has a namespace")?;
+        let namespace = job.namespace().context("the BackupJob has no namespace")?;
         let jobs: Api<BackupJob> = Api::namespaced(self.client.clone(), &namespace);
         let began = Timestamp::now();
         self.status(&jobs, job, &json!({ "phase": "Running", "startedAt": began }))
@@ -110,14 +109,17 @@ impl Driver {
             .get(BYTES)
             .map_or(Ok(DEFAULT_BYTES), |text| text.parse())
             .with_context(|| format!("annotation {BYTES}"))?;
-        let folder = format!("{namespace}/{}", job.spec.application_ref.name);
-        let made = match strategy.kind.as_str() {
-            "Etcd" => self.etcd(&folder, &job.name_any(), bytes).await?,
-            "MongoDB" => self.mongodb(&folder, &job.name_any(), bytes).await?,
-            other => return Ok(format!("a strategy of kind {other} is not stood in for")),
+        let prefix = format!("{namespace}/{}", job.spec.application_ref.name);
+        let archive = match strategy.kind.as_str() {
+            "Etcd" => self.etcd(&prefix, &job.name_any(), bytes).await?,
+            "MongoDB" => self.mongodb(&prefix, &job.name_any(), bytes).await?,
+            other => return Ok(format!("ignored: strategy kind {other} is not supported")),
         };
         if jobs.get_opt(&job.name_any()).await?.and_then(|now| now.uid()) != job.uid() {
-            return Ok(format!("{} was written, and nobody is left to tell", made.uri));
+            return Ok(format!(
+                "{} was written, but the BackupJob was deleted",
+                archive.uri
+            ));
         }
         let backup = json!({
             "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "Backup",
@@ -127,24 +129,24 @@ impl Driver {
                 "planRef": job.spec.plan_ref,
                 "strategyRef": strategy,
                 "takenAt": began,
-                "driverMetadata": made.metadata,
+                "driverMetadata": archive.metadata,
             },
-            "status": { "phase": "Ready", "artifact": made.artifact },
+            "status": { "phase": "Ready", "artifact": archive.artifact },
         });
         let backup: Backup = serde_json::from_value(backup)?;
         let backups: Api<Backup> = Api::namespaced(self.client.clone(), &namespace);
         match backups.create(&PostParams::default(), &backup).await {
             Ok(_) => {}
-            // The drivers take an existing record for their own.
+            // The real drivers adopt an existing Backup.
             Err(kube::Error::Api(status)) if status.code == 409 => {}
-            Err(error) => return Err(error).context("the Backup cannot be made"),
+            Err(error) => return Err(error).context("cannot create the Backup"),
         }
         let done = json!({
             "phase": "Succeeded", "completedAt": Timestamp::now(),
             "backupRef": { "name": job.name_any() },
         });
         self.status(&jobs, job, &done).await?;
-        Ok(format!("{} was written", made.uri))
+        Ok(format!("{} was written", archive.uri))
     }
 
     async fn status(&self, jobs: &Api<BackupJob>, job: &BackupJob, status: &Value) -> Result<()> {
@@ -154,14 +156,14 @@ impl Driver {
             .await
         {
             Ok(_) => Ok(()),
-            // Deleted meanwhile: the run goes on.
+            // The run continues after its BackupJob is deleted.
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-            Err(error) => Err(error).context("the BackupJob's status cannot be written"),
+            Err(error) => Err(error).context("cannot update the BackupJob status"),
         }
     }
 
-    async fn etcd(&self, folder: &str, name: &str, bytes: usize) -> Result<Made> {
-        let key = format!("{folder}/{name}.db");
+    async fn etcd(&self, prefix: &str, name: &str, bytes: usize) -> Result<Archive> {
+        let key = format!("{prefix}/{name}.db");
         let content = vec![b'e'; bytes];
         let checksum: String = Sha256::digest(&content)
             .iter()
@@ -169,27 +171,27 @@ impl Driver {
             .collect();
         self.store.put(&Path::from(key.as_str()), content.into()).await?;
         let uri = format!("s3://{}/{key}", self.bucket);
-        Ok(Made {
+        Ok(Archive {
             artifact: json!({ "uri": uri, "sizeBytes": bytes, "checksum": format!("sha256:{checksum}") }),
             metadata: json!({
                 "etcd.aenix.io/backup-name": name,
                 "etcd.aenix.io/bucket": self.bucket,
-                "etcd.aenix.io/key": format!("{folder}/"),
+                "etcd.aenix.io/key": format!("{prefix}/"),
             }),
             uri,
         })
     }
 
-    /// Two files under one prefix, as a dump is: its metadata and its data.
-    async fn mongodb(&self, folder: &str, name: &str, bytes: usize) -> Result<Made> {
-        let key = format!("{folder}/{name}");
+    /// Writes metadata and data under one prefix, like a real dump.
+    async fn mongodb(&self, prefix: &str, name: &str, bytes: usize) -> Result<Archive> {
+        let key = format!("{prefix}/{name}");
         let half = bytes / 2;
         for (file, size) in [("metadata.json", half), ("data.gz", bytes - half)] {
             let path = Path::from(format!("{key}/{file}"));
             self.store.put(&path, vec![b'm'; size].into()).await?;
         }
         let uri = format!("s3://{}/{key}", self.bucket);
-        Ok(Made {
+        Ok(Archive {
             artifact: json!({ "uri": uri }),
             metadata: json!({
                 "psmdb.percona.com/backup-name": name,

@@ -1,4 +1,4 @@
-//! The S3 server of the stand-ins, for tests that list a real one in their own process.
+//! An in-process S3 server and TLS proxy for tests.
 
 pub mod s3;
 pub mod tls;

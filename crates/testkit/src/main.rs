@@ -1,5 +1,4 @@
-//! What stands in for the systems around Holdfast in tests and in the demo: an S3 server, and a driver that backs up
-//! the way the platform's drivers do. Neither is part of Holdfast.
+//! Fake external systems for tests and the demo: an S3 server and a Cozystack backup driver. Not shipped.
 
 mod bucket;
 mod driver;
@@ -20,11 +19,11 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Serves a folder as an S3 server; each folder in it is a bucket.
+    /// Serves a directory over S3, with one bucket per subdirectory.
     S3(s3::Args),
-    /// Carries out BackupJobs of the kinds Etcd (reports sizes) and MongoDB (reports none).
+    /// Runs BackupJobs with the Etcd (reports sizes) and MongoDB (reports no sizes) strategies.
     Driver(driver::Args),
-    /// Removes everything below a path in a bucket, and tells nobody.
+    /// Deletes all objects under a path without updating any Kubernetes object.
     Remove(remove::Args),
 }
 

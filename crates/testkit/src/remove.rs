@@ -1,4 +1,4 @@
-//! What a driver's own retention, or a person with keys, does to a bucket.
+//! Deletes objects directly from a bucket, to simulate a driver's retention or a manual cleanup.
 
 use anyhow::{Result, ensure};
 use futures::TryStreamExt as _;
@@ -12,11 +12,11 @@ use crate::bucket::Bucket;
 pub struct Args {
     #[command(flatten)]
     bucket: Bucket,
-    /// The path; an object's name, or what its name begins with up to a slash.
+    /// An object key or a directory-like prefix.
     path: String,
 }
 
-/// Removes it; an error if nothing was there.
+/// Deletes the objects. Fails if none match.
 pub async fn run(args: &Args) -> Result<()> {
     let store = args.bucket.open()?;
     let path = Path::from(args.path.as_str());
@@ -28,7 +28,7 @@ pub async fn run(args: &Args) -> Result<()> {
     if store.head(&path).await.is_ok() {
         keys.push(path);
     }
-    ensure!(!keys.is_empty(), "nothing lies below {}", args.path);
+    ensure!(!keys.is_empty(), "no objects under {}", args.path);
     for key in &keys {
         store.delete(key).await?;
         println!("{key} was removed");

@@ -1,7 +1,7 @@
-//! An S3 server over a folder.
+//! An S3 server for tests, backed by a local directory.
 //!
-//! Assumes functional tests: each page of a listing walks the whole folder, so it is slow above some thousand keys,
-//! and it knows no versions.
+//! It has no versioning, and is slow beyond a few thousand keys because every list page walks the whole
+//! directory.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -26,38 +26,36 @@ pub struct Args {
     /// Where to listen.
     #[arg(long, default_value = "0.0.0.0:9000")]
     listen: SocketAddr,
-    /// The folder with the buckets.
+    /// Directory that holds the buckets.
     #[arg(long)]
     folder: PathBuf,
-    /// A bucket that is made if it is not there; may be repeated.
+    /// Bucket to create if missing; may be repeated.
     #[arg(long = "bucket")]
     buckets: Vec<String>,
-    /// Who may sign in.
+    /// The accepted access key id.
     #[arg(long, env = "AWS_ACCESS_KEY_ID")]
     access_key_id: String,
-    /// The secret, from the environment alone: arguments can be read by everyone on the machine.
+    /// Read only from the environment, because arguments are visible to other users.
     #[arg(skip = std::env::var("AWS_SECRET_ACCESS_KEY").unwrap_or_default())]
     secret_access_key: String,
-    /// Certificate and key, both PEM, from the environment as well: with them it speaks TLS alone.
+    /// PEM certificate and key from the environment. If set, only TLS is served.
     #[arg(skip = std::env::var("TLS_CERTIFICATE").ok().zip(std::env::var("TLS_KEY").ok()))]
     tls: Option<(String, String)>,
 }
 
-/// Serves until the process is ended.
+/// Serves until the process is stopped.
 pub async fn run(args: &Args) -> Result<()> {
     if args.secret_access_key.is_empty() {
-        return Err(anyhow!(
-            "AWS_SECRET_ACCESS_KEY is not set: an open server would test nothing"
-        ));
+        return Err(anyhow!("AWS_SECRET_ACCESS_KEY must be set"));
     }
     for bucket in &args.buckets {
         let folder = args.folder.join(bucket);
         std::fs::create_dir_all(&folder)
-            .with_context(|| format!("the bucket {} cannot be made", folder.display()))?;
+            .with_context(|| format!("cannot create the bucket directory {}", folder.display()))?;
     }
     let listener = TcpListener::bind(args.listen)
         .await
-        .with_context(|| format!("{} cannot be listened on", args.listen))?;
+        .with_context(|| format!("cannot listen on {}", args.listen))?;
     println!("serving {} on {}", args.folder.display(), args.listen);
     let buckets = |listener| {
         serve(
@@ -73,15 +71,15 @@ pub async fn run(args: &Args) -> Result<()> {
     let inner = TcpListener::bind("127.0.0.1:0").await?;
     let address = inner.local_addr()?;
     tokio::select! {
-        ended = buckets(inner) => ended,
-        ended = tls::serve(listener, certificate, key, address) => ended,
+        result = buckets(inner) => result,
+        result = tls::serve(listener, certificate, key, address) => result,
     }
 }
 
-/// The code that a request for this path is refused with, whoever signed it; none: it is served.
-pub type Refuses = Arc<dyn Fn(&str) -> Option<&'static str> + Send + Sync>;
+/// Maps a request path to the S3 error code to return, or to `None` to serve the request.
+pub type ErrorInjector = Arc<dyn Fn(&str) -> Option<&'static str> + Send + Sync>;
 
-struct Access(Refuses);
+struct Access(ErrorInjector);
 
 impl S3Access for Access {
     fn check<'a, 'b, 'c, 'all>(
@@ -104,33 +102,33 @@ impl S3Access for Access {
     }
 }
 
-/// Serves the folders in `folder` as buckets, to whoever signs in with these keys. Ends with an error only.
+/// Serves each subdirectory as a bucket to clients with these credentials. Returns only on error.
 pub async fn serve(listener: TcpListener, folder: &Path, access_key_id: &str, secret: &str) -> Result<()> {
-    serve_but(listener, folder, access_key_id, secret, Arc::new(|_| None)).await
+    serve_with_errors(listener, folder, access_key_id, secret, Arc::new(|_| None)).await
 }
 
-/// The same, but for what is refused.
-pub async fn serve_but(
+/// Like [`serve`], with injected errors.
+pub async fn serve_with_errors(
     listener: TcpListener,
     folder: &Path,
     access_key_id: &str,
     secret: &str,
-    refuses: Refuses,
+    inject: ErrorInjector,
 ) -> Result<()> {
-    let files = FileSystem::new(folder)
-        .map_err(|error| anyhow!("{} cannot be served: {error:?}", folder.display()))?;
+    let files =
+        FileSystem::new(folder).map_err(|error| anyhow!("cannot serve {}: {error:?}", folder.display()))?;
     let mut builder = S3ServiceBuilder::new(files);
     builder.set_auth(SimpleAuth::from_single(
         access_key_id.to_owned(),
         secret.to_owned(),
     ));
-    builder.set_access(Access(refuses));
+    builder.set_access(Access(inject));
     let service = builder.build();
     loop {
         let (socket, _) = listener.accept().await?;
         let service = service.clone();
         tokio::spawn(async move {
-            // A client that hangs up is no business of ours.
+            // Client disconnects are expected.
             let _ = Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(socket), service)
                 .await;

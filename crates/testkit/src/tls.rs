@@ -1,4 +1,4 @@
-//! TLS in front of a server that speaks without.
+//! A TLS-terminating TCP proxy for tests.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-/// Hands what comes in on to `inner`, under this certificate and its key, both PEM. Ends with an error only.
+/// Terminates TLS with a PEM certificate and key, and forwards to `inner`. Returns only on error.
 pub async fn serve(listener: TcpListener, certificate: &str, key: &str, inner: SocketAddr) -> Result<()> {
     let chain = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect::<Result<Vec<_>, _>>();
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).context("the key is not PEM")?;
@@ -23,7 +23,7 @@ pub async fn serve(listener: TcpListener, certificate: &str, key: &str, inner: S
     loop {
         let (socket, _) = listener.accept().await?;
         let acceptor = acceptor.clone();
-        // A client that hangs up, or trusts somebody else, is no business of ours.
+        // Disconnects and failed handshakes are expected.
         tokio::spawn(async move {
             let mut outer = acceptor.accept(socket).await?;
             let mut inner = TcpStream::connect(inner).await?;

@@ -1,39 +1,38 @@
-//! What the program keeps of a repository on its side: where, and how much.
+//! Location and size of kopia's local cache.
 //!
-//! **Promises.** Nothing that is kept could be outdated by another process (the connection's other settings), so how much
-//! it is changes how often the storage is asked and nothing else.
+//! Only immutable data is cached, so the size affects the number of backend requests but never a result.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// MiB of one kind of data. The program sweeps down to the first now and then, and never keeps more than the second.
+/// Size limits of one cache, in MiB.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Kept {
-    /// As a rule.
-    pub usual: u32,
-    /// At most.
-    pub most: u32,
+pub struct CacheLimits {
+    /// Size that kopia periodically sweeps the cache down to.
+    pub soft: u32,
+    /// Size that the cache never exceeds.
+    pub hard: u32,
 }
 
-/// See the module.
+/// Settings of kopia's local cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CacheSync {
-    /// Where; `None` for a directory of the connection's own, which goes with it.
+pub struct Cache {
+    /// `None` uses a temporary directory that is removed with the connection.
     pub directory: Option<PathBuf>,
-    /// Contents of files.
-    pub contents: Kept,
-    /// Folders and indexes.
-    pub metadata: Kept,
+    /// Limits for file contents.
+    pub contents: CacheLimits,
+    /// Limits for directory listings and indexes.
+    pub metadata: CacheLimits,
 }
 
-impl CacheSync {
+impl Cache {
     /// Arguments of `repository connect` and `repository create`.
     pub(super) fn arguments(&self) -> impl Iterator<Item = OsString> {
         [
-            format!("--content-cache-size-mb={}", self.contents.usual),
-            format!("--content-cache-size-limit-mb={}", self.contents.most),
-            format!("--metadata-cache-size-mb={}", self.metadata.usual),
-            format!("--metadata-cache-size-limit-mb={}", self.metadata.most),
+            format!("--content-cache-size-mb={}", self.contents.soft),
+            format!("--content-cache-size-limit-mb={}", self.contents.hard),
+            format!("--metadata-cache-size-mb={}", self.metadata.soft),
+            format!("--metadata-cache-size-limit-mb={}", self.metadata.hard),
         ]
         .into_iter()
         .map(OsString::from)

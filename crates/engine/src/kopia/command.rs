@@ -1,12 +1,10 @@
-//! Running the program.
+//! Runs the kopia CLI as a child process with an isolated environment.
 //!
-//! **Promises.** One place starts it. The password and a bucket's keys are in the environment of the child alone, never
-//! in an argument (the keys also in the connection's own file, in a directory that only this user may enter); nothing else of our environment reaches it but what finds hosts, certificates and temporary files. Every
-//! connection has files of its own, which go when it goes. What the program says is bounded; it does not look for
-//! updates, keeps no credentials, sends no notifications, and shows progress only to whom listens. A call that outlives its patience
-//! is ended, and so is one whose caller is gone.
-//!
-//! **Assumes.** In a Job the mover is process 1, so that its end is the end of a program still running.
+//! - The password and S3 credentials are passed in the environment, never as arguments. kopia also writes the
+//!   S3 credentials to its config file, in a private temporary directory that is removed with the session.
+//! - Only proxy, CA and path variables are inherited. Update checks, keyrings and notifications are off.
+//! - Captured stderr is bounded. The child is killed on timeout or drop, and with the container, where the
+//!   caller is PID 1.
 
 use super::progress;
 use crate::{Bucket, EngineError, ErrorClass, Location, Password};
@@ -21,20 +19,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Names the program to use; without it `kopia` is looked for in `PATH`.
-pub const PROGRAM_VARIABLE: &str = "KOPIA_BIN";
+/// Environment variable with the path of the kopia binary. Default: `kopia` in `PATH`.
+pub const BINARY_VARIABLE: &str = "KOPIA_BIN";
 
-/// How long connecting, listing, deleting and changing a policy may take each. A first connection to a large
-/// repository reads all its indexes, which was seen to take minutes.
-const PATIENCE: Duration = Duration::from_secs(30 * 60);
+/// Default timeout per command. The first connection to a large repository reads every index and can take
+/// minutes.
+const TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// Most that is kept of what the program says on standard error: the end of it, where failures are told.
-const SAID_LIMIT: usize = 64 * 1024;
+/// Bytes kept from the end of stderr, where kopia prints its error.
+const STDERR_LIMIT: usize = 64 * 1024;
 
-/// Most that is kept where every line counts.
-pub(super) const WHOLE_LIMIT: usize = 8 * 1024 * 1024;
+/// Bytes of stderr kept for commands where every line matters.
+pub(super) const FULL_STDERR_LIMIT: usize = 8 * 1024 * 1024;
 
-/// What of our environment the program gets.
 const INHERITED: [&str; 9] = [
     "PATH",
     "TMPDIR",
@@ -47,27 +44,24 @@ const INHERITED: [&str; 9] = [
     "no_proxy",
 ];
 
-/// Finds the program.
-///
-/// # Errors
-/// [`ErrorClass::Failed`] when there is none.
+/// Locates the kopia binary.
 pub(super) fn find() -> Result<PathBuf, EngineError> {
     let missing = |why: String| {
         EngineError::new(
             ErrorClass::Failed,
-            "the Kopia engine cannot run",
+            "cannot run kopia",
             why,
-            "Use the mover image of this release, or let KOPIA_BIN name the program",
+            "Use this release's mover image, or set KOPIA_BIN to the kopia binary",
         )
     };
-    if let Some(named) = env::var_os(PROGRAM_VARIABLE).filter(|name| !name.is_empty()) {
-        let named = PathBuf::from(named);
-        return if named.is_file() {
-            Ok(named)
+    if let Some(configured) = env::var_os(BINARY_VARIABLE).filter(|name| !name.is_empty()) {
+        let configured = PathBuf::from(configured);
+        return if configured.is_file() {
+            Ok(configured)
         } else {
             Err(missing(format!(
-                "{PROGRAM_VARIABLE} names no file: {}",
-                named.display()
+                "{BINARY_VARIABLE} is not a file: {}",
+                configured.display()
             )))
         };
     }
@@ -77,121 +71,106 @@ pub(super) fn find() -> Result<PathBuf, EngineError> {
                 .map(|dir| dir.join("kopia"))
                 .find(|p| p.is_file())
         })
-        .ok_or_else(|| {
-            missing(format!(
-                "no program `kopia` is in PATH, and {PROGRAM_VARIABLE} is not set"
-            ))
-        })
+        .ok_or_else(|| missing(format!("`kopia` is not in PATH and {BINARY_VARIABLE} is not set")))
 }
 
 /// Which connection a call uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum View {
-    /// Read-only: on an ordinary connection even a listing rewrites manifests.
-    Reading,
-    /// For what changes the repository.
-    Writing,
+pub(super) enum Access {
+    /// Used for all reads: on a writable connection even a listing compacts manifests.
+    ReadOnly,
+    ReadWrite,
 }
 
-impl View {
+impl Access {
     fn config(self) -> &'static str {
         match self {
-            View::Reading => "reading.config",
-            View::Writing => "writing.config",
+            Access::ReadOnly => "reading.config",
+            Access::ReadWrite => "writing.config",
         }
     }
 }
 
-/// The program and its files for one repository.
+/// The kopia binary with its config files and credentials for one repository.
 pub(super) struct Session {
-    program: PathBuf,
+    binary: PathBuf,
     home: TempDir,
-    /// Where it keeps what it has read.
     cache: PathBuf,
-    /// Name and value of what only the child may see.
+    /// Secret environment variables for the child.
     secrets: Vec<(&'static str, Password)>,
 }
 
 const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
 
-/// The file with the authorities to trust, in the session's directory.
-const AUTHORITIES: &str = "authorities.pem";
+/// Name of the CA bundle in the session directory.
+const CA_BUNDLE: &str = "authorities.pem";
 
-/// A call that ran to its end.
+/// Output of a finished command.
 #[derive(Debug)]
-pub(super) struct Ended {
-    /// Exit code 0. Every failure is 1, whatever it is.
+pub(super) struct Output {
     pub(super) success: bool,
-    /// Standard output.
     pub(super) stdout: Vec<u8>,
-    /// The end of standard error, without any secret should one ever stand there.
+    /// The tail of stderr, with secrets redacted.
     pub(super) stderr: String,
     /// Whether the beginning of standard error was dropped.
-    pub(super) cut: bool,
+    pub(super) truncated: bool,
 }
 
-/// Tells the lines that matter.
-type Keeps<'a> = &'a (dyn Fn(&[u8]) -> bool + Sync);
+type LineFilter<'a> = &'a (dyn Fn(&[u8]) -> bool + Sync);
 
-/// One call.
+/// One kopia invocation.
 pub(super) struct Call<'a> {
-    /// For the sentence, such as "the snapshots cannot be listed".
-    pub(super) what: &'a str,
-    /// Which connection.
-    pub(super) view: View,
-    /// Arguments, without those that every call has.
+    /// Start of the error message, such as "cannot list snapshots".
+    pub(super) context: &'a str,
+    pub(super) access: Access,
+    /// Arguments after the global flags.
     pub(super) arguments: Vec<OsString>,
-    /// When it is ended; `None` for what may take as long as the Job may.
-    pub(super) patience: Option<Duration>,
-    /// Most that is kept of standard error.
-    pub(super) said_limit: usize,
-    /// Hears how far it is; otherwise the program shows no progress.
-    pub(super) hears: Option<&'a (dyn Fn(u64) + Sync)>,
-    /// Which lines of standard output are kept; otherwise all are.
-    keeps: Option<Keeps<'a>>,
+    /// `None` leaves only the Job's deadline.
+    pub(super) timeout: Option<Duration>,
+    pub(super) stderr_limit: usize,
+    /// Enables progress output and receives the bytes done.
+    pub(super) on_progress: Option<&'a (dyn Fn(u64) + Sync)>,
+    filter: Option<LineFilter<'a>>,
 }
 
 impl<'a> Call<'a> {
     pub(super) fn new<T: Into<OsString>>(
-        what: &'a str,
-        view: View,
+        context: &'a str,
+        access: Access,
         arguments: impl IntoIterator<Item = T>,
     ) -> Self {
         Self {
-            what,
-            view,
+            context,
+            access,
             arguments: arguments.into_iter().map(Into::into).collect(),
-            patience: Some(PATIENCE),
-            said_limit: SAID_LIMIT,
-            hears: None,
-            keeps: None,
+            timeout: Some(TIMEOUT),
+            stderr_limit: STDERR_LIMIT,
+            on_progress: None,
+            filter: None,
         }
     }
 
-    /// Keeps only these lines of standard output, and no more than [`SAID_LIMIT`] of them: for what is long, and of which
-    /// little matters.
-    pub(super) fn keeping(mut self, keeps: Keeps<'a>) -> Self {
-        self.keeps = Some(keeps);
+    /// Keeps only matching stdout lines, up to [`STDERR_LIMIT`] bytes.
+    pub(super) fn filter_stdout(mut self, filter: LineFilter<'a>) -> Self {
+        self.filter = Some(filter);
         self
     }
 
-    /// Tells the bytes that are done, again and again while it runs.
-    pub(super) fn telling(mut self, hears: &'a (dyn Fn(u64) + Sync)) -> Self {
-        self.hears = Some(hears);
+    pub(super) fn with_progress(mut self, on_progress: &'a (dyn Fn(u64) + Sync)) -> Self {
+        self.on_progress = Some(on_progress);
         self
     }
 
-    /// Without an end of its own.
-    pub(super) fn however_long(mut self) -> Self {
-        self.patience = None;
+    pub(super) fn without_timeout(mut self) -> Self {
+        self.timeout = None;
         self
     }
 }
 
-/// Ends the child when it is dropped before it was waited for.
-struct Running(Child);
+/// Kills the child on drop if it is still running.
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         if matches!(self.0.try_wait(), Ok(None)) {
             let _ = self.0.kill();
@@ -201,19 +180,15 @@ impl Drop for Running {
 }
 
 impl Session {
-    /// Makes the directories.
-    ///
-    /// # Errors
-    /// [`ErrorClass::Failed`] when they cannot be made.
     pub(super) fn new(
-        program: PathBuf,
+        binary: PathBuf,
         password: &Password,
         at: &Location,
         cache: Option<PathBuf>,
     ) -> Result<Self, EngineError> {
         let failed = |cause: io::Error| {
-            let next = "The mover needs a writable temporary directory";
-            EngineError::new(ErrorClass::Failed, "the Kopia engine cannot run", cause, next)
+            let advice = "The mover needs a writable temporary directory";
+            EngineError::new(ErrorClass::Failed, "cannot run kopia", cause, advice)
         };
         let home = tempfile::Builder::new().prefix("holdfast-kopia-").tempdir();
         let home = home.map_err(failed)?;
@@ -224,19 +199,19 @@ impl Session {
             if let Some(session) = &bucket.keys.session {
                 secrets.push(("AWS_SESSION_TOKEN", session.clone()));
             }
-            if let Some(pem) = &bucket.authorities {
-                fs::write(home.path().join(AUTHORITIES), pem).map_err(failed)?;
+            if let Some(pem) = &bucket.ca_bundle {
+                fs::write(home.path().join(CA_BUNDLE), pem).map_err(failed)?;
             }
         }
         Ok(Self {
-            program,
+            binary,
             cache: cache.unwrap_or_else(|| home.path().join("cache")),
             home,
             secrets,
         })
     }
 
-    /// What `repository connect s3` and `create s3` are told of a bucket; its keys are not among it.
+    /// Arguments of `repository connect s3` and `create s3`, without credentials.
     pub(super) fn bucket(&self, bucket: &Bucket) -> Vec<OsString> {
         let mut arguments = vec![format!("--bucket={}", bucket.name).into()];
         if !bucket.prefix.is_empty() {
@@ -248,28 +223,27 @@ impl Session {
         if let Some(region) = &bucket.region {
             arguments.push(format!("--region={region}").into());
         }
-        if bucket.plain {
+        if bucket.disable_tls {
             arguments.push("--disable-tls".into());
         }
-        if bucket.unverified {
+        if bucket.insecure_skip_verify {
             arguments.push("--disable-tls-verification".into());
         }
-        if bucket.authorities.is_some() {
+        if bucket.ca_bundle.is_some() {
             let mut file = OsString::from("--root-ca-pem-path=");
-            file.push(self.home.path().join(AUTHORITIES));
+            file.push(self.home.path().join(CA_BUNDLE));
             arguments.push(file);
         }
         arguments
     }
 
-    /// Whether this view was connected.
-    pub(super) fn connected(&self, view: View) -> bool {
-        self.home.path().join(view.config()).exists()
+    pub(super) fn connected(&self, access: Access) -> bool {
+        self.home.path().join(access.config()).exists()
     }
 
     fn command(&self, call: &Call<'_>) -> Command {
         let home = self.home.path();
-        let mut command = Command::new(&self.program);
+        let mut command = Command::new(&self.binary);
         command.env_clear();
         for name in INHERITED {
             if let Some(value) = env::var_os(name) {
@@ -279,14 +253,14 @@ impl Session {
         command
             .env("HOME", home)
             .envs(self.secrets.iter().map(|(name, value)| (name, value.expose())))
-            .env("KOPIA_CONFIG_PATH", home.join(call.view.config()))
+            .env("KOPIA_CONFIG_PATH", home.join(call.access.config()))
             .env("KOPIA_CACHE_DIRECTORY", &self.cache)
             .env("KOPIA_LOG_DIR", home.join("logs"))
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
             .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")
             .env("KOPIA_USE_KEYRING", "false")
             .env("KOPIA_SEND_ERROR_NOTIFICATIONS", "never")
-            .args(if call.hears.is_some() {
+            .args(if call.on_progress.is_some() {
                 &progress::ARGUMENTS[..]
             } else {
                 &["--no-progress"]
@@ -299,75 +273,82 @@ impl Session {
         command
     }
 
-    /// Runs one call to its end, whatever that is.
+    /// Runs a command to completion. A non-zero exit code is not an error here.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] when the program cannot be started or read, [`ErrorClass::Unreachable`] when it took
-    /// longer than its patience: what it was doing then is not known.
-    pub(super) fn run(&self, call: &Call<'_>) -> Result<Ended, EngineError> {
-        let broken = |cause: io::Error| {
-            let next = "Use the mover image of this release, or let KOPIA_BIN name the program";
-            let why = format!("{} cannot be run ({cause})", self.program.display());
-            EngineError::new(ErrorClass::Failed, call.what, why, next)
+    /// [`ErrorClass::Failed`] if kopia cannot be started. [`ErrorClass::Unreachable`] on timeout; the command
+    /// may have taken effect.
+    pub(super) fn run(&self, call: &Call<'_>) -> Result<Output, EngineError> {
+        let run_error = |cause: io::Error| {
+            let advice = "Use this release's mover image, or set KOPIA_BIN to the kopia binary";
+            let why = format!("cannot run {} ({cause})", self.binary.display());
+            EngineError::new(ErrorClass::Failed, call.context, why, advice)
         };
-        let begun = Instant::now();
-        let child = self.command(call).args(&call.arguments).spawn().map_err(broken)?;
-        let mut child = Running(child);
+        let started = Instant::now();
+        let child = self
+            .command(call)
+            .args(&call.arguments)
+            .spawn()
+            .map_err(run_error)?;
+        let mut child = KillOnDrop(child);
         let out = child.0.stdout.take();
-        let said = child.0.stderr.take();
-        let (done, ended) = channel::<()>();
+        let stderr = child.0.stderr.take();
+        let (done, finished) = channel::<()>();
         let also_done = done.clone();
-        let (out, said, timely) = thread::scope(|scope| {
+        let (out, stderr, in_time) = thread::scope(|scope| {
             let out = scope.spawn(move || {
-                let read = match call.keeps {
-                    None => read_whole(out),
-                    Some(keeps) => read_lines(out, keeps),
+                let read = match call.filter {
+                    None => read_all(out),
+                    Some(filter) => read_lines(out, filter),
                 };
                 let _ = done.send(());
                 read
             });
-            let said = scope.spawn(move || {
-                let read = read_tail(said, call.said_limit, call.hears);
+            let stderr = scope.spawn(move || {
+                let read = read_tail(stderr, call.stderr_limit, call.on_progress);
                 let _ = also_done.send(());
                 read
             });
-            let timely = (0..2).all(|_| match call.patience {
-                None => ended.recv().is_ok(),
-                Some(patience) => match ended.recv_timeout(patience.saturating_sub(begun.elapsed())) {
+            let in_time = (0..2).all(|_| match call.timeout {
+                None => finished.recv().is_ok(),
+                Some(timeout) => match finished.recv_timeout(timeout.saturating_sub(started.elapsed())) {
                     Ok(()) => true,
                     Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => false,
                 },
             });
-            if !timely {
-                // Its pipes close with it, so that the readers end too.
+            if !in_time {
+                // Killing closes the pipes, which ends the reader threads.
                 let _ = child.0.kill();
             }
-            (out.join(), said.join(), timely)
+            (out.join(), stderr.join(), in_time)
         });
-        let status = child.0.wait().map_err(broken)?;
-        let panicked = |_| io::Error::other("a reader of its output panicked");
-        let stdout = out.map_err(panicked).and_then(|read| read).map_err(broken)?;
-        let (said, cut) = said.map_err(panicked).and_then(|read| read).map_err(broken)?;
-        if !timely {
-            let seconds = begun.elapsed().as_secs();
+        let status = child.0.wait().map_err(run_error)?;
+        let panicked = |_| io::Error::other("the thread reading kopia's output panicked");
+        let stdout = out.map_err(panicked).and_then(|read| read).map_err(run_error)?;
+        let (stderr, truncated) = stderr
+            .map_err(panicked)
+            .and_then(|read| read)
+            .map_err(run_error)?;
+        if !in_time {
+            let seconds = started.elapsed().as_secs();
             return Err(EngineError::new(
                 ErrorClass::Unreachable,
-                call.what,
-                format!("the program was ended after {seconds} s without an answer"),
-                "Check the storage and the network to it; nothing was concluded",
+                call.context,
+                format!("kopia timed out after {seconds} s"),
+                "Check the storage backend and the network path to it",
             ));
         }
-        Ok(Ended {
+        Ok(Output {
             success: status.success(),
             stdout,
-            stderr: self.without_secrets(&progress::without(&String::from_utf8_lossy(&said))),
-            cut,
+            stderr: self.redact(&progress::strip(&String::from_utf8_lossy(&stderr))),
+            truncated,
         })
     }
 
-    /// A short password would also take words apart that say what went wrong; it is not printed anyway.
-    fn without_secrets(&self, text: &str) -> String {
-        // The id of a key is no secret, and may be any word.
+    /// Skips very short secrets: replacing them would garble the error message.
+    fn redact(&self, text: &str) -> String {
+        // The access key id is not secret and may be a common word.
         let secrets = self.secrets.iter().filter(|(name, _)| *name != KEY_ID);
         secrets
             .map(|(_, value)| value.expose())
@@ -375,14 +356,13 @@ impl Session {
             .fold(text.to_owned(), |text, value| text.replace(value, "(secret)"))
     }
 
-    /// The directory with everything the program writes on this side.
     #[cfg(test)]
     pub(super) fn home(&self) -> &std::path::Path {
         self.home.path()
     }
 }
 
-fn read_whole(from: Option<impl Read>) -> io::Result<Vec<u8>> {
+fn read_all(from: Option<impl Read>) -> io::Result<Vec<u8>> {
     let mut all = Vec::new();
     if let Some(mut from) = from {
         from.read_to_end(&mut all)?;
@@ -390,13 +370,13 @@ fn read_whole(from: Option<impl Read>) -> io::Result<Vec<u8>> {
     Ok(all)
 }
 
-/// Reads to the end, and keeps the first of these lines.
-fn read_lines(from: Option<impl Read>, keeps: &dyn Fn(&[u8]) -> bool) -> io::Result<Vec<u8>> {
+/// Reads to EOF and keeps the first matching lines.
+fn read_lines(from: Option<impl Read>, filter: &dyn Fn(&[u8]) -> bool) -> io::Result<Vec<u8>> {
     let mut kept = Vec::new();
     if let Some(from) = from {
         for line in BufReader::new(from).split(b'\n') {
             let line = line?;
-            if kept.len() < SAID_LIMIT && keeps(&line) {
+            if kept.len() < STDERR_LIMIT && filter(&line) {
                 kept.extend(line);
                 kept.push(b'\n');
             }
@@ -405,16 +385,16 @@ fn read_lines(from: Option<impl Read>, keeps: &dyn Fn(&[u8]) -> bool) -> io::Res
     Ok(kept)
 }
 
-/// Reads to the end, passes on what it says of progress, and keeps the last `limit` bytes, give or take a buffer.
+/// Reads to EOF, reporting progress. Returns the last `limit` bytes and whether more were dropped.
 fn read_tail(
     from: Option<impl Read>,
     limit: usize,
-    hears: Option<&(dyn Fn(u64) + Sync)>,
+    on_progress: Option<&(dyn Fn(u64) + Sync)>,
 ) -> io::Result<(Vec<u8>, bool)> {
     let mut kept = Vec::new();
-    let mut cut = false;
+    let mut truncated = false;
     let Some(mut from) = from else {
-        return Ok((kept, cut));
+        return Ok((kept, truncated));
     };
     let mut buffer = [0; 8192];
     loop {
@@ -424,22 +404,22 @@ fn read_tail(
             Err(cause) if cause.kind() == io::ErrorKind::Interrupted => continue,
             Err(cause) => return Err(cause),
         };
-        if let Some(hears) = hears
+        if let Some(on_progress) = on_progress
             && let Some(bytes) = progress::bytes_done(&String::from_utf8_lossy(&buffer[..length]))
         {
-            hears(bytes);
+            on_progress(bytes);
         }
         kept.extend_from_slice(&buffer[..length]);
         if kept.len() > 2 * limit {
             kept.drain(..kept.len() - limit);
-            cut = true;
+            truncated = true;
         }
     }
     if kept.len() > limit {
         kept.drain(..kept.len() - limit);
-        cut = true;
+        truncated = true;
     }
-    Ok((kept, cut))
+    Ok((kept, truncated))
 }
 
 #[cfg(test)]

@@ -1,23 +1,23 @@
-//! What a new repository is made with, and what of it can be changed later.
+//! Format options of a new Kopia repository, and the parameters that can be changed later.
 
 use super::Connection;
-use super::classify::{self, Doing};
-use super::command::{Call, View};
+use super::classify::{self, Phase};
+use super::command::{Access, Call};
 use crate::{EngineError, ErrorClass};
 use std::time::Duration;
 
-/// What a repository is made with, and is to have. The default leaves it to the program, and what is there as it is.
+/// Repository format and parameters. `None` keeps kopia's default or the current value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Format {
-    /// Algorithm that encrypts; of a new repository alone, as the next three.
+    /// Encryption algorithm. Applies only at creation, like the next three fields.
     pub encryption: Option<String>,
-    /// How files are cut.
+    /// Algorithm that splits files into chunks.
     pub splitter: Option<String>,
-    /// Algorithm that names the pieces.
+    /// Content hash algorithm.
     pub hash: Option<String>,
-    /// Algorithm that corrects errors, and its overhead in percent.
+    /// Error correction algorithm and its overhead in percent.
     pub ecc: Option<(String, u32)>,
-    /// How old an epoch has to be before it may end: until then its indexes are not compacted.
+    /// Minimum epoch duration. Indexes are compacted only after their epoch ends.
     pub epoch_min: Option<Duration>,
 }
 
@@ -25,7 +25,7 @@ impl Format {
     /// Flags of `repository create`.
     pub(super) fn flags(&self) -> Vec<std::ffi::OsString> {
         let ecc = self.ecc.as_ref();
-        let said = [
+        let values = [
             ("encryption", self.encryption.clone()),
             ("object-splitter", self.splitter.clone()),
             ("block-hash", self.hash.clone()),
@@ -35,7 +35,7 @@ impl Format {
                 ecc.map(|(_, percent)| percent.to_string()),
             ),
         ];
-        let flags = said
+        let flags = values
             .into_iter()
             .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)));
         flags.map(Into::into).collect()
@@ -43,39 +43,42 @@ impl Format {
 }
 
 impl Connection {
-    /// Sets the least age of an epoch where it is another one, and reads it back.
-    pub(super) fn adjust_epochs(&self) -> Result<(), EngineError> {
-        const WHAT: &str = "the repository's parameters cannot be set";
+    /// Sets the minimum epoch duration if it differs, and verifies the change.
+    pub(super) fn set_epoch_duration(&self) -> Result<(), EngineError> {
+        const CONTEXT: &str = "cannot set the repository parameters";
         let Some(wanted) = self.format.epoch_min else {
             return Ok(());
         };
-        let is = || {
-            let status = self.whole_status(WHAT, Doing::Working)?;
+        let current = || {
+            let status = self.full_status(CONTEXT, Phase::Working)?;
             let nanoseconds = status.content_format.epoch_parameters.min_epoch_duration;
             Ok::<_, EngineError>(Duration::from_nanos(nanoseconds))
         };
-        if is()? == wanted {
+        if current()? == wanted {
             return Ok(());
         }
-        self.writable(WHAT)?;
-        self.prove_identity(WHAT)?;
-        let least = format!("--epoch-min-duration={}s", wanted.as_secs());
-        let call = Call::new(WHAT, View::Writing, ["repository", "set-parameters", &least]);
-        let ended = self.session.run(&call)?;
-        if !ended.success {
-            return Err(classify::failed(WHAT, Doing::Working, &ended));
+        self.writable(CONTEXT)?;
+        self.verify_identity(CONTEXT)?;
+        let flag = format!("--epoch-min-duration={}s", wanted.as_secs());
+        let call = Call::new(
+            CONTEXT,
+            Access::ReadWrite,
+            ["repository", "set-parameters", &flag],
+        );
+        let result = self.session.run(&call)?;
+        if !result.success {
+            return Err(classify::failed(CONTEXT, Phase::Working, &result));
         }
-        let found = is()?;
+        let found = current()?;
         if found == wanted {
             return Ok(());
         }
         let why = format!(
-            "an epoch lasts at least {} s afterwards, not {} s",
+            "the minimum epoch duration is {} s after the update, expected {} s",
             found.as_secs(),
             wanted.as_secs()
         );
-        let next =
-            "Look at it with `kopia repository status`; if another program sets it too, let only one do so";
-        Err(EngineError::new(ErrorClass::Failed, WHAT, why, next))
+        let advice = "Check `kopia repository status` and make sure that no other client sets this parameter";
+        Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
     }
 }

@@ -1,52 +1,50 @@
-//! Kopia repositories through the official program, as a child process.
+//! The Kopia engine, which drives the official kopia CLI as a child process.
 //!
-//! **Promises.** Everything [`crate::Engine`] promises. What only reads connects read-only, since on an ordinary
-//! connection even a listing rewrites manifests. Every call sees the storage as it is: no list of indexes and no
-//! format is taken from a cache. Only whole manifest ids that a listing has just shown are ever named for
-//! deletion. The program's own retention never expires a snapshot of ours (`policy`), and its maintenance is
-//! left to who asks for it. Exit code 0 is not proof: a snapshot is reported after another process has seen it, and
-//! a deletion is a claim until a listing proves it. The unique id is the one of `kopia repository status`.
+//! - Reads use a read-only connection, and neither index lists nor the format blob are cached.
+//! - Only full manifest ids from a fresh listing are passed to `snapshot delete`.
+//! - kopia's own retention and automatic maintenance are disabled for Holdfast's sources.
+//! - Exit code 0 is not proof: a new snapshot is reported only after a second kopia process has listed it.
 //!
-//! **Assumes.** Deletions are lost when others write at the same time, and this cannot be prevented from here: the
-//! caller keeps writers away ([`crate::Engine::deletes_need_silence`]), reads back and looks again.
+//! kopia can lose a deletion when another client writes concurrently. The caller must keep writers out
+//! ([`crate::Engine::deletes_need_exclusive_access`]) and verify deletions with a later listing.
 
 mod cache;
-mod care;
 mod classify;
 mod command;
-#[cfg(test)]
-mod contract;
+mod foreign_objects;
 mod format;
+mod layout;
+mod maintenance;
+mod metadata_diff;
 mod output;
-mod place;
 mod policy;
 mod progress;
-mod strays;
-mod unset;
+mod restore;
+#[cfg(test)]
+mod transcript_tests;
 
 use crate::{
-    BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, Meter, PIN,
-    Password, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity, TAG_CLUSTER,
-    TAG_SNAPSHOT, request,
+    BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
+    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
+    TAG_CLUSTER, TAG_SNAPSHOT, request,
 };
-pub use cache::{CacheSync, Kept};
-use classify::Doing;
-pub use command::PROGRAM_VARIABLE;
-use command::{Call, Ended, Session, View};
+pub use cache::{Cache, CacheLimits};
+use classify::Phase;
+pub use command::BINARY_VARIABLE;
+use command::{Access, Call, Output, Session};
 pub use format::Format;
+use layout::Contents;
+pub use layout::FORMAT;
 use output::{Manifest, Row, Status};
-pub use place::FORMAT;
-use place::Place;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Most ids that are named in one call.
 const IDS_PER_CALL: usize = 200;
 
-/// What every connection is made with, beside the sizes of its [`CacheSync`]: nothing from a cache that another process could
-/// have outdated, and a name that is the same in every Job (the program ties maintenance to it).
+/// Flags of every connection: no caching of mutable state, and the same `user@host` in every Job because
+/// kopia ties maintenance ownership to it.
 const CONNECTION: [&str; 5] = [
     "--max-list-cache-duration=0s",
     "--disable-repository-format-cache",
@@ -55,51 +53,51 @@ const CONNECTION: [&str; 5] = [
     "--override-hostname=holdfast",
 ];
 
-/// The engine: with the program that [`PROGRAM_VARIABLE`] names or `PATH` has, or with a given one.
+/// The Kopia engine. By default it finds the binary through [`BINARY_VARIABLE`] or `PATH`.
 #[derive(Debug, Clone, Default)]
 pub struct Kopia {
-    program: Option<PathBuf>,
-    /// None: as much as the program likes.
-    cache: Option<CacheSync>,
+    binary: Option<PathBuf>,
+    /// `None` uses kopia's default sizes.
+    cache: Option<Cache>,
     format: Format,
 }
 
 impl Kopia {
-    /// With this program and no other.
+    /// Uses the given kopia binary.
     #[must_use]
-    pub fn using(program: impl Into<PathBuf>) -> Self {
+    pub fn with_binary(binary: impl Into<PathBuf>) -> Self {
         Self {
-            program: Some(program.into()),
+            binary: Some(binary.into()),
             ..Self::default()
         }
     }
 
-    /// The same, keeping this much of repositories.
+    /// Sets the cache location and limits.
     #[must_use]
-    pub fn keeping(self, cache: CacheSync) -> Self {
+    pub fn with_cache(self, cache: Cache) -> Self {
         Self {
             cache: Some(cache),
             ..self
         }
     }
 
-    /// With repositories that are made, and adjusted, so.
+    /// Sets the repository format and parameters.
     #[must_use]
-    pub fn with(self, format: Format) -> Self {
+    pub fn with_format(self, format: Format) -> Self {
         Self { format, ..self }
     }
 }
 
 struct Connection {
     session: Session,
-    cache: Option<CacheSync>,
+    cache: Option<Cache>,
     format: Format,
     at: Location,
     unique_id: String,
 }
 
 impl Engine for Kopia {
-    fn deletes_need_silence(&self) -> bool {
+    fn deletes_need_exclusive_access(&self) -> bool {
         true
     }
 
@@ -108,93 +106,107 @@ impl Engine for Kopia {
     }
 
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
-        const WHAT: &str = "the repository cannot be opened";
+        const CONTEXT: &str = "cannot open the repository";
         if let Location::Directory(path) = at {
-            found(WHAT, path)?;
+            check_directory(CONTEXT, path)?;
         }
-        let mut connection = Connection::closed(self, at, password)?;
-        connection.open(WHAT, View::Reading, Doing::Connecting)?;
-        connection.unique_id = connection.status(WHAT, Doing::Connecting)?;
+        let mut connection = Connection::new(self, at, password)?;
+        connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
+        connection.unique_id = connection.status(CONTEXT, Phase::Connecting)?;
         Ok(Box::new(connection))
     }
 
     fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
-        const WHAT: &str = "the repository cannot be created";
-        let mut connection = Connection::closed(self, at, password)?;
+        const CONTEXT: &str = "cannot create the repository";
+        let mut connection = Connection::new(self, at, password)?;
         let _lock = match at {
             Location::Directory(path) => {
-                // Judged before anything is written, and again under the lock.
-                place::look(path)?;
-                let lock = crate::lock::creation(WHAT, path)?;
-                place::prepare(path)?;
+                // Checked before anything is written, and again under the lock.
+                layout::inspect(path)?;
+                let lock = crate::backend::lock::creation(CONTEXT, path)?;
+                layout::prepare(path)?;
                 Some(lock)
             }
-            // The program itself builds only where no name begins with the prefix.
+            // kopia itself rejects a non-empty prefix.
             Location::Bucket(_) => None,
         };
         let mut storage = connection.storage("create");
         storage.extend(connection.format.flags());
-        let call = Call::new(WHAT, View::Writing, storage);
-        let ended = connection.session.run(&call)?;
-        if !ended.success {
+        let call = Call::new(CONTEXT, Access::ReadWrite, storage);
+        let result = connection.session.run(&call)?;
+        if !result.success {
             return Err(match at {
-                Location::Bucket(bucket) if ended.stderr.contains(NOT_EMPTY) => {
-                    not_free(WHAT, at, &bucket.prefix)
+                Location::Bucket(bucket) if result.stderr.contains(NOT_EMPTY) => {
+                    prefix_not_empty(CONTEXT, at, &bucket.prefix)
                 }
                 Location::Bucket(_) | Location::Directory(_) => {
-                    classify::failed(WHAT, Doing::Connecting, &ended)
+                    classify::failed(CONTEXT, Phase::Connecting, &result)
                 }
             });
         }
-        connection.open(WHAT, View::Reading, Doing::Connecting)?;
-        connection.unique_id = connection.status(WHAT, Doing::Connecting)?;
+        connection.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
+        connection.unique_id = connection.status(CONTEXT, Phase::Connecting)?;
         Ok(Box::new(connection))
     }
 }
 
-/// The program's words where it is to create a repository and something is there.
+/// kopia's error when `repository create` finds existing objects.
 const NOT_EMPTY: &str = "found existing data in storage location";
 
-/// Something is in the bucket and no repository: the program writes `kopia.blobcfg` first and `kopia.repository` last, so
-/// it may be half a creation. It may as well be a repository that lost its format, and only a person can tell.
-fn not_free(what: &str, at: &Location, prefix: &str) -> EngineError {
-    let why = format!("there are objects in {at} already");
-    let next = format!(
-        "Look at them: if `{prefix}kopia.blobcfg` is the only one, an earlier creation was interrupted, and removing that object lets the next one succeed. Otherwise remove nothing: restore `{prefix}kopia.repository` from a copy, or choose another prefix"
+/// The prefix has objects but no repository. Only a user can tell an interrupted creation (kopia writes
+/// `kopia.blobcfg` first and `kopia.repository` last) from a repository that lost its format blob.
+fn prefix_not_empty(context: &str, at: &Location, prefix: &str) -> EngineError {
+    let why = format!("{at} already contains objects");
+    let advice = format!(
+        "List the objects: if `{prefix}kopia.blobcfg` is the only one, an earlier creation was \
+         interrupted and you can delete it. Otherwise delete nothing: restore \
+         `{prefix}kopia.repository` from a copy, or choose another prefix"
     );
-    EngineError::new(ErrorClass::Failed, what, why, &next)
+    EngineError::new(ErrorClass::Failed, context, why, &advice)
 }
 
-/// Whether the directory holds a repository.
-fn found(what: &str, path: &Path) -> Result<(), EngineError> {
-    let next = "Check the repository's path, or allow its creation";
-    let absent = |why: &str| Err(EngineError::new(ErrorClass::NotInitialized, what, why, next));
-    match place::look(path)? {
-        Place::Repository => Ok(()),
-        Place::Absent | Place::Free => absent("there is none in this directory"),
-        Place::Foreign(_) => absent("there is none in this directory, only other files"),
-        Place::LostFormat => Err(EngineError::new(
+fn check_directory(context: &str, path: &Path) -> Result<(), EngineError> {
+    let advice = "Check spec.backend, or set spec.create.enabled to create a repository";
+    let absent = |why: &str| Err(EngineError::new(ErrorClass::NotInitialized, context, why, advice));
+    match layout::inspect(path)? {
+        Contents::Repository => Ok(()),
+        Contents::Absent | Contents::Empty => absent("the directory contains no repository"),
+        Contents::Foreign(_) => absent("the directory contains other files but no repository"),
+        Contents::LostFormat => Err(EngineError::new(
             ErrorClass::Failed,
-            what,
-            "its file `kopia.repository.f` is missing while its data is there",
+            context,
+            "the directory has repository data but `kopia.repository.f` is missing",
             "Restore that file from a copy of the repository",
         )),
     }
 }
 
 impl Connection {
-    fn closed(engine: &Kopia, at: &Location, password: &Password) -> Result<Self, EngineError> {
+    fn run_checked(&self, call: &Call<'_>) -> Result<Output, EngineError> {
+        self.run_checked_in(Phase::Working, call)
+    }
+
+    fn run_checked_in(&self, phase: Phase, call: &Call<'_>) -> Result<Output, EngineError> {
+        let result = self.session.run(call)?;
+        if result.success {
+            Ok(result)
+        } else {
+            Err(classify::failed(call.context, phase, &result))
+        }
+    }
+
+    fn new(engine: &Kopia, at: &Location, password: &Password) -> Result<Self, EngineError> {
         let at = match at {
             Location::Directory(path) => Location::Directory(std::path::absolute(path).map_err(|cause| {
-                let what = "the repository cannot be opened";
-                EngineError::new(ErrorClass::Failed, what, cause, "Check the repository's path")
+                let context = "cannot open the repository";
+                EngineError::new(ErrorClass::Failed, context, cause, "Check the repository's path")
             })?),
             Location::Bucket(bucket) => Location::Bucket(bucket.clone()),
         };
-        let program = engine.program.clone().map_or_else(command::find, Ok)?;
-        let kept_in = engine.cache.as_ref().and_then(|cache| cache.directory.clone());
+        let binary = engine.binary.clone().map_or_else(command::find, Ok)?;
+        let cache_dir = engine.cache.as_ref().and_then(|cache| cache.directory.clone());
         Ok(Self {
-            session: Session::new(program, password, &at, kept_in)?,
+            session: Session::new(binary, password, &at, cache_dir)?,
             cache: engine.cache.clone(),
             format: engine.format.clone(),
             at,
@@ -210,7 +222,8 @@ impl Connection {
                 let mut path = OsString::from("--path=");
                 path.push(root);
                 arguments.extend(["filesystem".into(), path]);
-                // The program's own modes keep out the group, and so every mover of another user.
+                // kopia's default modes exclude the group, which would lock out movers that run as other
+                // users.
                 arguments.extend(["--file-mode=0660", "--dir-mode=0770"].map(Into::into));
             }
             Location::Bucket(bucket) => {
@@ -219,74 +232,74 @@ impl Connection {
             }
         }
         arguments.extend(CONNECTION.map(Into::into));
-        arguments.extend(self.cache.iter().flat_map(CacheSync::arguments));
+        arguments.extend(self.cache.iter().flat_map(Cache::arguments));
         arguments
     }
 
-    fn open(&self, what: &str, view: View, doing: Doing) -> Result<(), EngineError> {
+    fn open(&self, context: &str, access: Access, phase: Phase) -> Result<(), EngineError> {
         let mut arguments = self.storage("connect");
-        if view == View::Reading {
+        if access == Access::ReadOnly {
             arguments.push("--readonly".into());
         }
-        let ended = self.session.run(&Call::new(what, view, arguments))?;
-        if ended.success {
+        let result = self.session.run(&Call::new(context, access, arguments))?;
+        if result.success {
             Ok(())
         } else {
-            Err(classify::failed(what, doing, &ended))
+            Err(classify::failed(context, phase, &result))
         }
     }
 
-    /// A directory is looked at before the program is asked; a bucket is asked by the program, which fails without it.
-    fn there(&self) -> Result<(), EngineError> {
+    /// Fails fast on a missing directory, where kopia would retry for minutes.
+    fn require_repository(&self) -> Result<(), EngineError> {
         match &self.at {
-            Location::Directory(root) => place::there(root),
+            Location::Directory(root) => layout::require_repository(root),
             Location::Bucket(_) => Ok(()),
         }
     }
 
     /// Connects for writing, once.
-    fn writable(&self, what: &str) -> Result<(), EngineError> {
-        if self.session.connected(View::Writing) {
+    fn writable(&self, context: &str) -> Result<(), EngineError> {
+        if self.session.connected(Access::ReadWrite) {
             return Ok(());
         }
-        self.open(what, View::Writing, Doing::Working)
+        self.open(context, Access::ReadWrite, Phase::Working)
     }
 
-    fn status(&self, what: &str, doing: Doing) -> Result<String, EngineError> {
-        Ok(self.whole_status(what, doing)?.unique_id)
+    fn status(&self, context: &str, phase: Phase) -> Result<String, EngineError> {
+        Ok(self.full_status(context, phase)?.unique_id)
     }
 
-    fn whole_status(&self, what: &str, doing: Doing) -> Result<Status, EngineError> {
-        let call = Call::new(what, View::Reading, ["repository", "status", "--json"]);
-        let ended = self.session.run(&call)?;
-        if !ended.success {
-            return Err(classify::failed(what, doing, &ended));
+    fn full_status(&self, context: &str, phase: Phase) -> Result<Status, EngineError> {
+        let call = Call::new(context, Access::ReadOnly, ["repository", "status", "--json"]);
+        let result = self.session.run(&call)?;
+        if !result.success {
+            return Err(classify::failed(context, phase, &result));
         }
-        let status: Status = output::parse(what, &ended.stdout)?;
+        let status: Status = output::parse(context, &result.stdout)?;
         if status.unique_id.is_empty() {
-            let why = "the program names no unique id";
-            let next = "Use the kopia version of this release's mover image";
-            return Err(EngineError::new(ErrorClass::Failed, what, why, next));
+            let why = "kopia reported no unique id";
+            let advice = "Use the kopia version of this release's mover image";
+            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
         Ok(status)
     }
 
-    /// Reads the unique id again: the format is never taken from a cache.
-    fn prove_identity(&self, what: &str) -> Result<(), EngineError> {
-        let now = self.status(what, Doing::Working)?;
+    /// Re-reads the unique id to detect a replaced repository.
+    fn verify_identity(&self, context: &str) -> Result<(), EngineError> {
+        let now = self.status(context, Phase::Working)?;
         if now == self.unique_id {
             return Ok(());
         }
         Err(EngineError::new(
             ErrorClass::Replaced,
-            what,
-            format!("it has the unique id {now} instead of {}", self.unique_id),
-            "Put the recorded repository back, or record the new one",
+            context,
+            format!("the repository has unique id {now}, expected {}", self.unique_id),
+            "Put the original repository back, or create a new Repository object for this one",
         ))
     }
 
-    /// A listing by `snapshot list`: of everything, or of one source.
-    fn rows(&self, what: &str, further: &[&str]) -> Result<Listing, EngineError> {
+    /// Runs `snapshot list` with additional arguments.
+    fn list_snapshots(&self, context: &str, extra: &[&str]) -> Result<Listing, EngineError> {
         let fixed = [
             "snapshot",
             "list",
@@ -294,41 +307,41 @@ impl Connection {
             "--no-retention",
             "--log-level=error",
         ];
-        let mut call = Call::new(what, View::Reading, fixed.iter().chain(further));
-        call.said_limit = command::WHOLE_LIMIT;
-        let ended = self.session.run(&call)?;
-        if !ended.success {
-            return Err(classify::failed(what, Doing::Working, &ended));
+        let mut call = Call::new(context, Access::ReadOnly, fixed.iter().chain(extra));
+        call.stderr_limit = command::FULL_STDERR_LIMIT;
+        let result = self.session.run(&call)?;
+        if !result.success {
+            return Err(classify::failed(context, Phase::Working, &result));
         }
-        if ended.cut {
-            let why = "the program reported more errors than can be read";
-            let next = "Check the repository with `kopia snapshot verify`";
-            return Err(EngineError::new(ErrorClass::Failed, what, why, next));
+        if result.truncated {
+            let why = "kopia reported too many errors to process";
+            let advice = "Check the repository with `kopia snapshot verify`";
+            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
-        output::listing(what, &ended.stdout, &ended.stderr)
+        output::listing(context, &result.stdout, &result.stderr)
     }
 
-    fn ids(&self, what: &str, command: &str) -> Result<Vec<Row>, EngineError> {
+    fn ids(&self, context: &str, command: &str) -> Result<Vec<Row>, EngineError> {
         let call = Call::new(
-            what,
-            View::Reading,
+            context,
+            Access::ReadOnly,
             [command, "list", "--json", "--log-level=error"],
         );
-        let ended = self.session.run(&call)?;
-        if !ended.success {
-            return Err(classify::failed(what, Doing::Working, &ended));
+        let result = self.session.run(&call)?;
+        if !result.success {
+            return Err(classify::failed(context, Phase::Working, &result));
         }
-        output::parse(what, &ended.stdout)
+        output::parse(context, &result.stdout)
     }
 
-    /// "No snapshots" is believed only of a repository that shows something else, or holds no data at all: without
-    /// its indexes every repository looks empty.
-    fn prove_empty(&self, what: &str) -> Result<(), EngineError> {
-        if !self.ids(what, "manifest")?.is_empty() {
+    /// A repository that lost its indexes looks empty, so an empty listing is accepted only if other
+    /// manifests are visible or no packs exist.
+    fn verify_empty(&self, context: &str) -> Result<(), EngineError> {
+        if !self.ids(context, "manifest")?.is_empty() {
             return Ok(());
         }
         let packs = self
-            .ids(what, "blob")?
+            .ids(context, "blob")?
             .iter()
             .filter(|b| b.id.starts_with(['p', 'q']))
             .count();
@@ -337,25 +350,25 @@ impl Connection {
         }
         Err(EngineError::new(
             ErrorClass::Unreachable,
-            what,
-            format!("its indexes show nothing while {packs} packs of data are there"),
-            "Check that the whole storage is mounted; restore the files of its folder `x` from a copy",
+            context,
+            format!("the indexes are empty although {packs} packs exist"),
+            "Check that the storage is fully mounted, or restore the index directory `x` from a copy",
         ))
     }
 
-    fn take(&self, request: &BackupRequest, source: &str) -> Result<SnapshotInfo, EngineError> {
-        let what = format!("the backup for {} failed", request.snapshot_uid);
+    fn create_snapshot(&self, request: &BackupRequest, source: &str) -> Result<SnapshotInfo, EngineError> {
+        let context = format!("the backup for {} failed", request.snapshot_uid);
         let unreadable = |why: String| {
-            let next =
-                "Check that the volume is mounted and readable for the mover's user; nothing was recorded";
-            EngineError::new(ErrorClass::SourceUnreadable, &what, why, next)
+            let advice = "No snapshot was saved. Check that the source volume is mounted and readable by the \
+                 mover's user";
+            EngineError::new(ErrorClass::SourceUnreadable, &context, why, advice)
         };
-        let shown = request.read_from.display();
-        fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{shown}: {cause}")))?;
+        let displayed = request.read_from.display();
+        fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let read_from = std::path::absolute(&request.read_from)
-            .map_err(|cause| unreadable(format!("{shown}: {cause}")))?;
+            .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let mut arguments: Vec<OsString> = vec!["snapshot".into(), "create".into(), read_from.into()];
-        // Without the first, a source that was only partly read would be recorded as if it were whole.
+        // Without `--fail-fast`, kopia saves a partly read source as a complete snapshot.
         let fixed = [
             "--fail-fast",
             "--json",
@@ -364,82 +377,85 @@ impl Connection {
         ];
         arguments.extend(fixed.map(Into::into));
         arguments.push(format!("--override-source={source}").into());
-        let ours = [
+        let own_tags = [
             (TAG_CLUSTER, &request.cluster),
             (TAG_SNAPSHOT, &request.snapshot_uid),
         ];
-        let theirs = request.tags.iter().map(|(key, value)| (key.as_str(), value));
-        for (key, value) in ours.into_iter().chain(theirs) {
+        let user_tags = request.tags.iter().map(|(key, value)| (key.as_str(), value));
+        for (key, value) in own_tags.into_iter().chain(user_tags) {
             arguments.push(format!("--tags={key}:{value}").into());
         }
         if let Some(description) = &request.description {
             arguments.push(format!("--description={description}").into());
         }
-        let ended = self
+        let result = self
             .session
-            .run(&Call::new(&what, View::Writing, arguments).however_long())?;
-        let manifest = output::parse::<Manifest>(&what, &ended.stdout);
+            .run(&Call::new(&context, Access::ReadWrite, arguments).without_timeout())?;
+        let manifest = output::parse::<Manifest>(&context, &result.stdout);
         if let Ok(manifest) = &manifest
-            && let Some(fault) = manifest.fault()
+            && let Some(read_errors) = manifest.read_errors()
         {
             let id = manifest.id.clone();
             if manifest.complete() {
-                // The program recorded it as if it were whole.
+                // kopia saved the partial snapshot as complete.
                 self.delete(&[id])?;
             }
-            return Err(unreadable(fault));
+            return Err(unreadable(read_errors));
         }
-        if !ended.success {
-            return Err(classify::failed(&what, Doing::BackingUp, &ended));
+        if !result.success {
+            return Err(classify::failed(&context, Phase::BackingUp, &result));
         }
-        for line in ended.stderr.lines().filter(|line| classify::left_out(line)) {
+        for line in result
+            .stderr
+            .lines()
+            .filter(|line| classify::is_ignored_error(line))
+        {
             eprintln!("{line}");
         }
         let manifest = manifest?;
         let complete = manifest.complete();
-        let claimed = manifest.info();
-        if !complete || !output::is_manifest_id(&claimed.id) || claimed.source != request.source {
+        let created = manifest.info();
+        if !complete || !output::is_manifest_id(&created.id) || created.source != request.source {
             let why = format!(
-                "the program reports another snapshot than the one asked for ({})",
-                claimed.id
+                "kopia returned a snapshot that does not match the request ({})",
+                created.id
             );
-            let next = "Use the kopia version of this release's mover image";
-            return Err(EngineError::new(ErrorClass::Failed, &what, why, next));
+            let advice = "Use the kopia version of this release's mover image";
+            return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
         }
-        self.seen(&what, source, &claimed.id)
+        self.read_back(&context, source, &created.id)
     }
 
-    /// The snapshot as another process sees it, with what it added to the one before it of the same source.
-    fn seen(&self, what: &str, source: &str, id: &str) -> Result<SnapshotInfo, EngineError> {
-        let near = self.rows(what, &[source, "--storage-stats", "--max-results=2"])?;
-        if let Some(info) = near.find(id) {
+    /// Reads the new snapshot back in a separate process, with the bytes added since its predecessor.
+    fn read_back(&self, context: &str, source: &str, id: &str) -> Result<SnapshotInfo, EngineError> {
+        let latest = self.list_snapshots(context, &[source, "--storage-stats", "--max-results=2"])?;
+        if let Some(info) = latest.find(id) {
             return Ok(info.clone());
         }
-        // Not among the latest two: others wrote the same source, or a clock is off.
-        self.rows(what, &["--all"])?.find(id).cloned().ok_or_else(|| {
-            let why = format!("the program reported snapshot {id}, and the repository does not show it");
-            let next = "It is tried again; look for other programs that delete in this repository";
-            EngineError::new(ErrorClass::Failed, what, why, next)
+        // Not among the latest two: another client wrote the same source, or clocks differ.
+        self.list_snapshots(context, &["--all"])?.find(id).cloned().ok_or_else(|| {
+            let why = format!("kopia created snapshot {id}, but the repository does not list it");
+            let advice = "The backup is retried. Check whether another client deletes snapshots in this repository";
+            EngineError::new(ErrorClass::Failed, context, why, advice)
         })
     }
 }
 
-/// Whether the program reads `user@host:path` as this source, and not as another one or a flag.
-fn is_speakable(source: &SourceIdentity) -> bool {
-    let crooked = |text: &str| text.is_empty() || text.contains(['@', ':']) || text.starts_with('-');
-    !crooked(&source.username) && !crooked(&source.hostname) && !source.path.is_empty()
+/// Whether kopia parses `user@host:path` as this source rather than as a different source or a flag.
+fn is_unambiguous(source: &SourceIdentity) -> bool {
+    let invalid = |text: &str| text.is_empty() || text.contains(['@', ':']) || text.starts_with('-');
+    !invalid(&source.username) && !invalid(&source.hostname) && !source.path.is_empty()
 }
 
-/// Refuses what the program would read as something else.
-fn speakable(request: &BackupRequest) -> Result<(), EngineError> {
+fn validate(request: &BackupRequest) -> Result<(), EngineError> {
     request::check(request, ':')?;
     let source = &request.source;
-    if !is_speakable(source) {
+    if !is_unambiguous(source) {
         let why = format!(
             "user `{}` or host `{}` is empty, contains `@` or `:`, or begins with `-`",
             source.username, source.hostname
         );
-        return Err(request::refused(request, why));
+        return Err(request::rejected(request, why));
     }
     Ok(())
 }
@@ -450,14 +466,14 @@ impl Repository for Connection {
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
-        const WHAT: &str = "the snapshots cannot be listed";
-        self.there()?;
-        let listing = self.rows(WHAT, &["--all"])?;
+        const CONTEXT: &str = "cannot list snapshots";
+        self.require_repository()?;
+        let listing = self.list_snapshots(CONTEXT, &["--all"])?;
         if listing.snapshots.is_empty() && listing.unreadable.is_empty() {
-            self.prove_empty(WHAT)?;
+            self.verify_empty(CONTEXT)?;
         }
-        // Last: what was listed was listed from the repository that is still there now.
-        self.prove_identity(WHAT)?;
+        // Checked last, to prove that the listing came from the expected repository.
+        self.verify_identity(CONTEXT)?;
         Ok(listing)
     }
 
@@ -466,77 +482,79 @@ impl Repository for Connection {
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
-        const WHAT: &str = "the backup failed";
+        const CONTEXT: &str = "the backup failed";
         if requests.is_empty() {
             return Ok(());
         }
-        self.there()?;
-        self.writable(WHAT)?;
-        self.prove_identity(WHAT)?;
-        let mut settled = None;
+        self.require_repository()?;
+        self.writable(CONTEXT)?;
+        self.verify_identity(CONTEXT)?;
+        let mut applied = None;
         for (number, request) in requests.iter().enumerate() {
-            speakable(request)?;
+            validate(request)?;
             let source = request.source.to_string();
-            // Two of one source may be asked for in different ways.
-            if settled != Some((&request.source, &request.how)) {
-                policy::settle(&self.session, &request.source, &request.how)?;
-                settled = Some((&request.source, &request.how));
+            // Requests for the same source may have different options.
+            if applied != Some((&request.source, &request.options)) {
+                policy::apply(&self.session, &request.source, &request.options)?;
+                applied = Some((&request.source, &request.options));
             }
-            let done = self.take(request, &source)?;
+            let done = self.create_snapshot(request, &source)?;
             taken(number, &done);
         }
         Ok(())
     }
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
-        const WHAT: &str = "the snapshots cannot be deleted";
-        // The program tries anything else as the id of an object, and deletes every snapshot with that content.
+        const CONTEXT: &str = "cannot delete snapshots";
+        // kopia treats any other string as an object id and deletes every snapshot with that root.
         if let Some(id) = ids.iter().find(|id| !output::is_manifest_id(id)) {
-            let why = format!("`{id}` is not a whole snapshot id");
-            let next = "Name snapshots by the 32 digits of their id";
-            return Err(EngineError::new(ErrorClass::Failed, WHAT, why, next));
+            let why = format!("`{id}` is not a full snapshot id");
+            let advice = "Use the 32-digit id";
+            return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
         }
         if ids.is_empty() {
             return Ok(());
         }
-        // One absent id, and the program deletes none of those named with it.
+        // A single absent id makes kopia delete none of the ids.
         let listing = self.list()?;
         let present: BTreeSet<&String> = ids.iter().filter(|id| listing.contains(id)).collect();
         if present.is_empty() {
             return Ok(());
         }
-        self.writable(WHAT)?;
+        self.writable(CONTEXT)?;
         let present: Vec<&String> = present.into_iter().collect();
-        for some in present.chunks(IDS_PER_CALL) {
+        for chunk in present.chunks(IDS_PER_CALL) {
             let fixed = ["snapshot", "delete", "--delete"].into_iter().map(OsString::from);
-            let arguments = fixed.chain(some.iter().map(|id| OsString::from(id.as_str())));
-            let ended: Ended = self.session.run(&Call::new(WHAT, View::Writing, arguments))?;
-            if !ended.success {
-                return Err(classify::failed(WHAT, Doing::Working, &ended));
+            let arguments = fixed.chain(chunk.iter().map(|id| OsString::from(id.as_str())));
+            let result: Output = self
+                .session
+                .run(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
+            if !result.success {
+                return Err(classify::failed(CONTEXT, Phase::Working, &result));
             }
         }
         Ok(())
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-        const WHAT: &str = "the snapshot cannot be pinned or unpinned";
-        // The program tries anything else as the id of an object.
+        const CONTEXT: &str = "cannot pin or unpin the snapshot";
+        // kopia treats any other string as an object id.
         let listing = self.list()?;
         let found = listing.find(id).filter(|_| output::is_manifest_id(id));
         let Some(found) = found else {
-            return Err(request::unknown_snapshot(WHAT, id));
+            return Err(request::unknown_snapshot(CONTEXT, id));
         };
         if found.pin_is_ours == on {
             return Ok(());
         }
-        self.writable(WHAT)?;
+        self.writable(CONTEXT)?;
         let verb = if on { "--add" } else { "--remove" };
-        let call = Call::new(WHAT, View::Writing, ["snapshot", "pin", id, verb, PIN]);
-        let ended = self.session.run(&call)?;
-        if ended.success {
+        let call = Call::new(CONTEXT, Access::ReadWrite, ["snapshot", "pin", id, verb, PIN]);
+        let result = self.session.run(&call)?;
+        if result.success {
             Ok(())
         } else {
-            Err(classify::failed(WHAT, Doing::Working, &ended))
+            Err(classify::failed(CONTEXT, Phase::Working, &result))
         }
     }
 
@@ -544,10 +562,10 @@ impl Repository for Connection {
         &self,
         id: &str,
         to: &Path,
-        how: &RestoreOptions,
-        meter: &Meter,
+        options: &RestoreOptions,
+        meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        self.restore_to(id, to, how, meter)
+        self.restore_to(id, to, options, meter)
     }
 
     fn check(&self, depth: Depth) -> Result<(), EngineError> {
@@ -555,7 +573,7 @@ impl Repository for Connection {
     }
 
     fn reclaim(&mut self, effort: Effort, maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {
-        self.reclaim_now(effort, maintainer)
+        self.run_maintenance(effort, maintainer)
     }
 
     fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
@@ -566,8 +584,8 @@ impl Repository for Connection {
         self.record_maintainer(name)
     }
 
-    fn adjust(&self) -> Result<(), EngineError> {
-        self.adjust_epochs()
+    fn apply_parameters(&self) -> Result<(), EngineError> {
+        self.set_epoch_duration()
     }
 
     fn expiring(&self, sources: &[SourceIdentity]) -> Result<Vec<SourceIdentity>, EngineError> {

@@ -1,7 +1,7 @@
-//! The program's JSON, as far as it is needed.
+//! Parses the JSON output of the kopia CLI.
 //!
-//! **Promises.** A row that is there and cannot be understood counts as present. Snapshots that the program itself
-//! calls incomplete (checkpoints, interrupted runs) are none: nothing records them, and it clears them itself.
+//! A listed snapshot that cannot be parsed counts as present. Incomplete snapshots (checkpoints, interrupted
+//! runs) are ignored; kopia removes them itself.
 
 use crate::{
     EngineError, ErrorClass, Listing, PIN, Sizes, SnapshotInfo, SourceIdentity, TAG_CLUSTER, TAG_SNAPSHOT,
@@ -18,13 +18,13 @@ const TAG_LABEL: &str = "tag:";
 /// Digits of a manifest's id.
 const ID_LENGTH: usize = 32;
 
-/// Whether this is a manifest's id and nothing that the program would try as the id of an object.
+/// Whether `text` is a manifest id. kopia treats other strings as object ids.
 pub(super) fn is_manifest_id(text: &str) -> bool {
-    text.len() == ID_LENGTH && hexadecimal(text)
+    text.len() == ID_LENGTH && is_hex(text)
 }
 
-/// Whether the program could have written it for a number: without capitals.
-pub(super) fn hexadecimal(text: &str) -> bool {
+/// Whether `text` is lowercase hexadecimal.
+pub(super) fn is_hex(text: &str) -> bool {
     text.bytes()
         .all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b))
 }
@@ -37,7 +37,7 @@ pub(super) struct Manifest {
     source: Source,
     start_time: Timestamp,
     end_time: Option<Timestamp>,
-    /// Why it is incomplete; empty or absent when it is whole.
+    /// Reason why the snapshot is incomplete; empty if complete.
     #[serde(default)]
     incomplete: String,
     root_entry: Option<RootEntry>,
@@ -105,23 +105,24 @@ struct NewData {
 }
 
 impl Manifest {
-    /// Whether the program calls it whole.
     pub(super) fn complete(&self) -> bool {
         self.incomplete.is_empty()
     }
 
-    /// What could not be read of the source: the first, and how many there are. `None` when all was read.
-    pub(super) fn fault(&self) -> Option<String> {
+    /// Describes the unreadable source entries, if any: their number and the first error.
+    pub(super) fn read_errors(&self) -> Option<String> {
         let summary = self.root_entry.as_ref()?.summ.as_ref()?;
         if summary.num_failed == 0 {
             return None;
         }
         let first = summary.errors.first();
-        let first = first.map_or_else(String::new, |e| format!(", the first is {}: {}", e.path, e.error));
-        Some(format!("{} files or directories{first}", summary.num_failed))
+        let first = first.map_or_else(String::new, |e| format!(", first {}: {}", e.path, e.error));
+        Some(format!(
+            "cannot read {} files or directories{first}",
+            summary.num_failed
+        ))
     }
 
-    /// Our view of it.
     pub(super) fn info(self) -> SnapshotInfo {
         let mut tags = BTreeMap::new();
         let mut cluster = None;
@@ -138,7 +139,7 @@ impl Manifest {
         }
         let root = self.root_entry.as_ref().and_then(|root| root.obj.clone());
         let summary = self.root_entry.as_ref().and_then(|root| root.summ.as_ref());
-        // Whoever takes a snapshot without `--fail-fast` records one that lacks what could not be read, and calls it whole.
+        // Clients that omit `--fail-fast` save snapshots with failed entries as complete.
         let files_failed = summary.map_or(0, |summary| summary.num_failed + summary.num_ignored_errors);
         let size_bytes = self
             .root_entry
@@ -171,34 +172,30 @@ impl Manifest {
     }
 }
 
-/// Reads JSON that must be as expected.
-///
-/// # Errors
-/// [`ErrorClass::Failed`]: exit code 0 is not proof.
-pub(super) fn parse<T: DeserializeOwned>(what: &str, stdout: &[u8]) -> Result<T, EngineError> {
+pub(super) fn parse<T: DeserializeOwned>(context: &str, stdout: &[u8]) -> Result<T, EngineError> {
     serde_json::from_slice(stdout).map_err(|cause| {
-        let why = format!("the program's answer cannot be read ({cause})");
+        let why = format!("cannot parse kopia's output ({cause})");
         EngineError::new(
             ErrorClass::Failed,
-            what,
+            context,
             why,
             "Use the kopia version of this release's mover image",
         )
     })
 }
 
-/// Reads a listing. `said` is everything the program said on standard error at the level of errors.
+/// Parses `snapshot list --json --log-level=error`.
 ///
 /// # Errors
-/// [`ErrorClass::Failed`] when the rows cannot be told apart, or when an error is told that is not about one
-/// manifest: rows may be missing then.
-pub(super) fn listing(what: &str, stdout: &[u8], said: &str) -> Result<Listing, EngineError> {
+/// [`ErrorClass::Failed`] if a row has no id or stderr has an error that names no manifest, because snapshots
+/// could then be missing.
+pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<Listing, EngineError> {
     let mut listing = Listing::default();
-    for row in parse::<Vec<Value>>(what, stdout)? {
+    for row in parse::<Vec<Value>>(context, stdout)? {
         let Some(id) = row.get("id").and_then(Value::as_str).map(str::to_owned) else {
-            let why = "a row of the listing has no id";
-            let next = "Use the kopia version of this release's mover image";
-            return Err(EngineError::new(ErrorClass::Failed, what, why, next));
+            let why = "a listed snapshot has no id";
+            let advice = "Use the kopia version of this release's mover image";
+            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         };
         match serde_json::from_value::<Manifest>(row) {
             Ok(manifest) if manifest.complete() => listing.snapshots.push(manifest.info()),
@@ -206,7 +203,7 @@ pub(super) fn listing(what: &str, stdout: &[u8], said: &str) -> Result<Listing, 
             Err(_) => listing.unreadable.push(id),
         }
     }
-    for line in said.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    for line in stderr.lines().map(str::trim).filter(|line| !line.is_empty()) {
         let id = line
             .strip_prefix("unable to parse snapshot manifest ")
             .and_then(|rest| rest.split_once(':'))
@@ -214,9 +211,9 @@ pub(super) fn listing(what: &str, stdout: &[u8], said: &str) -> Result<Listing, 
         match id {
             Some(id) => listing.unreadable.push(id.to_owned()),
             None => {
-                let why = format!("the listing may not be whole, the program says: {line}");
-                let next = "Check the repository; nothing is concluded from a listing with errors";
-                return Err(EngineError::new(ErrorClass::Failed, what, why, next));
+                let why = format!("the list may be incomplete, kopia reported: {line}");
+                let advice = "Check the repository with `kopia snapshot verify`";
+                return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
             }
         }
     }
@@ -236,7 +233,6 @@ pub(super) struct Status {
     pub(super) content_format: ContentFormat,
 }
 
-/// What the repository is made of, as far as it can be changed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct ContentFormat {
@@ -244,7 +240,6 @@ pub(super) struct ContentFormat {
     pub(super) epoch_parameters: EpochParameters,
 }
 
-/// Its epochs.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct EpochParameters {
@@ -268,7 +263,7 @@ mod tests {
         "startTime":"2026-11-30T05:22:11.159073471Z","rootEntry":{"summ":{"size":7}},"stats":{"cachedFiles":1}}"#;
 
     #[test]
-    fn an_incomplete_snapshot_is_none_and_an_odd_one_is_present() {
+    fn incomplete_snapshot_is_ignored_and_malformed_one_is_present() {
         let other = ROW.replace("2538", "aaaa");
         let incomplete = other.replace("\"startTime\"", "\"incomplete\":\"checkpoint\",\"startTime\"");
         let odd = ROW.replace("2538", "bbbb").replace("2026-", "someday-");
@@ -280,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_snapshot_lacks_is_counted_whether_or_not_that_was_allowed() {
+    fn failed_and_ignored_errors_are_both_counted() {
         let counts = r#""summ":{"numFailed":2,"numIgnoredErrors":1,"size":7}"#;
         let text = format!("[{}]", ROW.replace(r#""summ":{"size":7}"#, counts));
         let listing = listing("it failed", text.as_bytes(), "").unwrap();
@@ -288,14 +283,15 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_that_the_program_cannot_parse_counts_as_present() {
-        let said = "unable to parse snapshot manifest 0cc49d1e7f5e7d437fbe3d326630bc08: content not found\n";
-        let listing = listing("it failed", b"[]", said).unwrap();
+    fn manifest_kopia_cannot_parse_counts_as_present() {
+        let stderr =
+            "unable to parse snapshot manifest 0cc49d1e7f5e7d437fbe3d326630bc08: content not found\n";
+        let listing = listing("it failed", b"[]", stderr).unwrap();
         assert!(listing.contains("0cc49d1e7f5e7d437fbe3d326630bc08"));
     }
 
     #[test]
-    fn a_listing_with_an_unknown_error_or_without_an_id_is_no_listing() {
+    fn unknown_error_or_missing_id_fails_listing() {
         assert!(listing("it failed", b"[]", "something else went wrong").is_err());
         assert!(listing("it failed", b"[{}]", "").is_err());
         assert!(listing("it failed", b"", "").is_err());
@@ -303,9 +299,9 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_manifest_ids_are_ids() {
+    fn only_full_manifest_ids_are_accepted() {
         assert!(is_manifest_id("2538cfac0f51c8f3e9eb2251cabb1bb8"));
-        for no in [
+        for invalid in [
             "",
             "latest",
             "2538cfac",
@@ -313,7 +309,7 @@ mod tests {
             "2538CFAC0F51C8F3E9EB2251CABB1BB8",
             "-538cfac0f51c8f3e9eb2251cabb1bb8",
         ] {
-            assert!(!is_manifest_id(no), "{no}");
+            assert!(!is_manifest_id(invalid), "{invalid}");
         }
     }
 }

@@ -1,38 +1,33 @@
-//! Kopia's policy for the sources we write.
+//! Sets the kopia policy of a source before each backup.
 //!
-//! **Promises.** Left alone, the program expires snapshots by itself with every new one: a fresh repository keeps
-//! the ten latest. Before a snapshot is taken, the policy in force for its source is read; where it would expire
-//! anything, leave out a snapshot without changes, or read and store the source otherwise than asked for ([`How`]), it
-//! is changed for this one source, and read again. Nothing else in an existing repository is touched, and what it leaves
-//! out or does not compress for everybody counts for our sources too.
+//! By default kopia expires old snapshots whenever it creates a new one. This module disables that, applies
+//! the backup options ([`BackupOptions`]) and verifies the result. It changes only the policy of the source, so global
+//! ignore and compression rules still apply.
 //!
-//! **Assumes.** The most specific policy wins, and none is more specific than that of one source. A list of rules for what
-//! is left out counts alone, unless it is empty; what is not compressed is added up over all policies.
+//! In kopia the most specific policy wins. A non-empty ignore list replaces inherited lists, while
+//! never-compress lists are merged.
 
-use super::classify::{self, Doing};
-use super::command::{Call, Session, View};
+use super::classify::{self, Phase};
+use super::command::{Access, Call, Session};
 use super::output;
-use crate::{EngineError, ErrorClass, How, SourceIdentity};
+use crate::{BackupOptions, EngineError, ErrorClass, SourceIdentity};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 
-/// "Latest" that no source reaches.
+/// A `keep-latest` value that no source reaches.
 const ALL: u64 = 2_147_483_647;
 
-/// Most sources that are named in one call.
 const SOURCES_PER_CALL: usize = 100;
 
-/// Value that leaves it to the policies above.
 const INHERIT: &str = "inherit";
 
-/// The same of the rules for what is left out.
+/// Makes the source inherit its ignore rules.
 const INHERIT_RULES: &str = "--clear-ignore";
 
-/// Flag for a kind of files that may be compressed again.
-const NO_LONGER_STORED: &str = "--remove-never-compress=";
+const REMOVE_NEVER_COMPRESS: &str = "--remove-never-compress=";
 
-/// What switches the program's retention off.
+/// Flags that disable kopia's retention.
 const KEEP_ALL: [&str; 7] = [
     "--keep-latest=2147483647",
     "--keep-hourly=0",
@@ -45,7 +40,7 @@ const KEEP_ALL: [&str; 7] = [
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Effective {
+struct EffectivePolicy {
     retention: Retention,
     error_handling: ErrorHandling,
     files: Files,
@@ -65,7 +60,7 @@ struct Retention {
 }
 
 impl Retention {
-    /// All zeros keep everything, as the program reads them.
+    /// kopia keeps everything when all counts are zero.
     fn expires(&self) -> bool {
         let latest = self.keep_latest.unwrap_or(0);
         let others = [
@@ -101,16 +96,16 @@ struct Compression {
     never_compress: Vec<String>,
 }
 
-impl Effective {
+impl EffectivePolicy {
     fn keeps_all(&self) -> bool {
         self.retention.keep_latest.is_some_and(|latest| latest >= ALL)
             && !self.retention.ignore_identical_snapshots
     }
 
-    /// Flags of `policy set` that make of it what is asked for; none: it is that. `inherited` is what would be in force
-    /// if the source had no policy of its own.
-    fn changes(&self, inherited: &Self, how: &How) -> Vec<String> {
-        let How {
+    /// The `policy set` flags needed to match the options; empty if none. `inherited` is the effective policy
+    /// of `user@host`.
+    fn changes(&self, inherited: &Self, options: &BackupOptions) -> Vec<String> {
+        let BackupOptions {
             ignore,
             ignore_cache_dirs,
             ignore_file_errors,
@@ -118,15 +113,15 @@ impl Effective {
             ignore_unknown_types,
             compressor,
             never_compress,
-        } = how;
+        } = options;
         let mut flags = Vec::new();
         if !self.keeps_all() {
             flags.extend(KEEP_ALL.map(str::to_owned));
         }
-        let (errors, above) = (&self.error_handling, &inherited.error_handling);
-        // The program leaves them out where no policy says anything.
+        let (errors, parent) = (&self.error_handling, &inherited.error_handling);
+        // kopia skips cache directories by default.
         let caches = |files: &Files| files.ignore_cache_dirs.unwrap_or(true);
-        for (flag, is, asked, above) in [
+        for (flag, current, requested, parent) in [
             (
                 "file-errors",
                 errors.ignore_file_errors,
@@ -143,7 +138,7 @@ impl Effective {
                 "unknown-types",
                 errors.ignore_unknown_types,
                 *ignore_unknown_types,
-                above.ignore_unknown_types,
+                parent.ignore_unknown_types,
             ),
             (
                 "cache-dirs",
@@ -152,160 +147,173 @@ impl Effective {
                 caches(&inherited.files),
             ),
         ] {
-            if is != asked.unwrap_or(above) {
-                let wanted = asked.map_or_else(|| INHERIT.to_owned(), |asked| asked.to_string());
+            if current != requested.unwrap_or(parent) {
+                let wanted = requested.map_or_else(|| INHERIT.to_owned(), |requested| requested.to_string());
                 flags.push(format!("--ignore-{flag}={wanted}"));
             }
         }
-        let asked = ignore.as_deref().unwrap_or_default();
-        flags.extend(rules(&self.files.ignore, asked, &inherited.files.ignore));
-        let (is, above) = (&self.compression, &inherited.compression);
-        if is.compressor_name != *compressor.as_ref().unwrap_or(&above.compressor_name) {
+        let requested = ignore.as_deref().unwrap_or_default();
+        flags.extend(rules(&self.files.ignore, requested, &inherited.files.ignore));
+        let (current, parent) = (&self.compression, &inherited.compression);
+        if current.compressor_name != *compressor.as_ref().unwrap_or(&parent.compressor_name) {
             let wanted = compressor.as_deref().unwrap_or(INHERIT);
             flags.push(format!("--compression={wanted}"));
         }
-        let (is, above) = (&is.never_compress, &above.never_compress);
-        let missing = never_compress.iter().filter(|end| !is.contains(end));
-        flags.extend(missing.map(|end| format!("--add-never-compress={end}")));
-        let extra = is
+        let (current, parent) = (&current.never_compress, &parent.never_compress);
+        let missing = never_compress
             .iter()
-            .filter(|end| !never_compress.contains(end) && !above.contains(end));
-        flags.extend(extra.map(|end| format!("{NO_LONGER_STORED}{end}")));
+            .filter(|extension| !current.contains(extension));
+        flags.extend(missing.map(|extension| format!("--add-never-compress={extension}")));
+        let extra = current
+            .iter()
+            .filter(|extension| !never_compress.contains(extension) && !parent.contains(extension));
+        flags.extend(extra.map(|extension| format!("{REMOVE_NEVER_COMPRESS}{extension}")));
         flags
     }
 
-    /// The same of a policy that was just set, without what policies above it can have undone: that is what they say, and no
-    /// reason to take no snapshot.
-    fn lacks(&self, inherited: &Self, how: &How) -> Vec<String> {
-        let mut flags = self.changes(inherited, how);
+    /// The changes still missing after `policy set`. Inherited values may differ and do not block a backup.
+    fn unapplied(&self, inherited: &Self, options: &BackupOptions) -> Vec<String> {
+        let mut flags = self.changes(inherited, options);
         flags.retain(|flag| {
-            flag != INHERIT_RULES && !flag.ends_with("=inherit") && !flag.starts_with(NO_LONGER_STORED)
+            flag != INHERIT_RULES && !flag.ends_with("=inherit") && !flag.starts_with(REMOVE_NEVER_COMPRESS)
         });
         flags
     }
 }
 
-/// Flags that make these rules for what is left out of those in force, so that those above count too.
-fn rules(is: &[String], asked: &[String], above: &[String]) -> Vec<String> {
-    if asked.is_empty() {
-        let others = (is != above).then(|| INHERIT_RULES.to_owned());
+/// Flags that turn the current ignore rules into the requested plus the inherited rules.
+fn rules(current: &[String], requested: &[String], parent: &[String]) -> Vec<String> {
+    if requested.is_empty() {
+        let others = (current != parent).then(|| INHERIT_RULES.to_owned());
         return others.into_iter().collect();
     }
-    // The program sorts a list that it is told, and an exception counts only behind the rule that it is one of: copied, it
-    // could leave out what is kept now. Rather too much is in a snapshot than too little.
-    let exceptions = above.iter().any(|rule| rule.starts_with('!'));
-    let copied = if exceptions { &[] } else { above };
-    let wanted: BTreeSet<&String> = asked.iter().chain(copied).collect();
-    if is.iter().collect::<BTreeSet<_>>() == wanted {
+    // kopia sorts the list, but a negation only works after the rule it negates, so a copy could exclude
+    // wanted files. Backing up too much is safer.
+    let exceptions = parent.iter().any(|rule| rule.starts_with('!'));
+    let copied = if exceptions { &[] } else { parent };
+    let wanted: BTreeSet<&String> = requested.iter().chain(copied).collect();
+    if current.iter().collect::<BTreeSet<_>>() == wanted {
         return Vec::new();
     }
-    // Those that are in force may be from above, and would not be any more.
+    // Adds every rule, because the current rules may be inherited and would be replaced.
     let add = wanted.iter().map(|rule| format!("--add-ignore={rule}"));
-    let extra = is.iter().filter(|rule| !wanted.contains(rule));
+    let extra = current.iter().filter(|rule| !wanted.contains(rule));
     add.chain(extra.map(|rule| format!("--remove-ignore={rule}")))
         .collect()
 }
 
-/// The policies in force for these sources, in their order.
-fn effective(session: &Session, what: &str, sources: &[String]) -> Result<Vec<Effective>, EngineError> {
+/// The effective policy of each source, in order.
+fn effective(
+    session: &Session,
+    context: &str,
+    sources: &[String],
+) -> Result<Vec<EffectivePolicy>, EngineError> {
     let fixed = ["policy", "show", "--json"].map(str::to_owned);
-    let call = Call::new(what, View::Reading, fixed.iter().chain(sources));
-    let ended = session.run(&call)?;
-    if !ended.success {
-        return Err(classify::failed(what, Doing::Working, &ended));
+    let call = Call::new(context, Access::ReadOnly, fixed.iter().chain(sources));
+    let result = session.run(&call)?;
+    if !result.success {
+        return Err(classify::failed(context, Phase::Working, &result));
     }
-    // One document a line.
-    let lines = ended.stdout.split(|byte| *byte == b'\n');
-    let policies: Vec<Effective> = lines
+    // One JSON document per line.
+    let lines = result.stdout.split(|byte| *byte == b'\n');
+    let policies: Vec<EffectivePolicy> = lines
         .filter(|line| !line.is_empty())
-        .map(|line| output::parse(what, line))
+        .map(|line| output::parse(context, line))
         .collect::<Result<_, _>>()?;
     if policies.len() == sources.len() {
         return Ok(policies);
     }
     let why = format!(
-        "the program shows {} policies for {} sources",
+        "kopia returned {} policies for {} sources",
         policies.len(),
         sources.len()
     );
-    let next = "Use the kopia version of this release's mover image";
-    Err(EngineError::new(ErrorClass::Failed, what, why, next))
+    let advice = "Use the kopia version of this release's mover image";
+    Err(EngineError::new(ErrorClass::Failed, context, why, advice))
 }
 
-/// Those of these sources whose policy in force expires snapshots. Anybody may have written a snapshot with a name that the
-/// program would read as something else: it is not asked about that one.
+/// The sources whose effective policy expires snapshots. Source names are untrusted; names that kopia would
+/// misparse are skipped.
 ///
 /// # Errors
-/// As a call to the program fails, and when none is found and not all could be asked about.
+/// If kopia fails, or if no expiring source was found and a source was skipped.
 pub(super) fn expiring(
     session: &Session,
     sources: &[SourceIdentity],
 ) -> Result<Vec<SourceIdentity>, EngineError> {
-    const WHAT: &str = "whether the repository expires snapshots by itself cannot be read";
-    let (asked, unspeakable): (Vec<&SourceIdentity>, Vec<_>) =
-        sources.iter().partition(|source| super::is_speakable(source));
+    const CONTEXT: &str = "cannot read the repository's kopia retention policies";
+    let (requested, skipped): (Vec<&SourceIdentity>, Vec<_>) =
+        sources.iter().partition(|source| super::is_unambiguous(source));
     let mut found = Vec::new();
-    for some in asked.chunks(SOURCES_PER_CALL) {
-        let named: Vec<String> = some.iter().map(ToString::to_string).collect();
-        let policies = effective(session, WHAT, &named)?;
-        let expiring = some
+    for chunk in requested.chunks(SOURCES_PER_CALL) {
+        let named: Vec<String> = chunk.iter().map(ToString::to_string).collect();
+        let policies = effective(session, CONTEXT, &named)?;
+        let expiring = chunk
             .iter()
             .zip(policies)
             .filter(|(_, policy)| policy.retention.expires());
         found.extend(expiring.map(|(&source, _)| source.clone()));
     }
-    match unspeakable.first() {
+    match skipped.first() {
         Some(first) if found.is_empty() => Err(EngineError::new(
             ErrorClass::Failed,
-            WHAT,
-            format!("the program cannot be asked about the source `{first}`"),
-            "Look at its policy with `kopia policy list`",
+            CONTEXT,
+            format!("the source name `{first}` cannot be passed to kopia safely"),
+            "Check its policy with `kopia policy list`",
         )),
         Some(_) | None => Ok(found),
     }
 }
 
-/// Makes sure that the program expires nothing of this source, and reads and stores it as asked for.
-///
-/// # Errors
-/// [`ErrorClass::Failed`] when the policy in force is another one all the same: no snapshot may be taken then.
-/// Otherwise as a call to the program fails.
-pub(super) fn settle(session: &Session, source: &SourceIdentity, how: &How) -> Result<(), EngineError> {
-    const WHAT: &str = "the policy of the source cannot be set in the repository";
+/// Disables kopia's retention for `source` and applies the backup options. After an error, no snapshot may be
+/// taken.
+pub(super) fn apply(
+    session: &Session,
+    source: &SourceIdentity,
+    options: &BackupOptions,
+) -> Result<(), EngineError> {
+    const CONTEXT: &str = "cannot set the kopia policy of the source";
     let name = source.to_string();
-    let above = format!("{}@{}", source.username, source.hostname);
-    let mut shown = effective(session, WHAT, &[name.clone(), above])?.into_iter();
-    let (is, inherited) = (shown.next().unwrap_or_default(), shown.next().unwrap_or_default());
-    let changes = is.changes(&inherited, how);
+    let parent = format!("{}@{}", source.username, source.hostname);
+    let mut displayed = effective(session, CONTEXT, &[name.clone(), parent])?.into_iter();
+    let (current, inherited) = (
+        displayed.next().unwrap_or_default(),
+        displayed.next().unwrap_or_default(),
+    );
+    let changes = current.changes(&inherited, options);
     if changes.is_empty() {
         return Ok(());
     }
     let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
     let arguments = arguments.into_iter().chain(changes).map(OsString::from);
-    let ended = session.run(&Call::new(WHAT, View::Writing, arguments))?;
-    if !ended.success {
-        return Err(classify::failed(WHAT, Doing::Working, &ended));
+    let result = session.run(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
+    if !result.success {
+        return Err(classify::failed(CONTEXT, Phase::Working, &result));
     }
-    let now = effective(session, WHAT, std::slice::from_ref(&name))?;
-    let left: Vec<String> = now.iter().flat_map(|now| now.lacks(&inherited, how)).collect();
-    if left.is_empty() {
+    let now = effective(session, CONTEXT, std::slice::from_ref(&name))?;
+    let unapplied: Vec<String> = now
+        .iter()
+        .flat_map(|now| now.unapplied(&inherited, options))
+        .collect();
+    if unapplied.is_empty() {
         return Ok(());
     }
     Err(EngineError::new(
         ErrorClass::Failed,
-        WHAT,
+        CONTEXT,
         format!(
-            "for {name} another one is still in force, which lacks {}",
-            left.join(" ")
+            "the effective policy of {name} still lacks {}",
+            unapplied.join(" ")
         ),
-        "Look at it with `kopia policy show`, and at the policies above it; no snapshot is taken, since it could delete older ones or leave out files",
+        "No snapshot was taken, because it could delete older ones or omit files. Check the policy \
+         and its parents with `kopia policy show`",
     ))
 }
 
-/// Whether this answer of `policy show --json` expires nothing.
+/// Whether this output of `policy show --json` keeps every snapshot.
 #[cfg(test)]
-pub(super) fn keeps_all(shown: &[u8]) -> bool {
-    serde_json::from_slice::<Effective>(shown).is_ok_and(|policy| policy.keeps_all())
+pub(super) fn keeps_all(displayed: &[u8]) -> bool {
+    serde_json::from_slice::<EffectivePolicy>(displayed).is_ok_and(|policy| policy.keeps_all())
 }
 
 #[cfg(test)]
@@ -313,12 +321,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn policy(text: &str) -> Effective {
+    fn policy(text: &str) -> EffectivePolicy {
         serde_json::from_str(text).unwrap()
     }
 
     #[test]
-    fn what_expires_snapshots_is_told_from_what_keeps_them() {
+    fn detects_expiring_retention() {
         let expires = |text: &str| policy(text).retention.expires();
         assert!(expires(r#"{"retention":{"keepLatest":10,"keepAnnual":1000}}"#));
         assert!(expires(r#"{"retention":{"keepDaily":1}}"#));
@@ -327,10 +335,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_policy_that_keeps_all_is_left_as_it_is() {
-        let changes = |text: &str| policy(text).changes(&Effective::default(), &How::default());
+    fn only_keep_all_policy_needs_no_change() {
+        let changes =
+            |text: &str| policy(text).changes(&EffectivePolicy::default(), &BackupOptions::default());
         assert!(changes(r#"{"retention":{"keepLatest":2147483647}}"#).is_empty());
-        assert_eq!(changes("{}"), KEEP_ALL, "silence is not a promise");
+        assert_eq!(changes("{}"), KEEP_ALL, "unset retention must be overridden");
         assert_eq!(
             changes(r#"{"retention":{"keepLatest":10,"keepAnnual":1000}}"#),
             KEEP_ALL
@@ -346,25 +355,25 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_algorithms_become_what_is_asked_for_and_go_back_to_what_is_above() {
-        let above = policy(
+    fn options_are_applied_and_revert_to_inherited() {
+        let parent = policy(
             r#"{"files":{"ignore":["*.tmp"]},"compression":{"compressorName":"none","neverCompress":[".gz"]}}"#,
         );
         let own = policy(
             r#"{"retention":{"keepLatest":2147483647},"files":{"ignore":["b","a","*.tmp"],"ignoreCacheDirs":false},
                 "compression":{"compressorName":"zstd","neverCompress":[".gz",".jpg"]}}"#,
         );
-        let mut how = How {
+        let mut options = BackupOptions {
             ignore: Some(vec!["a".to_owned(), "b".to_owned()]),
             ignore_cache_dirs: Some(false),
             compressor: Some("zstd".to_owned()),
             never_compress: vec![".jpg".to_owned()],
-            ..How::default()
+            ..BackupOptions::default()
         };
-        assert!(own.changes(&above, &how).is_empty(), "whatever the order");
-        how.ignore = Some(vec!["a".to_owned(), "c".to_owned()]);
+        assert!(own.changes(&parent, &options).is_empty(), "order is irrelevant");
+        options.ignore = Some(vec!["a".to_owned(), "c".to_owned()]);
         assert_eq!(
-            own.changes(&above, &how),
+            own.changes(&parent, &options),
             [
                 "--add-ignore=*.tmp",
                 "--add-ignore=a",
@@ -378,29 +387,29 @@ mod tests {
             "--compression=inherit",
             "--remove-never-compress=.jpg",
         ];
-        assert_eq!(own.changes(&above, &How::default()), back);
+        assert_eq!(own.changes(&parent, &BackupOptions::default()), back);
         assert!(
-            own.lacks(&above, &How::default()).is_empty(),
-            "what is above counts"
+            own.unapplied(&parent, &BackupOptions::default()).is_empty(),
+            "inherited values are accepted"
         );
     }
 
     #[test]
-    fn rules_with_exceptions_are_never_sorted_into_ours() {
-        let above = ["*.log", "!keep.log"].map(str::to_owned);
+    fn inherited_rules_with_negations_are_not_copied() {
+        let parent = ["*.log", "!keep.log"].map(str::to_owned);
         let ours = ["*.tmp".to_owned()];
         assert_eq!(
-            rules(&above, &ours, &above),
+            rules(&parent, &ours, &parent),
             [
                 "--add-ignore=*.tmp",
                 "--remove-ignore=*.log",
                 "--remove-ignore=!keep.log"
             ]
         );
-        assert!(rules(&ours, &ours, &above).is_empty());
-        assert!(rules(&above, &[], &above).is_empty());
-        let mut sorted = above.clone();
+        assert!(rules(&ours, &ours, &parent).is_empty());
+        assert!(rules(&parent, &[], &parent).is_empty());
+        let mut sorted = parent.clone();
         sorted.sort();
-        assert_eq!(rules(&sorted, &[], &above), [INHERIT_RULES]);
+        assert_eq!(rules(&sorted, &[], &parent), [INHERIT_RULES]);
     }
 }

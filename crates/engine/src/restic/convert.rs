@@ -1,11 +1,9 @@
-//! Between rustic's records and ours.
-//!
-//! **Promises.** What [`snapshot_file`] writes, [`info`] reads back equal: identity, time, tags.
+//! Converts between rustic's snapshot and error types and this crate's.
 
-use super::bucket::class_of;
+use super::s3::class_of;
 use crate::{
     BackupRequest, EngineError, ErrorClass, PIN, Sizes, SnapshotInfo, SourceIdentity, TAG_CLUSTER, TAG_PIN,
-    TAG_SNAPSHOT, keys, request,
+    TAG_SNAPSHOT, backend::auth, request,
 };
 use jiff::{Timestamp, tz::TimeZone};
 use rustic_core::repofile::{DeleteOption, SnapshotFile, SnapshotId};
@@ -14,7 +12,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io;
 
-/// rustic's error as one line, without its own words for the kind of error.
+/// Formats a rustic error as one line, without its `(kind: ...)` part.
 pub(super) fn reason(error: &RusticError) -> String {
     let text = error.display_log();
     let text = text.strip_prefix("Error: ").unwrap_or(&text);
@@ -30,12 +28,12 @@ pub(super) fn reason(error: &RusticError) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// What the operating system or the object store said no to; rustic keeps its own kind to itself.
+/// Classifies by the underlying I/O or S3 error, because rustic's error kind is private.
 pub(super) fn classify(error: &RusticError) -> ErrorClass {
     let mut cause: Option<&(dyn Error + 'static)> = error.source();
     while let Some(inner) = cause {
-        if let Some(of_store) = inner.downcast_ref::<object_store::Error>() {
-            return class_of(of_store);
+        if let Some(store_error) = inner.downcast_ref::<object_store::Error>() {
+            return class_of(store_error);
         }
         if inner.is::<io::Error>() {
             return ErrorClass::Unreachable;
@@ -46,17 +44,18 @@ pub(super) fn classify(error: &RusticError) -> ErrorClass {
 }
 
 /// Wraps a failed call to rustic.
-pub(super) fn failed(what: &str, error: &RusticError) -> EngineError {
+pub(super) fn failed(context: &str, error: &RusticError) -> EngineError {
     let class = classify(error);
-    let next = if class == ErrorClass::CredentialsRefused {
-        keys::NEXT
+    let advice = if class == ErrorClass::CredentialsRefused {
+        auth::ADVICE
     } else {
-        "Check that the volume is mounted, writable for the mover's user and not full, or that the bucket is there"
+        "Check that the repository's bucket exists, or that its volume is mounted, writable by the \
+         mover's user and not full"
     };
-    EngineError::new(class, what, reason(error), next)
+    EngineError::new(class, context, reason(error), advice)
 }
 
-/// The record of a snapshot about to be taken.
+/// Builds the metadata of a new snapshot.
 pub(super) fn snapshot_file(request: &BackupRequest, start: Timestamp) -> Result<SnapshotFile, EngineError> {
     request::check(request, '=')?;
     let mut snapshot = SnapshotOptions::default()
@@ -64,7 +63,7 @@ pub(super) fn snapshot_file(request: &BackupRequest, start: Timestamp) -> Result
         .time(Some(start.to_zoned(TimeZone::UTC)))
         .command(Some("holdfast-mover".to_owned()))
         .to_snapshot()
-        .map_err(|e| request::refused(request, reason(&e)))?;
+        .map_err(|e| request::rejected(request, reason(&e)))?;
     snapshot.username.clone_from(&request.source.username);
     snapshot.tags.add(format!("{TAG_CLUSTER}={}", request.cluster));
     snapshot
@@ -77,7 +76,7 @@ pub(super) fn snapshot_file(request: &BackupRequest, start: Timestamp) -> Result
     Ok(snapshot)
 }
 
-/// Our view of a recorded snapshot. `id` is given apart: the record does not hold its own.
+/// Converts a snapshot file. The file does not contain its own `id`.
 pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
     let mut cluster = Vec::new();
     let mut snapshot_uid = Vec::new();
@@ -121,8 +120,8 @@ pub(super) fn info(id: String, file: &SnapshotFile) -> SnapshotInfo {
     }
 }
 
-/// The record as it is with our pin, or without; `None` when it is so already. A protection that carries no word of ours
-/// is somebody else's: nothing is written over it, and it is not taken back.
+/// The snapshot with Holdfast's pin added or removed; `None` if nothing changes. Delete protection without
+/// Holdfast's tag belongs to another client and is left alone.
 pub(super) fn pinned(id: SnapshotId, file: &SnapshotFile, on: bool) -> Option<SnapshotFile> {
     let mut file = file.clone();
     let kept = file.delete == DeleteOption::Never;
@@ -141,7 +140,7 @@ pub(super) fn pinned(id: SnapshotId, file: &SnapshotFile, on: bool) -> Option<Sn
             file.tags.remove_all(&[tag.parse().unwrap_or_default()]);
         }
     }
-    // As restic does with what it rewrites.
+    // restic does the same when it rewrites a snapshot.
     file.original = file.original.or(Some(id));
     Some(file)
 }
@@ -157,25 +156,25 @@ mod tests {
     }
 
     #[test]
-    fn only_our_own_protection_is_taken_back() {
+    fn only_own_pin_is_removed() {
         let plain = SnapshotFile::default();
         assert!(written(&plain, false).is_none());
         let ours = written(&plain, true).unwrap();
-        let told = info("x".to_owned(), &ours);
-        assert!(told.pinned && told.pin_is_ours);
-        assert!(told.tags.is_empty(), "it is no tag of a user");
+        let snapshot = info("x".to_owned(), &ours);
+        assert!(snapshot.pinned && snapshot.pin_is_ours);
+        assert!(snapshot.tags.is_empty(), "the pin tag is not a user tag");
         assert!(written(&ours, true).is_none());
-        let told = info("x".to_owned(), &written(&ours, false).unwrap());
-        assert!(!told.pinned && !told.pin_is_ours);
+        let snapshot = info("x".to_owned(), &written(&ours, false).unwrap());
+        assert!(!snapshot.pinned && !snapshot.pin_is_ours);
 
         let theirs = SnapshotFile {
             delete: DeleteOption::Never,
             ..SnapshotFile::default()
         };
-        let told = info("x".to_owned(), &theirs);
-        assert!(told.pinned && !told.pin_is_ours);
+        let snapshot = info("x".to_owned(), &theirs);
+        assert!(snapshot.pinned && !snapshot.pin_is_ours);
         assert!(written(&theirs, true).is_none() && written(&theirs, false).is_none());
-        // A program that knows of tags alone wrote the record anew, and its protection is gone.
+        // The restic CLI keeps tags but drops delete protection when it rewrites a snapshot.
         let lost = SnapshotFile {
             delete: DeleteOption::NotSet,
             ..ours
@@ -185,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_for_people_stands_in_the_record() {
+    fn description_is_stored() {
         let request = BackupRequest {
             read_from: "/data".into(),
             source: SourceIdentity {
@@ -197,14 +196,14 @@ mod tests {
             snapshot_uid: "u".to_owned(),
             tags: BTreeMap::new(),
             description: Some("before 3.0".to_owned()),
-            how: crate::How::default(),
+            options: crate::BackupOptions::default(),
         };
         let file = snapshot_file(&request, Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(file.description.as_deref(), Some("before 3.0"));
     }
 
     #[test]
-    fn what_is_protected_against_removal_is_pinned() {
+    fn delete_protection_counts_as_pinned() {
         let mut file = SnapshotFile::default();
         assert!(!info("x".to_owned(), &file).pinned);
         file.delete = DeleteOption::Never;
@@ -212,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_one_plain_line() {
+    fn error_is_formatted_on_one_line() {
         let cause = io::Error::other("input/output error");
         let error = RusticError::with_source(ErrorKind::Backend, "Failed to read `{path}`.", cause)
             .attach_context("path", "/repository/config");

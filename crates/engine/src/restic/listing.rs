@@ -1,14 +1,14 @@
-//! A listing that others write beside.
+//! Lists Restic snapshots consistently while other clients write to the repository.
 //!
-//! **Promises.** What was in the repository from before the listing began until after it ended is in it, also if its record
-//! was written anew meanwhile, as pinning does. One that is listed and not found is in doubt, and counts as present.
+//! A snapshot that exists throughout is included even if pinning gives it a new id meanwhile. A snapshot that
+//! is listed but cannot be fetched counts as present.
 
 use crate::{Listing, SnapshotInfo};
 use rayon::prelude::*;
 use std::collections::BTreeSet;
 
-/// Reads all that is listed, and what came in the place of what went away while it was read.
-pub(super) fn whole<I, E>(
+/// Reads every listed snapshot, and lists again whenever one disappeared before it was read.
+pub(super) fn read_all<I, E>(
     mut list: impl FnMut() -> Result<Vec<I>, E>,
     read: impl Fn(I) -> Option<Result<SnapshotInfo, String>> + Sync,
     hex: impl Fn(I) -> String,
@@ -34,8 +34,8 @@ where
         if dropped.is_empty() {
             break;
         }
-        // One that went away is not listed any more; a server that lists it and does not find it is in doubt. It may have
-        // gone because it was written anew, under an id that was not listed before.
+        // A missing snapshot was deleted or rewritten under a new id. If it is still listed, it counts as
+        // unreadable.
         let now = list()?;
         let still = now.iter().copied().filter(|id| dropped.contains(id));
         listing.unreadable.extend(still.map(&hex));
@@ -74,17 +74,21 @@ mod tests {
         }
     }
 
-    /// What a listing has, where the ids are these in turn and those of `there` can be read.
-    fn made(turns: &[&[u32]], there: &[u32]) -> (Vec<String>, Vec<String>) {
-        let mut turns = turns.iter();
-        let listing = whole(
-            || Ok::<_, ()>(turns.next().expect("another turn").to_vec()),
-            |id| there.contains(&id).then(|| Ok(info(id))),
+    /// Readable and unreadable ids, given the results of successive listings.
+    fn listed(listings: &[&[u32]], readable: &[u32]) -> (Vec<String>, Vec<String>) {
+        let mut listings = listings.iter();
+        let listing = read_all(
+            || Ok::<_, ()>(listings.next().expect("unexpected extra listing").to_vec()),
+            |id| readable.contains(&id).then(|| Ok(info(id))),
             |id| id.to_string(),
         );
-        assert!(turns.next().is_none(), "it was not listed often enough");
+        assert!(listings.next().is_none(), "too few listings");
         let listing = listing.unwrap();
-        let ids = listing.snapshots.into_iter().map(|one| one.id).collect();
+        let ids = listing
+            .snapshots
+            .into_iter()
+            .map(|snapshot| snapshot.id)
+            .collect();
         (ids, listing.unreadable)
     }
 
@@ -93,19 +97,19 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_written_anew_while_it_is_read_is_there_under_its_new_id() {
-        assert_eq!(made(&[&[1, 2]], &[1, 2]), (texts(&[1, 2]), vec![]));
-        assert_eq!(made(&[&[1, 2], &[2, 3]], &[2, 3]), (texts(&[2, 3]), vec![]));
-        // And once more while that is read.
+    fn concurrently_rewritten_snapshot_appears_under_new_id() {
+        assert_eq!(listed(&[&[1, 2]], &[1, 2]), (texts(&[1, 2]), vec![]));
+        assert_eq!(listed(&[&[1, 2], &[2, 3]], &[2, 3]), (texts(&[2, 3]), vec![]));
+        // Rewritten a second time.
         assert_eq!(
-            made(&[&[1, 2], &[2, 3], &[2, 4]], &[2, 4]),
+            listed(&[&[1, 2], &[2, 3], &[2, 4]], &[2, 4]),
             (texts(&[2, 4]), vec![])
         );
     }
 
     #[test]
-    fn one_that_went_is_gone_and_one_that_is_listed_and_not_found_is_in_doubt() {
-        assert_eq!(made(&[&[1, 2], &[2]], &[2]), (texts(&[2]), vec![]));
-        assert_eq!(made(&[&[1, 2], &[1, 2]], &[2]), (texts(&[2]), texts(&[1])));
+    fn deleted_snapshot_is_omitted_and_listed_but_missing_is_unreadable() {
+        assert_eq!(listed(&[&[1, 2], &[2]], &[2]), (texts(&[2]), vec![]));
+        assert_eq!(listed(&[&[1, 2], &[1, 2]], &[2]), (texts(&[2]), texts(&[1])));
     }
 }

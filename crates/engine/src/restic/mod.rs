@@ -1,37 +1,35 @@
-//! Restic's repository format through rustic_core, in this process.
+//! The Restic engine, which reads and writes restic repositories in process with rustic_core.
 //!
-//! **Promises.** Everything [`crate::Engine`] promises, for a repository in a directory or in a bucket. Nothing is
-//! cached on disk. The unique id is the id in the repository's config file.
-//!
-//! **Assumes.** Nobody prunes with `instant_delete` beside us: an index that was read stays usable while packs
-//! are only marked (rustic frees them a day later).
+//! Nothing is cached on disk. The unique id is the id in the repository's config file. Concurrent pruning is
+//! safe only if it marks packs before deleting them (rustic without `instant_delete`).
 
-mod backend;
-mod bucket;
-mod care;
 mod convert;
-mod faults;
+mod layout;
 mod listing;
-mod place;
+mod local;
+mod maintenance;
+mod memory_limit;
 mod restore;
-mod sparing;
+mod root_dir;
+mod s3;
+mod source_errors;
 mod storage;
-mod top;
 
 use crate::{
-    BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, How, Listing, Location, Maintainer, Meter,
-    Password, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, request,
+    BackupOptions, BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location,
+    Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
+    request,
 };
 use convert::failed;
-use faults::{Faults, WatchedSource};
 use jiff::Timestamp;
-use place::Place;
+use layout::Contents;
 use rustic_core::repofile::{ConfigFile, RepoFile, SnapshotFile, SnapshotId};
 use rustic_core::{
-    BackupOptions, ConfigOptions, Credentials, Excludes, FileType, Id, IndexedIdsStatus, KeyOptions,
-    LocalSource, LocalSourceFilterOptions, LocalSourceSaveOptions, OpenStatus, ParentOptions,
-    RepositoryBackends, RepositoryOptions, RusticResult, WriteBackend,
+    ConfigOptions, Credentials, Excludes, FileType, Id, IndexedIdsStatus, KeyOptions, LocalSource,
+    LocalSourceFilterOptions, LocalSourceSaveOptions, OpenStatus, ParentOptions, RepositoryBackends,
+    RepositoryOptions, RusticResult, WriteBackend,
 };
+use source_errors::{SourceErrors, WatchedSource};
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -40,7 +38,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use storage::Storage;
 
-/// The engine.
+/// The Restic engine.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Restic;
 
@@ -51,17 +49,17 @@ struct Connection {
     storage: Storage,
     unique_id: String,
     opened: Opened,
-    faults: Arc<Faults>,
+    source_errors: Arc<SourceErrors>,
 }
 
-/// Runs a call into rustic, which documents panics, and turns one into an error.
-fn guarded<T>(what: &str, call: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
+/// Turns a panic inside rustic into an error.
+fn catch_panic<T>(context: &str, call: impl FnOnce() -> Result<T, EngineError>) -> Result<T, EngineError> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|payload| {
         Err(EngineError::new(
             ErrorClass::Failed,
-            what,
+            context,
             format!("the engine panicked: {}", panic_text(payload.as_ref())),
-            "This is a bug worth reporting; nothing was concluded from it",
+            "Please report this bug",
         ))
     })
 }
@@ -75,7 +73,7 @@ fn panic_text(payload: &(dyn Any + Send)) -> String {
 }
 
 impl Engine for Restic {
-    fn deletes_need_silence(&self) -> bool {
+    fn deletes_need_exclusive_access(&self) -> bool {
         false
     }
 
@@ -84,101 +82,101 @@ impl Engine for Restic {
     }
 
     fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
-        const WHAT: &str = "the repository cannot be opened";
-        guarded(WHAT, || {
-            let storage = Storage::at(WHAT, at)?;
-            let next = "Check the repository's path, or allow its creation";
-            let absent = |why: &str| Err(EngineError::new(ErrorClass::NotInitialized, WHAT, why, next));
-            match storage.look(WHAT)? {
-                Place::Repository => {}
-                Place::Free => return absent("there is none in this place"),
-                Place::Foreign(_) => return absent("there is none in this place, only other files"),
-                Place::LostConfig => {
+        const CONTEXT: &str = "cannot open the repository";
+        catch_panic(CONTEXT, || {
+            let storage = Storage::at(CONTEXT, at)?;
+            let advice = "Check spec.backend, or set spec.create.enabled to create a repository";
+            let absent = |why: &str| Err(EngineError::new(ErrorClass::NotInitialized, CONTEXT, why, advice));
+            match storage.inspect(CONTEXT)? {
+                Contents::Repository => {}
+                Contents::Empty => return absent("the location contains no repository"),
+                Contents::Foreign(_) => return absent("the location contains other files but no repository"),
+                Contents::LostConfig => {
                     return Err(EngineError::new(
                         ErrorClass::Failed,
-                        WHAT,
-                        "its file `config` is missing while its data is there",
+                        CONTEXT,
+                        "the location has repository data but `config` is missing",
                         "Restore that file from a copy of the repository",
                     ));
                 }
             }
-            let faults = Arc::new(Faults::default());
-            let backend = storage.backend(&faults).map_err(|e| failed(WHAT, &e))?;
+            let source_errors = Arc::new(SourceErrors::default());
+            let backend = storage.backend(&source_errors).map_err(|e| failed(CONTEXT, &e))?;
             if backend
                 .list(FileType::Key)
-                .map_err(|e| failed(WHAT, &e))?
+                .map_err(|e| failed(CONTEXT, &e))?
                 .is_empty()
             {
                 return Err(EngineError::new(
                     ErrorClass::Failed,
-                    WHAT,
+                    CONTEXT,
                     "it has no key files",
-                    "Restore its folder `keys` from a copy of the repository",
+                    "Restore the `keys` directory from a copy of the repository",
                 ));
             }
             let credentials = Credentials::password(password.expose());
-            let opened = closed(backend)
+            let opened = unopened(backend)
                 .and_then(|r| r.open(&credentials))
-                .map_err(|e| open_failed(WHAT, &e))?;
-            let opened: Box<dyn Repository> = Box::new(connection(storage, opened, faults));
+                .map_err(|e| open_failed(CONTEXT, &e))?;
+            let opened: Box<dyn Repository> = Box::new(connection(storage, opened, source_errors));
             Ok(opened)
         })
     }
 
     fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
-        const WHAT: &str = "the repository cannot be created";
-        guarded(WHAT, || {
-            let storage = Storage::at(WHAT, at)?;
-            let _lock = storage.prepare(WHAT)?;
-            let faults = Arc::new(Faults::default());
-            let backend = storage.backend(&faults).map_err(|e| failed(WHAT, &e))?;
+        const CONTEXT: &str = "cannot create the repository";
+        catch_panic(CONTEXT, || {
+            let storage = Storage::at(CONTEXT, at)?;
+            let _lock = storage.prepare(CONTEXT)?;
+            let source_errors = Arc::new(SourceErrors::default());
+            let backend = storage.backend(&source_errors).map_err(|e| failed(CONTEXT, &e))?;
             let credentials = Credentials::password(password.expose());
-            let opened = closed(backend)
+            let opened = unopened(backend)
                 .and_then(|r| r.init(&credentials, &KeyOptions::default(), &ConfigOptions::default()))
-                .map_err(|e| failed(WHAT, &e))?;
-            let opened: Box<dyn Repository> = Box::new(connection(storage, opened, faults));
+                .map_err(|e| failed(CONTEXT, &e))?;
+            let opened: Box<dyn Repository> = Box::new(connection(storage, opened, source_errors));
             Ok(opened)
         })
     }
 }
 
-fn closed(backend: Arc<dyn WriteBackend>) -> RusticResult<rustic_core::Repository<()>> {
+fn unopened(backend: Arc<dyn WriteBackend>) -> RusticResult<rustic_core::Repository<()>> {
     let mut options = RepositoryOptions::default();
     options.no_cache = true;
     rustic_core::Repository::new(&options, &RepositoryBackends::new(backend, None))
 }
 
-fn open_failed(what: &str, error: &rustic_core::RusticError) -> EngineError {
+fn open_failed(context: &str, error: &rustic_core::RusticError) -> EngineError {
     if error.is_incorrect_password() {
         return EngineError::new(
             ErrorClass::InvalidPassword,
-            what,
-            "the password does not fit any of its keys",
-            "Check the Secret that the repository names and the key inside it",
+            context,
+            "wrong password",
+            "Check the Secret and key named in spec.encryption.passwordSecretRef",
         );
     }
-    failed(what, error)
+    failed(context, error)
 }
 
-fn connection(storage: Storage, opened: Opened, faults: Arc<Faults>) -> Connection {
+fn connection(storage: Storage, opened: Opened, source_errors: Arc<SourceErrors>) -> Connection {
     Connection {
         storage,
         unique_id: opened.config().id.to_hex().as_str().to_owned(),
         opened,
-        faults,
+        source_errors,
     }
 }
 
 #[cfg(test)]
 fn connection_for_tests(at: &Path, password: &Password) -> Connection {
-    let faults = Arc::new(Faults::default());
+    let source_errors = Arc::new(SourceErrors::default());
     let storage = Storage::Directory(at.to_owned());
     let opened = storage
-        .backend(&faults)
-        .and_then(closed)
+        .backend(&source_errors)
+        .and_then(unopened)
         .and_then(|repository| repository.open(&Credentials::password(password.expose())));
     match opened {
-        Ok(opened) => connection(storage, opened, faults),
+        Ok(opened) => connection(storage, opened, source_errors),
         Err(error) => panic!("{}", convert::reason(&error)),
     }
 }
@@ -187,38 +185,39 @@ fn hex(id: SnapshotId) -> String {
     id.to_hex().as_str().to_owned()
 }
 
-fn whole(what: &str, id: &str) -> Result<SnapshotId, EngineError> {
+fn parse_id(context: &str, id: &str) -> Result<SnapshotId, EngineError> {
     let parsed: Result<Id, _> = id.parse();
     parsed.map(SnapshotId::from).map_err(|_| {
-        let why = format!("`{id}` is not a whole snapshot id");
-        let next = "Name snapshots by the 64 digits of their id";
-        EngineError::new(ErrorClass::Failed, what, why, next)
+        let why = format!("`{id}` is not a full snapshot id");
+        let advice = "Use the 64-digit id";
+        EngineError::new(ErrorClass::Failed, context, why, advice)
     })
 }
 
 impl Connection {
-    /// Reads the config again: whoever put another repository into the directory also changed it.
-    fn prove_identity(&self, what: &str) -> Result<(), EngineError> {
+    /// Re-reads the config to detect a replaced repository.
+    fn verify_identity(&self, context: &str) -> Result<(), EngineError> {
         let replaced = |why: String| {
             EngineError::new(
                 ErrorClass::Replaced,
-                what,
+                context,
                 why,
-                "Put the recorded repository back, or record the new one",
+                "Put the original repository back, or create a new Repository object for this one",
             )
         };
         let config: ConfigFile = self
             .opened
             .get_file(&<ConfigFile as RepoFile>::Id::default())
             .map_err(|e| match convert::classify(&e) {
-                ErrorClass::CredentialsRefused | ErrorClass::Unreachable => failed(what, &e),
+                ErrorClass::CredentialsRefused | ErrorClass::Unreachable => failed(context, &e),
                 ErrorClass::InvalidPassword
                 | ErrorClass::NotInitialized
                 | ErrorClass::Replaced
                 | ErrorClass::SourceUnreadable
-                | ErrorClass::Failed => {
-                    replaced(format!("its config no longer opens ({})", convert::reason(&e)))
-                }
+                | ErrorClass::Failed => replaced(format!(
+                    "the repository config can no longer be decrypted ({})",
+                    convert::reason(&e)
+                )),
             })?;
         let now = config.id.to_hex();
         if now.as_str() == self.unique_id {
@@ -226,22 +225,22 @@ impl Connection {
         }
         let now = now.as_str();
         Err(replaced(format!(
-            "it has the unique id {now} instead of {}",
+            "the repository has unique id {now}, expected {}",
             self.unique_id
         )))
     }
 
-    /// One readable record, `None` when it went away meanwhile, or its id when it cannot be read.
+    /// Reads one snapshot: `None` if it was deleted meanwhile, `Err(id)` if it is unreadable.
     fn read(&self, id: SnapshotId) -> Option<Result<SnapshotInfo, String>> {
         match self.opened.get_file::<SnapshotFile>(&id) {
             Ok(file) => Some(Ok(convert::info(hex(id), &file))),
-            Err(_) => self.storage.may_have(&hex(id)).then(|| Err(hex(id))),
+            Err(_) => self.storage.may_exist(&hex(id)).then(|| Err(hex(id))),
         }
     }
 
-    /// The index as it is now. The master key is at hand, so no password is stretched again.
+    /// Loads a fresh index, reusing the master key to skip key derivation.
     fn indexed(&self) -> RusticResult<Indexed> {
-        closed(self.storage.backend(&self.faults)?)?
+        unopened(self.storage.backend(&self.source_errors)?)?
             .open(&Credentials::Masterkey(self.opened.key()))?
             .to_indexed_ids()
     }
@@ -253,34 +252,36 @@ impl Connection {
         parent: Option<&String>,
     ) -> Result<SnapshotFile, EngineError> {
         let uid = &request.snapshot_uid;
-        let what = format!("the backup for {uid} failed");
+        let context = format!("the backup for {uid} failed");
         let unreadable = |why: String| {
             EngineError::new(
                 ErrorClass::SourceUnreadable,
-                &what,
+                &context,
                 why,
-                "Check that the volume is mounted and readable for the mover's user; nothing was recorded",
+                "No snapshot was saved. Check that the source volume is mounted and readable by the \
+                 mover's user",
             )
         };
-        let shown = request.read_from.display();
-        fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{shown}: {cause}")))?;
+        let displayed = request.read_from.display();
+        fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let snapshot = convert::snapshot_file(request, Timestamp::now())?;
-        self.faults.clear();
-        let (excludes, filter) = left_out(&what, request)?;
+        self.source_errors.clear();
+        let (excludes, filter) = exclusions(&context, request)?;
         let save = LocalSourceSaveOptions::default();
         let source = LocalSource::new(save, &excludes, &filter, &[&request.read_from])
             .map_err(|e| unreadable(convert::reason(&e)))?;
-        let top = top::read(request).map_err(|cause| unreadable(format!("{shown}: {cause}")))?;
+        let root_dir =
+            root_dir::read(request).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let source = WatchedSource {
-            top: top.map(|node| (request.read_from.clone(), node)),
+            root_dir: root_dir.map(|node| (request.read_from.clone(), node)),
             inner: source,
-            faults: Arc::clone(&self.faults),
+            source_errors: Arc::clone(&self.source_errors),
         };
         // The parent is named, so that rustic need not read every snapshot to find it.
         let parents = ParentOptions::default()
             .force(parent.is_none())
             .parents(parent.cloned().into_iter().collect::<Vec<_>>());
-        let options = BackupOptions::default()
+        let options = rustic_core::BackupOptions::default()
             .as_path(Some(PathBuf::from(&request.source.path)))
             .no_scan(true)
             .parent_opts(parents);
@@ -290,19 +291,19 @@ impl Connection {
             snapshot,
             std::slice::from_ref(&request.read_from),
         );
-        if let Some(fault) = self.faults.summary() {
+        if let Some(fault) = self.source_errors.summary() {
             return Err(unreadable(fault));
         }
-        done.map_err(|e| failed(&what, &e))
+        done.map_err(|e| failed(&context, &e))
     }
 }
 
-/// What is not read of the source.
-fn left_out(
-    what: &str,
+/// Translates the backup options to rustic's filters, rejecting options that Restic does not support.
+fn exclusions(
+    context: &str,
     request: &BackupRequest,
 ) -> Result<(Excludes, LocalSourceFilterOptions), EngineError> {
-    let How {
+    let BackupOptions {
         ignore,
         ignore_cache_dirs,
         ignore_file_errors,
@@ -310,41 +311,39 @@ fn left_out(
         ignore_unknown_types,
         compressor,
         never_compress,
-    } = &request.how;
-    // One algorithm for all is what the format has.
+    } = &request.options;
     let other = compressor.as_deref().is_some_and(|name| name != "zstd") || !never_compress.is_empty();
     if *ignore_file_errors || *ignore_dir_errors || ignore_unknown_types.is_some() || other {
-        let why = "this engine cannot go on without what it cannot read, and compresses everything with zstd";
-        let next =
+        let why = "the Restic engine cannot skip unreadable files and always compresses with zstd";
+        let advice =
             "Remove spec.errorHandling and spec.compression from the policy, or use a Kopia repository";
-        return Err(EngineError::new(ErrorClass::Failed, what, why, next));
+        return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
     }
-    let root = globbed(&request.read_from.to_string_lossy());
-    let rules = ignore.iter().flatten().map(|rule| below(&root, rule));
+    let root = escape_glob(&request.read_from.to_string_lossy());
+    let rules = ignore.iter().flatten().map(|rule| exclude_glob(&root, rule));
     let excludes = Excludes::default().globs(rules.collect::<Vec<_>>());
-    let marks = if *ignore_cache_dirs == Some(true) {
+    let markers = if *ignore_cache_dirs == Some(true) {
         vec!["CACHEDIR.TAG"]
     } else {
         Vec::new()
     };
-    let marks: Vec<String> = marks.into_iter().map(str::to_owned).collect();
+    let markers: Vec<String> = markers.into_iter().map(str::to_owned).collect();
     Ok((
         excludes,
-        LocalSourceFilterOptions::default().exclude_if_present(marks),
+        LocalSourceFilterOptions::default().exclude_if_present(markers),
     ))
 }
 
-/// The rule as rustic takes it, which knows whole paths alone: one with a slash before its end is about the source's own
-/// directory.
-fn below(root: &str, rule: &str) -> String {
+/// Converts a `.gitignore` rule to a rustic glob. rustic matches absolute paths, so anchored rules get `root`
+/// as a prefix.
+fn exclude_glob(root: &str, rule: &str) -> String {
     match rule.trim_end_matches('/').contains('/') {
         true => format!("!{root}/{}", rule.trim_start_matches('/')),
         false => format!("!{rule}"),
     }
 }
 
-/// A path as a pattern that only it matches.
-fn globbed(path: &str) -> String {
+fn escape_glob(path: &str) -> String {
     let special = |c: char| matches!(c, '*' | '?' | '[' | ']' | '{' | '}' | '\\' | '!' | '#');
     let escaped = path
         .chars()
@@ -353,17 +352,17 @@ fn globbed(path: &str) -> String {
 }
 
 impl Connection {
-    /// Writes the record anew beside the old one, and removes that when the new one was read back.
-    fn rewrite(&self, what: &str, id: SnapshotId, on: bool) -> Result<(), EngineError> {
+    /// Saves the changed snapshot under a new id, verifies it, then deletes the old one.
+    fn rewrite(&self, context: &str, id: SnapshotId, on: bool) -> Result<(), EngineError> {
         let Ok(old) = self.opened.get_file::<SnapshotFile>(&id) else {
-            return match self.storage.may_have(&hex(id)) {
+            return match self.storage.may_exist(&hex(id)) {
                 true => Err(EngineError::new(
                     ErrorClass::Unreachable,
-                    what,
-                    format!("the record of snapshot {} cannot be read", hex(id)),
-                    "Check the volume or the bucket; it is tried again",
+                    context,
+                    format!("snapshot {} is unreadable", hex(id)),
+                    "Check the repository's storage; the operation is retried",
                 )),
-                false => Err(request::unknown_snapshot(what, &hex(id))),
+                false => Err(request::unknown_snapshot(context, &hex(id))),
             };
         };
         let Some(new) = convert::pinned(id, &old, on) else {
@@ -372,25 +371,25 @@ impl Connection {
         let wanted = convert::info(String::new(), &new);
         self.opened
             .save_snapshots(vec![new])
-            .map_err(|e| failed(what, &e))?;
-        self.storage.synced(what)?;
+            .map_err(|e| failed(context, &e))?;
+        self.storage.sync(context)?;
         let listing = self.list()?;
-        let is_there = listing.snapshots.iter().any(|found| {
-            let nameless = SnapshotInfo {
+        let is_listed = listing.snapshots.iter().any(|found| {
+            let without_id = SnapshotInfo {
                 id: String::new(),
                 ..found.clone()
             };
-            nameless == wanted
+            without_id == wanted
         });
-        if !is_there {
-            let why = "its new record was written and is not listed; the old one stays";
-            let next = "It is tried again; check the volume or the bucket";
-            return Err(EngineError::new(ErrorClass::Failed, what, why, next));
+        if !is_listed {
+            let why = "the rewritten snapshot is not listed, so the original was kept";
+            let advice = "Check the repository's storage; the operation is retried";
+            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
         self.opened
             .delete_snapshots(&[id])
-            .map_err(|e| failed(what, &e))?;
-        self.storage.synced(what)
+            .map_err(|e| failed(context, &e))?;
+        self.storage.sync(context)
     }
 }
 
@@ -400,11 +399,11 @@ impl Repository for Connection {
     }
 
     fn list(&self) -> Result<Listing, EngineError> {
-        const WHAT: &str = "the snapshots cannot be listed";
-        guarded(WHAT, || {
-            self.prove_identity(WHAT)?;
-            listing::whole(
-                || Ok(self.opened.list().map_err(|e| failed(WHAT, &e))?.collect()),
+        const CONTEXT: &str = "cannot list snapshots";
+        catch_panic(CONTEXT, || {
+            self.verify_identity(CONTEXT)?;
+            listing::read_all(
+                || Ok(self.opened.list().map_err(|e| failed(CONTEXT, &e))?.collect()),
                 |id| self.read(id),
                 hex,
             )
@@ -416,25 +415,25 @@ impl Repository for Connection {
         requests: &[BackupRequest],
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError> {
-        const WHAT: &str = "the backup failed";
+        const CONTEXT: &str = "the backup failed";
         let mut newest: BTreeMap<(String, String), (Timestamp, String)> = BTreeMap::new();
         for known in self.list()?.snapshots {
             let key = (known.source.hostname, known.source.path);
             let entry = (known.start, known.id);
-            if newest.get(&key).is_none_or(|held| *held < entry) {
+            if newest.get(&key).is_none_or(|latest| *latest < entry) {
                 newest.insert(key, entry);
             }
         }
         let mut index: Option<Indexed> = None;
         for (number, request) in requests.iter().enumerate() {
             let key = (request.source.hostname.clone(), request.source.path.clone());
-            let done = guarded(WHAT, || {
+            let done = catch_panic(CONTEXT, || {
                 let ready = match index.take() {
                     Some(ready) => ready,
-                    None => self.indexed().map_err(|e| failed(WHAT, &e))?,
+                    None => self.indexed().map_err(|e| failed(CONTEXT, &e))?,
                 };
                 let file = self.take(request, &ready, newest.get(&key).map(|(_, id)| id))?;
-                // An index does not see what was added through it: keep it only if nothing was.
+                // The in-memory index omits newly added blobs, so reuse it only if there are none.
                 let added = file
                     .summary
                     .as_ref()
@@ -451,47 +450,47 @@ impl Repository for Connection {
     }
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
-        const WHAT: &str = "the snapshots cannot be deleted";
+        const CONTEXT: &str = "cannot delete snapshots";
         let mut parsed = BTreeSet::new();
         for id in ids {
-            parsed.insert(whole(WHAT, id)?);
+            parsed.insert(parse_id(CONTEXT, id)?);
         }
         let parsed: Vec<SnapshotId> = parsed.into_iter().collect();
-        guarded(WHAT, || {
+        catch_panic(CONTEXT, || {
             self.opened
                 .delete_snapshots(&parsed)
-                .map_err(|e| failed(WHAT, &e))?;
-            self.storage.synced(WHAT)
+                .map_err(|e| failed(CONTEXT, &e))?;
+            self.storage.sync(CONTEXT)
         })
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-        const WHAT: &str = "the snapshot cannot be pinned or unpinned";
-        self.prove_identity(WHAT)?;
-        let parsed = whole(WHAT, id)?;
-        guarded(WHAT, || self.rewrite(WHAT, parsed, on))
+        const CONTEXT: &str = "cannot pin or unpin the snapshot";
+        self.verify_identity(CONTEXT)?;
+        let parsed = parse_id(CONTEXT, id)?;
+        catch_panic(CONTEXT, || self.rewrite(CONTEXT, parsed, on))
     }
 
     fn restore(
         &self,
         id: &str,
         to: &Path,
-        how: &RestoreOptions,
-        meter: &Meter,
+        options: &RestoreOptions,
+        meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        const WHAT: &str = "the snapshot cannot be restored";
-        let id = whole(WHAT, id)?;
-        guarded(WHAT, || self.restore_to(id, to, how, meter))
+        const CONTEXT: &str = "cannot restore the snapshot";
+        let id = parse_id(CONTEXT, id)?;
+        catch_panic(CONTEXT, || self.restore_to(id, to, options, meter))
     }
 
     fn check(&self, depth: Depth) -> Result<(), EngineError> {
-        guarded("the repository cannot be checked", || self.check_all(depth))
+        catch_panic("cannot check the repository", || self.check_all(depth))
     }
 
     fn reclaim(&mut self, effort: Effort, _maintainer: Option<&str>) -> Result<Reclaimed, EngineError> {
-        const WHAT: &str = "space cannot be reclaimed";
-        self.prove_identity(WHAT)?;
-        guarded(WHAT, || self.reclaim_now(effort).map_err(|e| failed(WHAT, &e)))
+        const CONTEXT: &str = "cannot run maintenance";
+        self.verify_identity(CONTEXT)?;
+        catch_panic(CONTEXT, || self.prune(effort).map_err(|e| failed(CONTEXT, &e)))
     }
 
     fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
@@ -503,7 +502,7 @@ impl Repository for Connection {
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {
-        const WHAT: &str = "the repository's size cannot be read";
-        guarded(WHAT, || self.pack_bytes().map_err(|e| failed(WHAT, &e)))
+        const CONTEXT: &str = "cannot read the repository size";
+        catch_panic(CONTEXT, || self.pack_bytes().map_err(|e| failed(CONTEXT, &e)))
     }
 }

@@ -1,17 +1,16 @@
-//! Restoring.
+//! Restores a Restic snapshot into a directory and verifies the result.
 //!
-//! **Promises.** Nothing is written through a link that is in the target: where a link or a special file is in the way
-//! of a file, it is removed first; so is a file with several names, or its other names would change too. A directory
-//! in the way of a file is an error. After writing, every file is looked at again: one that is missing, or of another
-//! kind or length, is an error; another owner, mode, time or attribute is told.
-//!
-//! **Assumes.** Nobody else writes to the target meanwhile. The library leaves out zeros only where a file is new.
+//! Symlinks, special files and hard-linked files in the target are removed before they are replaced, so
+//! nothing is written through them. Afterwards, a missing file or a wrong type or size is an error, and
+//! differing metadata is reported. No other process may write to the target meanwhile.
 
 use super::convert::{self, failed};
-use super::sparing::{Room, Sparing};
-use super::{Connection, panic_text, top};
-use crate::restored::{Existing, Meter, RestoreOptions, Restored, Unset, What, posix_mode, whole_seconds};
-use crate::{EngineError, ErrorClass, OF_A_FRESH_VOLUME, Repository};
+use super::memory_limit::{MemoryBudget, Throttled};
+use super::{Connection, panic_text, root_dir};
+use crate::restore::{
+    Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, posix_mode, whole_seconds,
+};
+use crate::{EngineError, ErrorClass, Repository, SYSTEM_DIRECTORIES};
 use rustic_core::repofile::{Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
     Credentials, LocalDestination, LsOptions, Progress, ProgressBars, ProgressType, RepositoryBackends,
@@ -25,14 +24,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const WHAT: &str = "the snapshot cannot be restored";
+const CONTEXT: &str = "cannot restore the snapshot";
 
-/// Tells the library's count of bytes.
+/// Forwards rustic's byte progress.
 #[derive(Debug)]
-struct Bars(Meter, Arc<Room>);
+struct Bars(ProgressCounter, Arc<MemoryBudget>);
 
 #[derive(Debug)]
-struct Bytes(Meter, Arc<Room>);
+struct Bytes(ProgressCounter, Arc<MemoryBudget>);
 
 impl ProgressBars for Bars {
     fn progress(&self, progress_type: ProgressType, _prefix: &str) -> Progress {
@@ -58,10 +57,10 @@ impl RusticProgress for Bytes {
     fn finish(&self) {}
 }
 
-fn in_the_way(path: &Path, why: &str) -> EngineError {
+fn conflict(path: &Path, why: &str) -> EngineError {
     EngineError::new(
         ErrorClass::Failed,
-        WHAT,
+        CONTEXT,
         format!("{} {why}", path.display()),
         "Remove it, or restore into an empty volume",
     )
@@ -70,13 +69,13 @@ fn in_the_way(path: &Path, why: &str) -> EngineError {
 fn not_writable(path: &Path, cause: &io::Error) -> EngineError {
     EngineError::new(
         ErrorClass::Failed,
-        WHAT,
+        CONTEXT,
         format!("{}: {cause}", path.display()),
         "Check that the target is writable for the mover's user",
     )
 }
 
-fn there(path: &Path) -> Result<Option<Metadata>, EngineError> {
+fn existing(path: &Path) -> Result<Option<Metadata>, EngineError> {
     match fs::symlink_metadata(path) {
         Ok(metadata) => Ok(Some(metadata)),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -87,13 +86,12 @@ fn there(path: &Path) -> Result<Option<Metadata>, EngineError> {
 type Entry = RusticResult<(PathBuf, Node)>;
 
 impl Connection {
-    /// Writes the content of a snapshot's source below `to`.
     pub(super) fn restore_to(
         &self,
         id: SnapshotId,
         to: &Path,
-        how: &RestoreOptions,
-        meter: &Meter,
+        options: &RestoreOptions,
+        meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         let Some(target) = to.to_str() else {
             return Err(EngineError::not_restored(
@@ -106,77 +104,77 @@ impl Connection {
                 "there is no readable snapshot `{name}`"
             )));
         }
-        let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(WHAT, &e))?;
+        let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
         let source = convert::info(name, &file).source.path;
         let open = || {
             let mut options = RepositoryOptions::default();
             options.no_cache = true;
-            let room = Arc::new(Room::default());
-            let storage = Sparing {
-                inner: self.storage.backend(&self.faults)?,
-                room: Arc::clone(&room),
+            let budget = Arc::new(MemoryBudget::default());
+            let storage = Throttled {
+                inner: self.storage.backend(&self.source_errors)?,
+                budget: Arc::clone(&budget),
             };
             let backends = RepositoryBackends::new(Arc::new(storage), None);
-            let bars = Bars(meter.clone(), room);
+            let bars = Bars(meter.clone(), budget);
             rustic_core::Repository::new_with_progress(&options, &backends, bars)?
                 .open(&Credentials::Masterkey(self.opened.key()))?
                 .to_indexed()
         };
-        let indexed = open().map_err(|e| failed(WHAT, &e))?;
+        let indexed = open().map_err(|e| failed(CONTEXT, &e))?;
         let node = indexed
             .node_from_snapshot_and_path(&file, &source)
-            .map_err(|e| failed(WHAT, &e))?;
+            .map_err(|e| failed(CONTEXT, &e))?;
         let nodes = indexed
             .ls(&node, &LsOptions::default())
-            .map_err(|e| failed(WHAT, &e))?;
+            .map_err(|e| failed(CONTEXT, &e))?;
         let single = !node.is_dir();
-        if how.existing == Existing::Replace && !single {
-            clear_the_way(nodes.clone(), to, how.delete_others)?;
+        if options.existing == Existing::Replace && !single {
+            remove_conflicts(nodes.clone(), to, options.delete_extra)?;
         }
-        if how.existing == Existing::Refuse && !single {
-            nothing_is_there(nodes.clone(), to)?;
+        if options.existing == Existing::Reject && !single {
+            check_no_conflicts(nodes.clone(), to)?;
         }
-        let keep = how.existing == Existing::Keep && !single;
+        let keep = options.existing == Existing::Keep && !single;
         if keep {
-            no_link_is_followed(nodes.clone(), to)?;
+            check_directories(nodes.clone(), to)?;
         }
         let wanted = nodes
             .clone()
             .filter(|entry| !keep || is_missing_or_directory(entry, to));
-        let destination = LocalDestination::new(target, true, single).map_err(|e| failed(WHAT, &e))?;
-        let mut options = rustic_core::RestoreOptions::default()
+        let destination = LocalDestination::new(target, true, single).map_err(|e| failed(CONTEXT, &e))?;
+        let mut settings = rustic_core::RestoreOptions::default()
             .verify_existing(true)
-            .numeric_id(how.owners)
-            .no_ownership(!how.owners)
-            .delete(how.delete_others);
-        if how.sparse {
-            // The library keeps the name of this type to itself, and lets it be read.
-            options.sparse = serde_json::from_value(serde_json::json!("ByContent")).ok();
+            .numeric_id(options.owners)
+            .no_ownership(!options.owners)
+            .delete(options.delete_extra);
+        if options.sparse {
+            // rustic does not export this option's type, but it can be deserialized.
+            settings.sparse = serde_json::from_value(serde_json::json!("ByContent")).ok();
         }
         let write = || {
-            let plan = indexed.prepare_restore(&options, wanted.clone(), &destination, false)?;
-            indexed.restore(plan, &options, wanted.clone(), &destination)
+            let plan = indexed.prepare_restore(&settings, wanted.clone(), &destination, false)?;
+            indexed.restore(plan, &settings, wanted.clone(), &destination)
         };
-        // What goes wrong while contents are read or written is told by a panic of the library's.
+        // rustic panics on errors while it copies contents.
         catch_unwind(AssertUnwindSafe(write))
             .map_err(|payload| {
                 EngineError::new(
                     ErrorClass::Failed,
-                    WHAT,
+                    CONTEXT,
                     panic_text(payload.as_ref()),
                     "Check that the target is large enough and writable, and the repository readable",
                 )
             })?
-            .map_err(|e| failed(WHAT, &e))?;
-        if how.delete_others && !single {
-            nothing_else_is_left(nodes.clone(), to)?;
+            .map_err(|e| failed(CONTEXT, &e))?;
+        if options.delete_extra && !single {
+            verify_extra_deleted(nodes.clone(), to)?;
         }
-        top::set(&node, to, how);
-        compare(nodes, to, how, single)
+        root_dir::set(&node, to, options);
+        compare(nodes, to, options, single)
     }
 }
 
-/// Whether an entry is to be written where what is there stays.
+/// Whether to restore an entry when existing files are kept.
 fn is_missing_or_directory(entry: &Entry, to: &Path) -> bool {
     match entry {
         Ok((path, node)) => node.is_dir() || fs::symlink_metadata(to.join(path)).is_err(),
@@ -184,99 +182,100 @@ fn is_missing_or_directory(entry: &Entry, to: &Path) -> bool {
     }
 }
 
-/// What is there stays; a directory's content could end up elsewhere if a link stood in its place.
-fn no_link_is_followed(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
+/// A kept symlink in place of a directory would redirect the directory's contents.
+fn check_directories(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
     for entry in nodes {
-        let (path, node) = entry.map_err(|e| failed(WHAT, &e))?;
+        let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(path);
-        if node.is_dir() && there(&path)?.is_some_and(|found| !found.is_dir()) {
-            return Err(in_the_way(
+        if node.is_dir() && existing(&path)?.is_some_and(|found| !found.is_dir()) {
+            return Err(conflict(
                 &path,
-                "is a directory in the snapshot and none in the target",
+                "is a directory in the snapshot but not in the target",
             ));
         }
     }
     Ok(())
 }
 
-/// Nothing that is there is overwritten.
-fn nothing_is_there(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
+fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
     for entry in nodes {
-        let (path, node) = entry.map_err(|e| failed(WHAT, &e))?;
+        let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(path);
-        if there(&path)?.is_some_and(|found| !(node.is_dir() && found.is_dir())) {
-            return Err(in_the_way(&path, "appeared in the target, which was empty"));
+        if existing(&path)?.is_some_and(|found| !(node.is_dir() && found.is_dir())) {
+            return Err(conflict(
+                &path,
+                "appeared in the target after the restore started",
+            ));
         }
     }
     Ok(())
 }
 
-/// Removes what a file could be written through, or could not be written over. All of it is looked at before the first
-/// is removed.
-fn clear_the_way(
+/// Removes entries that cannot be overwritten safely. Checks all entries before removing any.
+fn remove_conflicts(
     nodes: impl Iterator<Item = Entry> + Clone,
     to: &Path,
-    delete_others: bool,
+    delete_extra: bool,
 ) -> Result<(), EngineError> {
-    what_is_in_the_way(nodes.clone(), to, delete_others, |_| Ok(()))?;
-    what_is_in_the_way(nodes, to, delete_others, |path| fs::remove_file(path))
+    for_each_conflict(nodes.clone(), to, delete_extra, |_| Ok(()))?;
+    for_each_conflict(nodes, to, delete_extra, |path| fs::remove_file(path))
 }
 
-fn what_is_in_the_way(
+fn for_each_conflict(
     nodes: impl Iterator<Item = Entry>,
     to: &Path,
-    delete_others: bool,
+    delete_extra: bool,
     remove: impl Fn(&Path) -> io::Result<()>,
 ) -> Result<(), EngineError> {
     for entry in nodes {
-        let (path, node) = entry.map_err(|e| failed(WHAT, &e))?;
+        let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = to.join(path);
-        let Some(found) = there(&path)? else {
+        let Some(found) = existing(&path)? else {
             continue;
         };
         if node.is_dir() && found.is_dir() {
-            // It was perhaps restored before, as unwritable as the snapshot has it.
+            // An earlier restore may have made the directory read-only.
             if found.mode() & 0o700 != 0o700 {
                 let _ = fs::set_permissions(&path, fs::Permissions::from_mode(found.mode() | 0o700));
             }
             continue;
         }
         if found.is_dir() {
-            if delete_others {
+            if delete_extra {
                 continue;
             }
-            return Err(in_the_way(
+            return Err(conflict(
                 &path,
-                "is a directory in the target and none in the snapshot",
+                "is a directory in the target but not in the snapshot",
             ));
         }
-        let same = node.is_file()
+        let can_overwrite = node.is_file()
             && node.meta.links <= 1
             && found.is_file()
             && found.nlink() == 1
             && found.mode() & 0o200 != 0;
-        if !same {
+        if !can_overwrite {
             remove(&path).map_err(|cause| not_writable(&path, &cause))?;
         }
     }
     Ok(())
 }
 
-/// The library goes on where it cannot delete. A database that was rolled back would keep its newer logs.
-fn nothing_else_is_left(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
-    let mut known: HashSet<PathBuf> = OF_A_FRESH_VOLUME.map(PathBuf::from).into();
-    let mut folders = vec![PathBuf::new()];
+/// rustic ignores failed deletions, which would leave a rolled-back database with its newer logs.
+fn verify_extra_deleted(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
+    let mut known: HashSet<PathBuf> = SYSTEM_DIRECTORIES.map(PathBuf::from).into();
+    let mut directories = vec![PathBuf::new()];
     for entry in nodes {
-        let (path, node) = entry.map_err(|e| failed(WHAT, &e))?;
-        folders.extend(node.is_dir().then(|| path.clone()));
+        let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
+        directories.extend(node.is_dir().then(|| path.clone()));
         known.insert(path);
     }
-    for folder in folders {
-        let path = to.join(&folder);
+    for directory in directories {
+        let path = to.join(&directory);
         for found in fs::read_dir(&path).map_err(|cause| not_writable(&path, &cause))? {
             let found = found.map_err(|cause| not_writable(&path, &cause))?;
-            if !known.contains(&folder.join(found.file_name())) {
-                return Err(in_the_way(
+            if !known.contains(&directory.join(found.file_name())) {
+                return Err(conflict(
                     &found.path(),
                     "is not in the snapshot and could not be deleted",
                 ));
@@ -286,45 +285,45 @@ fn nothing_else_is_left(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result
     Ok(())
 }
 
-/// Looks at every file again.
+/// Compares every restored entry with the snapshot.
 fn compare(
     nodes: impl Iterator<Item = Entry>,
     to: &Path,
-    how: &RestoreOptions,
+    options: &RestoreOptions,
     single: bool,
 ) -> Result<Restored, EngineError> {
     let mut restored = Restored::default();
-    let mut unset = Vec::new();
+    let mut mismatches = Vec::new();
     for entry in nodes {
-        let (name, node) = entry.map_err(|e| failed(WHAT, &e))?;
+        let (name, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
         let path = if single { to.to_owned() } else { to.join(&name) };
-        let shown = name.display().to_string();
-        let mut tell = |what: What| {
-            unset.push(Unset {
-                path: shown.clone(),
-                what,
+        let displayed = name.display().to_string();
+        let mut report = |attribute: Attribute| {
+            mismatches.push(Mismatch {
+                path: displayed.clone(),
+                attribute,
             });
         };
-        let found = there(&path)?;
+        let found = existing(&path)?;
         let Some(found) = found else {
             if matches!(
                 node.node_type,
                 NodeType::File | NodeType::Dir | NodeType::Symlink { .. }
             ) {
-                return Err(in_the_way(&path, "was restored and is not there"));
+                return Err(conflict(&path, "is missing after the restore"));
             }
-            tell(What::Special);
+            report(Attribute::Special);
             continue;
         };
         if node.is_file() {
             restored.files += 1;
             restored.bytes += node.meta.size;
         }
-        if how.existing == Existing::Keep && !node.is_dir() {
-            // Perhaps not written by us: then nothing of it is ours to compare.
+        if options.existing == Existing::Keep && !node.is_dir() {
+            // The file may predate the restore.
             continue;
         }
-        let as_it_was = match &node.node_type {
+        let matches = match &node.node_type {
             NodeType::Dir => found.is_dir(),
             NodeType::File => found.is_file() && found.len() == node.meta.size,
             NodeType::Symlink { .. } => {
@@ -332,16 +331,14 @@ fn compare(
             }
             NodeType::Dev { .. } | NodeType::Chardev { .. } | NodeType::Fifo | NodeType::Socket => true,
         };
-        if !as_it_was {
-            return Err(in_the_way(
-                &path,
-                "is of another kind or length than the snapshot has it",
-            ));
+        if !matches {
+            return Err(conflict(&path, "differs from the snapshot in type or size"));
         }
-        compare_attributes(&path, &node, &found, how, &mut tell);
+        compare_attributes(&path, &node, &found, options, &mut report);
     }
-    // Where files were not compared, finding nothing says nothing; what was found is so all the same.
-    restored.unset = (how.existing != Existing::Keep || !unset.is_empty()).then_some(unset);
+    // With skipped files, an empty result means unknown.
+    restored.mismatches =
+        (options.existing != Existing::Keep || !mismatches.is_empty()).then_some(mismatches);
     Ok(restored)
 }
 
@@ -349,32 +346,32 @@ fn compare_attributes(
     path: &Path,
     node: &Node,
     found: &Metadata,
-    how: &RestoreOptions,
-    tell: &mut dyn FnMut(What),
+    options: &RestoreOptions,
+    report: &mut dyn FnMut(Attribute),
 ) {
     let meta = &node.meta;
-    if let (true, Some(user), Some(group)) = (how.owners, meta.uid, meta.gid)
+    if let (true, Some(user), Some(group)) = (options.owners, meta.uid, meta.gid)
         && (user, group) != (found.uid(), found.gid())
     {
-        tell(What::Owner(user, group));
+        report(Attribute::Owner(user, group));
     }
     let is_link = matches!(node.node_type, NodeType::Symlink { .. });
     if let Some(mode) = meta.mode.map(posix_mode)
         && !is_link
         && mode != found.mode() & 0o7777
     {
-        tell(What::Mode(mode));
+        report(Attribute::Mode(mode));
     }
     if let Some(time) = meta.mtime
         && whole_seconds(time) != found.mtime()
     {
-        tell(What::Time);
+        report(Attribute::Time);
     }
     for attribute in &meta.extended_attributes {
         let value = attribute.value.clone().unwrap_or_default();
-        let there = xattr::get(path, &attribute.name).ok().flatten();
-        if there.as_ref() != Some(&value) {
-            tell(What::Xattr(attribute.name.clone()));
+        let existing = xattr::get(path, &attribute.name).ok().flatten();
+        if existing.as_ref() != Some(&value) {
+            report(Attribute::Xattr(attribute.name.clone()));
         }
     }
 }
@@ -391,26 +388,26 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_removed_when_something_else_ends_the_restore() {
+    fn conflict_is_detected_before_anything_is_removed() {
         let dir = tempfile::tempdir().unwrap();
         std::os::unix::fs::symlink("elsewhere", dir.path().join("a")).unwrap();
         fs::create_dir(dir.path().join("b")).unwrap();
         let nodes = || ["a", "b"].map(|name| entry(name, NodeType::File));
         let all: Vec<_> = nodes().map(Result::unwrap).into();
         let again = all.into_iter().map(Ok);
-        assert!(clear_the_way(again.clone(), dir.path(), false).is_err());
+        assert!(remove_conflicts(again.clone(), dir.path(), false).is_err());
         assert!(dir.path().join("a").is_symlink(), "still there");
-        clear_the_way(again, dir.path(), true).unwrap();
-        assert!(!dir.path().join("a").is_symlink(), "out of the way");
+        remove_conflicts(again, dir.path(), true).unwrap();
+        assert!(!dir.path().join("a").is_symlink(), "removed");
     }
 
     #[test]
-    fn what_appeared_in_an_empty_target_ends_the_restore() {
+    fn file_appearing_in_empty_target_fails_restore() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("folder")).unwrap();
         let nodes = || [entry("folder", NodeType::Dir), entry("file", NodeType::File)].into_iter();
-        nothing_is_there(nodes(), dir.path()).unwrap();
+        check_no_conflicts(nodes(), dir.path()).unwrap();
         fs::write(dir.path().join("file"), "somebody's").unwrap();
-        assert!(nothing_is_there(nodes(), dir.path()).is_err());
+        assert!(check_no_conflicts(nodes(), dir.path()).is_err());
     }
 }

@@ -1,4 +1,4 @@
-//! The sentences of the mover's plan, and that no listing makes it name what it must not.
+//! Tests which snapshots a delete Job may delete and which deletions it confirms.
 #![allow(clippy::unwrap_used)]
 use super::*;
 use holdfast_engine::SourceIdentity;
@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
-mod heal;
+mod rewritten_ids;
 
 const CLUSTER: &str = "this-cluster";
 
@@ -34,7 +34,7 @@ fn listed(id: &str) -> SnapshotInfo {
             hostname: "ns".to_owned(),
             path: "/pvc/data".to_owned(),
         },
-        // A fraction that a Kubernetes time does not hold.
+        // Kubernetes timestamps drop this fraction.
         start: Timestamp::new(0, 999_000_000).unwrap(),
         end: None,
         cluster: Some(CLUSTER.to_owned()),
@@ -54,9 +54,9 @@ fn listing(ids: &[&str]) -> Listing {
     }
 }
 
-/// Where ids are for ever; `heal` has the rest.
+/// Plans with fixed ids. See `rewritten_ids` for ids that change.
 fn plan(members: &[BatchMember], kept: &[Vec<String>], listing: &Listing, cluster: &str) -> Plan {
-    super::plan(members, kept, &[], listing, cluster, Ids::Fixed)
+    super::plan(members, kept, &[], listing, cluster, IdStability::Fixed)
 }
 
 fn ids(plan: &Plan) -> Vec<&str> {
@@ -69,26 +69,32 @@ fn case_82_an_absent_id_is_already_done() {
     let members = [member("a"), member("gone"), member("c")];
     let plan = plan(&members, &[], &listing(&["a", "c"]), CLUSTER);
     assert_eq!(ids(&plan), ["a", "c"]);
-    assert_eq!(plan.fates, [Fate::Delete, Fate::AlreadyGone, Fate::Delete]);
-    let letters = letters(&members, &plan, &BTreeSet::new(), &listing(&[]));
-    assert_eq!(letters, [Letter::Deleted, Letter::Absent, Letter::Deleted]);
+    assert_eq!(
+        plan.actions,
+        [Action::Delete, Action::AlreadyGone, Action::Delete]
+    );
+    let result_codes = result_codes(&members, &plan, &BTreeSet::new(), &listing(&[]));
+    assert_eq!(
+        result_codes,
+        [ResultCode::Deleted, ResultCode::Absent, ResultCode::Deleted]
+    );
 }
 
 /// An id that was never recorded to be here may be in another repository: its absence proves nothing.
 #[test]
-fn an_absent_id_that_was_never_seen_here_is_no_confirmation() {
+fn absent_id_never_seen_in_repository_is_not_confirmed() {
     let unpinned = |id: &str| BatchMember {
         seen_here: false,
         ..member(id)
     };
     let members = [unpinned("a"), unpinned("elsewhere"), member("gone")];
     let plan = plan(&members, &[], &listing(&["a"]), CLUSTER);
-    assert_eq!(ids(&plan), ["a"], "what is there is deleted all the same");
-    let told = |left: &[&str]| letters(&members, &plan, &BTreeSet::new(), &listing(left));
-    let here = [Letter::Deleted, Letter::NeverSeen, Letter::Absent];
-    assert_eq!(told(&[]), here);
-    assert!(!Letter::NeverSeen.confirms());
-    assert_eq!(told(&["elsewhere"])[1], Letter::StillThere);
+    assert_eq!(ids(&plan), ["a"], "a listed snapshot is still deleted");
+    let codes = |left: &[&str]| result_codes(&members, &plan, &BTreeSet::new(), &listing(left));
+    let here = [ResultCode::Deleted, ResultCode::NeverSeen, ResultCode::Absent];
+    assert_eq!(codes(&[]), here);
+    assert!(!ResultCode::NeverSeen.confirms());
+    assert_eq!(codes(&["elsewhere"])[1], ResultCode::StillListed);
 }
 
 /// Case 83: two members on one snapshot are one id that serves both.
@@ -99,18 +105,17 @@ fn case_83_one_id_serves_two_members() {
     let members = [member("a"), second];
     let plan = plan(&members, &[], &listing(&["a"]), CLUSTER);
     assert_eq!(ids(&plan), ["a"]);
-    let letters = letters(&members, &plan, &BTreeSet::new(), &listing(&[]));
-    assert_eq!(letters, [Letter::Deleted, Letter::Deleted]);
+    let result_codes = result_codes(&members, &plan, &BTreeSet::new(), &listing(&[]));
+    assert_eq!(result_codes, [ResultCode::Deleted, ResultCode::Deleted]);
 }
 
-/// Case 84 says that a stale id is healed to a unique live match. Restic's ids never go stale: nothing but the id
-/// itself is ever deleted there.
+/// Case 84 resolves a stale id to a unique match. With fixed ids, only the recorded id is ever deleted.
 #[test]
 fn case_84_nothing_is_deleted_under_another_id() {
     let members = [member("stale")];
     let plan = plan(&members, &[], &listing(&["live"]), CLUSTER);
     assert_eq!(ids(&plan), [""; 0]);
-    assert_eq!(plan.fates, [Fate::AlreadyGone]);
+    assert_eq!(plan.actions, [Action::AlreadyGone]);
 }
 
 /// Case 85: two ids that are both there are both deleted.
@@ -127,13 +132,13 @@ fn case_85_recorded_and_live_are_both_deleted() {
 
 /// Case 87: candidates of the same source and time are not touched for a member that names another id.
 #[test]
-fn case_87_two_candidates_heal_nothing() {
+fn case_87_two_candidates_resolve_nothing() {
     let plan = plan(&[member("stale")], &[], &listing(&["one", "two"]), CLUSTER);
     assert_eq!(ids(&plan), [""; 0]);
 }
 
 #[test]
-fn another_source_or_start_is_a_mismatch() {
+fn different_source_or_start_is_a_mismatch() {
     type Change = fn(&mut BatchMember);
     let changes: [Change; 5] = [
         |m| m.source.username.push('x'),
@@ -146,46 +151,46 @@ fn another_source_or_start_is_a_mismatch() {
         let mut wrong = member("a");
         change(&mut wrong);
         let plan = plan(std::slice::from_ref(&wrong), &[], &listing(&["a"]), CLUSTER);
-        assert_eq!(plan.fates, [Fate::Keep(Letter::Mismatch)]);
+        assert_eq!(plan.actions, [Action::Keep(ResultCode::Mismatch)]);
         assert_eq!(ids(&plan), [""; 0]);
     }
     let mut unknown = member("a");
     unknown.start_time = None;
     assert_eq!(
-        plan(&[unknown], &[], &listing(&["a"]), CLUSTER).fates,
-        [Fate::Delete]
+        plan(&[unknown], &[], &listing(&["a"]), CLUSTER).actions,
+        [Action::Delete]
     );
 }
 
 #[test]
-fn another_clusters_snapshot_is_kept_and_an_untagged_one_is_not() {
-    for (tag, fate) in [
-        (Some("other"), Fate::Keep(Letter::OtherCluster)),
-        (Some("this-cluster,other"), Fate::Keep(Letter::OtherCluster)),
-        (Some(""), Fate::Keep(Letter::OtherCluster)),
-        (Some(CLUSTER), Fate::Delete),
-        (None, Fate::Delete),
+fn other_clusters_snapshot_is_kept_and_untagged_is_deleted() {
+    for (tag, action) in [
+        (Some("other"), Action::Keep(ResultCode::OtherCluster)),
+        (Some("this-cluster,other"), Action::Keep(ResultCode::OtherCluster)),
+        (Some(""), Action::Keep(ResultCode::OtherCluster)),
+        (Some(CLUSTER), Action::Delete),
+        (None, Action::Delete),
     ] {
         let mut listing = listing(&["a"]);
         listing.snapshots[0].cluster = tag.map(str::to_owned);
         assert_eq!(
-            plan(&[member("a")], &[], &listing, CLUSTER).fates,
-            [fate],
+            plan(&[member("a")], &[], &listing, CLUSTER).actions,
+            [action],
             "{tag:?}"
         );
     }
 }
 
 #[test]
-fn an_unreadable_record_is_neither_deleted_nor_gone() {
+fn unreadable_snapshot_is_neither_deleted_nor_confirmed() {
     let mut listing = listing(&[]);
     listing.unreadable.push("a".to_owned());
     let members = [member("a")];
     let plan = plan(&members, &[], &listing, CLUSTER);
     assert_eq!(ids(&plan), [""; 0]);
     assert_eq!(
-        letters(&members, &plan, &BTreeSet::new(), &listing),
-        [Letter::Failed]
+        result_codes(&members, &plan, &BTreeSet::new(), &listing),
+        [ResultCode::Failed]
     );
 }
 
@@ -196,11 +201,21 @@ fn only_the_read_back_confirms() {
     let failed = BTreeSet::from(["b".to_owned()]);
     let mut readback = listing(&["a", "b"]);
     readback.unreadable.push("gone".to_owned());
-    let still = letters(&members, &plan, &failed, &readback);
-    assert_eq!(still, [Letter::StillThere, Letter::Failed, Letter::StillThere]);
-    // What was said to have failed and is gone all the same is gone.
-    let gone = letters(&members, &plan, &failed, &listing(&[]));
-    assert_eq!(gone, [Letter::Deleted, Letter::Deleted, Letter::Absent]);
+    let still = result_codes(&members, &plan, &failed, &readback);
+    assert_eq!(
+        still,
+        [
+            ResultCode::StillListed,
+            ResultCode::Failed,
+            ResultCode::StillListed
+        ]
+    );
+    // The listing overrides a reported failure.
+    let gone = result_codes(&members, &plan, &failed, &listing(&[]));
+    assert_eq!(
+        gone,
+        [ResultCode::Deleted, ResultCode::Deleted, ResultCode::Absent]
+    );
 }
 
 fn pruned(id: &str, group: u32) -> BatchMember {
@@ -216,7 +231,7 @@ fn groups(ids: &[&[&str]]) -> Vec<Vec<String>> {
 }
 
 #[test]
-fn a_prune_stands_only_on_what_is_in_the_same_listing() {
+fn prune_requires_all_kept_snapshots() {
     let kept = groups(&[&["k1", "k2"], &["k1", "gone", "lost"], &["gone"]]);
     let members = [
         pruned("a", 0),
@@ -232,23 +247,23 @@ fn a_prune_stands_only_on_what_is_in_the_same_listing() {
         CLUSTER,
     );
     assert_eq!(ids(&plan), ["a", "c"]);
-    assert_eq!(plan.fates[1], Fate::Keep(Letter::Unjustified));
+    assert_eq!(plan.actions[1], Action::Keep(ResultCode::Unjustified));
     assert_eq!(plan.missing, ["gone", "lost"], "each once");
     let left = listing(&["b", "d", "e", "k1", "k2"]);
     assert_eq!(
-        letters(&members, &plan, &BTreeSet::new(), &left),
+        result_codes(&members, &plan, &BTreeSet::new(), &left),
         [
-            Letter::Deleted,
-            Letter::Unjustified,
-            Letter::Deleted,
-            Letter::Unjustified,
-            Letter::Unjustified
+            ResultCode::Deleted,
+            ResultCode::Unjustified,
+            ResultCode::Deleted,
+            ResultCode::Unjustified,
+            ResultCode::Unjustified
         ]
     );
 }
 
 #[test]
-fn what_is_pinned_in_the_repository_is_not_pruned_and_is_deleted_when_asked_for() {
+fn pin_blocks_prune_but_not_user_deletion() {
     let kept = groups(&[&["k1"]]);
     let later = Timestamp::new(7, 1).unwrap();
     let pinned = |id: &str| SnapshotInfo {
@@ -257,107 +272,107 @@ fn what_is_pinned_in_the_repository_is_not_pruned_and_is_deleted_when_asked_for(
         snapshot_uid: Some("uid-of-b".to_owned()),
         ..listed(id)
     };
-    let mut there = listing(&["a", "k1"]);
-    there.snapshots[0].pinned = true;
-    there.snapshots[1].start = Timestamp::new(9, 1).unwrap();
-    // Its record was written anew when it was pinned.
-    there.snapshots.insert(1, pinned("b-anew"));
+    let mut stored = listing(&["a", "k1"]);
+    stored.snapshots[0].pinned = true;
+    stored.snapshots[1].start = Timestamp::new(9, 1).unwrap();
+    // Pinning changed the id.
+    stored.snapshots.insert(1, pinned("b-anew"));
     let renamed = BatchMember {
         start_time: Some(later),
         ..pruned("b", 0)
     };
-    let asked = |justified_by| {
-        let of = |member: BatchMember| BatchMember {
+    let requested = |justified_by| {
+        let justify = |member: BatchMember| BatchMember {
             justified_by,
             ..member
         };
         super::plan(
-            &[of(pruned("a", 0)), of(renamed.clone())],
+            &[justify(pruned("a", 0)), justify(renamed.clone())],
             &kept,
             &[],
-            &there,
+            &stored,
             CLUSTER,
-            Ids::MayChange,
+            IdStability::MayChange,
         )
     };
-    let prunes = asked(Some(0));
-    assert_eq!(prunes.fates, [Fate::Keep(Letter::Pinned); 2]);
-    assert!(prunes.ids.is_empty() && prunes.healed.is_empty());
-    assert_eq!(ids(&asked(None)), ["a", "b-anew"]);
+    let prunes = requested(Some(0));
+    assert_eq!(prunes.actions, [Action::Keep(ResultCode::Pinned); 2]);
+    assert!(prunes.ids.is_empty() && prunes.rewritten.is_empty());
+    assert_eq!(ids(&requested(None)), ["a", "b-anew"]);
 }
 
 #[test]
-fn a_group_that_is_not_sent_or_empty_justifies_nothing() {
+fn missing_or_empty_kept_group_blocks_prune() {
     for (group, kept) in [
         (1, groups(&[&["k1"]])),
         (0, groups(&[&[]])),
         (0, groups(&[&[""]])),
     ] {
         let plan = plan(&[pruned("a", group)], &kept, &listing(&["a", "k1"]), CLUSTER);
-        assert_eq!(plan.fates, [Fate::Keep(Letter::Unjustified)], "{kept:?}");
+        assert_eq!(plan.actions, [Action::Keep(ResultCode::Unjustified)], "{kept:?}");
         assert_eq!(ids(&plan), [""; 0]);
     }
 }
 
 #[test]
-fn a_kept_id_is_found_by_its_beginning_and_by_nothing_else() {
-    let there = listing(&["a", "aaaa-1", "bbbb-1"]);
-    let fate = |kept: &str| plan(&[pruned("a", 0)], &groups(&[&[kept]]), &there, CLUSTER).fates[0];
-    assert_eq!(fate("aaaa"), Fate::Delete);
-    assert_eq!(fate("bbbb-1"), Fate::Delete);
-    assert_eq!(fate("bbbb-2"), Fate::Keep(Letter::Unjustified));
-    assert_eq!(fate("bbb0"), Fate::Keep(Letter::Unjustified));
-    assert_eq!(fate("cccc"), Fate::Keep(Letter::Unjustified));
+fn kept_id_matches_by_prefix_only() {
+    let stored = listing(&["a", "aaaa-1", "bbbb-1"]);
+    let action = |kept: &str| plan(&[pruned("a", 0)], &groups(&[&[kept]]), &stored, CLUSTER).actions[0];
+    assert_eq!(action("aaaa"), Action::Delete);
+    assert_eq!(action("bbbb-1"), Action::Delete);
+    assert_eq!(action("bbbb-2"), Action::Keep(ResultCode::Unjustified));
+    assert_eq!(action("bbb0"), Action::Keep(ResultCode::Unjustified));
+    assert_eq!(action("cccc"), Action::Keep(ResultCode::Unjustified));
 }
 
 #[test]
-fn a_kept_snapshot_that_cannot_be_read_is_not_missing_and_justifies_nothing() {
-    let mut there = listing(&["a"]);
-    there.unreadable.push("kept-1".to_owned());
-    let plan = plan(&[pruned("a", 0)], &groups(&[&["kept"]]), &there, CLUSTER);
-    assert_eq!(plan.fates, [Fate::Keep(Letter::Failed)]);
+fn unreadable_kept_snapshot_blocks_prune() {
+    let mut stored = listing(&["a"]);
+    stored.unreadable.push("kept-1".to_owned());
+    let plan = plan(&[pruned("a", 0)], &groups(&[&["kept"]]), &stored, CLUSTER);
+    assert_eq!(plan.actions, [Action::Keep(ResultCode::Failed)]);
     assert_eq!(plan.missing, [""; 0]);
 }
 
 #[test]
-fn what_is_gone_already_needs_no_justification() {
+fn absent_snapshot_needs_no_kept_group() {
     let plan = plan(&[pruned("a", 0)], &groups(&[&["gone"]]), &listing(&[]), CLUSTER);
-    assert_eq!(plan.fates, [Fate::AlreadyGone]);
+    assert_eq!(plan.actions, [Action::AlreadyGone]);
     assert_eq!(plan.missing, [""; 0]);
 }
 
 proptest! {
-    /// Whatever is kept and listed: a prune is named only if each kept id begins the id of a readable snapshot.
+    /// A prune is planned only if every kept id is a prefix of a readable snapshot's id.
     #[test]
-    fn no_prune_without_all_that_was_kept(
+    fn no_prune_unless_every_kept_id_is_listed(
         kept in prop::collection::vec("[ab]{1,3}", 0..4),
-        there in prop::collection::btree_set("[ab]{1,4}", 0..6),
+        stored in prop::collection::btree_set("[ab]{1,4}", 0..6),
     ) {
         let mut first = listing(&[]);
-        first.snapshots = there.iter().map(|id| listed(id)).collect();
+        first.snapshots = stored.iter().map(|id| listed(id)).collect();
         first.snapshots.push(listed("x"));
         let plan = plan(&[pruned("x", 0)], std::slice::from_ref(&kept), &first, CLUSTER);
-        let whole = !kept.is_empty() && kept.iter().all(|k| there.iter().any(|id| id.starts_with(k)));
+        let whole = !kept.is_empty() && kept.iter().all(|k| stored.iter().any(|id| id.starts_with(k)));
         prop_assert_eq!(plan.ids.len(), usize::from(whole));
         prop_assert_eq!(plan.missing.is_empty(), whole || kept.is_empty());
     }
 
-    /// Whatever is asked and listed: what is named for deletion was asked for with the right source, is not of
-    /// another cluster, and is named once; and no letter confirms what the read-back still has.
+    /// Planned ids are distinct, were requested with the right source, and belong to this cluster. A snapshot
+    /// that is still listed is never confirmed.
     #[test]
-    fn nothing_else_is_ever_named(
-        asked in prop::collection::vec((0u8..6, any::<bool>()), 0..12),
-        there in prop::collection::btree_map(0u8..6, (any::<bool>(), any::<bool>()), 0..6),
+    fn only_requested_matching_snapshots_are_deleted(
+        requested in prop::collection::vec((0u8..6, any::<bool>()), 0..12),
+        stored in prop::collection::btree_map(0u8..6, (any::<bool>(), any::<bool>()), 0..6),
         left in prop::collection::btree_set(0u8..6, 0..6),
         failed in prop::collection::btree_set(0u8..6, 0..6),
     ) {
-        let members: Vec<_> = asked.iter().map(|(id, right)| {
+        let members: Vec<_> = requested.iter().map(|(id, right)| {
             let mut member = member(&id.to_string());
             if !right { member.source.path.push('x'); }
             member
         }).collect();
         let mut first = Listing::default();
-        for (id, (ours, readable)) in &there {
+        for (id, (ours, readable)) in &stored {
             let mut snapshot = listed(&id.to_string());
             if !ours { snapshot.cluster = Some("other".to_owned()); }
             if *readable { first.snapshots.push(snapshot) } else { first.unreadable.push(snapshot.id) }
@@ -367,16 +382,16 @@ proptest! {
         for id in &plan.ids {
             prop_assert!(once.insert(id));
             let number: u8 = id.parse().unwrap();
-            prop_assert!(asked.contains(&(number, true)));
-            prop_assert_eq!(there.get(&number), Some(&(true, true)));
+            prop_assert!(requested.contains(&(number, true)));
+            prop_assert_eq!(stored.get(&number), Some(&(true, true)));
         }
         let left: Vec<String> = left.iter().map(u8::to_string).collect();
         let left: Vec<&str> = left.iter().map(String::as_str).collect();
         let failed = failed.iter().map(u8::to_string).collect();
-        let letters = letters(&members, &plan, &failed, &listing(&left));
-        prop_assert_eq!(letters.len(), members.len());
-        for (member, letter) in members.iter().zip(letters) {
-            prop_assert!(!(letter.confirms() && left.contains(&member.snapshot_id.as_str())));
+        let result_codes = result_codes(&members, &plan, &failed, &listing(&left));
+        prop_assert_eq!(result_codes.len(), members.len());
+        for (member, code) in members.iter().zip(result_codes) {
+            prop_assert!(!(code.confirms() && left.contains(&member.snapshot_id.as_str())));
         }
     }
 }

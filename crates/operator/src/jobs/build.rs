@@ -6,7 +6,7 @@ use crate::cache::views::RepositoryView;
 use holdfast_api::mover::{MoverCache, MoverDefaults};
 use holdfast_api::names;
 use holdfast_api::repository::NfsVolume;
-use holdfast_protocol::work::{EngineKind, WorkDocument};
+use holdfast_protocol::work::{EngineKind, MoverJobSpec};
 use holdfast_protocol::{
     BACKEND_CA, BACKEND_DIR, CACHE_DIR, REPOSITORY_DIR, RESTORE_DIR, SECRET_DIR, SOURCE_DIR, TOKEN_AUDIENCE,
     TOKEN_PATH, WORK_ANNOTATION, WORK_LIMIT, WORK_PATH,
@@ -102,7 +102,7 @@ pub struct Mover {
     /// Owner, for garbage collection; none for batch Jobs (`docs/design.md` 3.6).
     pub owner: Option<OwnerReference>,
     /// What to do.
-    pub document: WorkDocument,
+    pub document: MoverJobSpec,
     /// Mover image.
     pub image: String,
     /// Pull policy of it.
@@ -457,7 +457,7 @@ mod tests {
             owner_uid: "u".into(),
             works_for: "back".into(),
             owner: None,
-            document: WorkDocument {
+            document: MoverJobSpec {
                 version: holdfast_protocol::VERSION,
                 cluster: "c".into(),
                 repository: RepositoryAccess {

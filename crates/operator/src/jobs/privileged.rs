@@ -114,7 +114,7 @@ mod tests {
     use crate::cache::views::RepositoryView;
     use holdfast_api::mover::MoverSpec;
     use holdfast_api::repository::{NfsVolume, Repository};
-    use holdfast_protocol::work::{Operation, WorkDocument};
+    use holdfast_protocol::work::{MoverJobSpec, Operation};
     use serde_json::{Value, json};
     use std::collections::BTreeMap;
 
@@ -138,7 +138,7 @@ mod tests {
             owner_uid: "u".into(),
             works_for: "nightly".into(),
             owner: None,
-            document: WorkDocument {
+            document: MoverJobSpec {
                 version: holdfast_protocol::VERSION,
                 cluster: "c".into(),
                 repository: crate::controllers::repository::access(&view),
@@ -202,7 +202,7 @@ mod tests {
                 let made = job(&mover(storage.clone(), recipe), task).unwrap();
                 let pod = made.spec.unwrap().template;
                 let work = &pod.metadata.unwrap().annotations.unwrap()[holdfast_protocol::WORK_ANNOTATION];
-                let user = WorkDocument::parse(work).unwrap().repository.user;
+                let user = MoverJobSpec::parse(work).unwrap().repository.user;
                 assert_eq!(user, becomes.then_some(1050), "{task:?} {storage:?}");
                 let pod = serde_json::to_value(pod.spec.unwrap()).unwrap();
                 let security = &pod["containers"][0]["securityContext"];
@@ -249,7 +249,7 @@ mod tests {
         let made = job(&mover(Storage::Claim("vault".into()), recipe), Task::Read).unwrap();
         let template = made.spec.unwrap().template;
         let work = &template.metadata.unwrap().annotations.unwrap()[holdfast_protocol::WORK_ANNOTATION];
-        let user = WorkDocument::parse(work).unwrap().repository.user;
+        let user = MoverJobSpec::parse(work).unwrap().repository.user;
         assert_eq!(
             user,
             Some(65_532),

@@ -1,48 +1,48 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 
-/// A session over a script.
-fn stand_in(script: &str) -> (TempDir, Session) {
+/// A session that runs a shell script instead of kopia.
+fn fake_session(script: &str) -> (TempDir, Session) {
     let dir = tempfile::tempdir().unwrap();
-    let program = dir.path().join("program");
-    // Written by another process: a file that ours holds open for writing could not be started meanwhile.
+    let binary = dir.path().join("program");
+    // Written by a child process to avoid ETXTBSY when another test thread forks.
     let write = "printf '#!/bin/sh\\n%s\\n' \"$1\" > \"$0\"; chmod 755 \"$0\"";
     let written = Command::new("sh")
         .args(["-c", write])
-        .arg(&program)
+        .arg(&binary)
         .arg(script)
         .status();
     assert!(written.unwrap().success());
     let password = Password::new("open sesame");
     let at = Location::Directory("/repository".into());
-    (dir, Session::new(program, &password, &at, None).unwrap())
+    (dir, Session::new(binary, &password, &at, None).unwrap())
 }
 
 fn call(arguments: &[&'static str]) -> Call<'static> {
-    Call::new("it failed", View::Reading, arguments.iter().copied())
+    Call::new("it failed", Access::ReadOnly, arguments.iter().copied())
 }
 
 #[test]
-fn the_password_is_in_the_childs_environment_and_in_no_argument_or_text() {
+fn password_is_only_in_child_environment() {
     let (_dir, session) =
-        stand_in("echo \"$KOPIA_PASSWORD\"; echo \"said $KOPIA_PASSWORD\" >&2; echo \"$*\"");
-    let ended = session.run(&call(&["snapshot", "list"])).unwrap();
-    let out = String::from_utf8(ended.stdout).unwrap();
+        fake_session("echo \"$KOPIA_PASSWORD\"; echo \"said $KOPIA_PASSWORD\" >&2; echo \"$*\"");
+    let result = session.run(&call(&["snapshot", "list"])).unwrap();
+    let out = String::from_utf8(result.stdout).unwrap();
     let (password, arguments) = out.trim().split_once('\n').unwrap();
     assert_eq!(password, "open sesame");
     assert_eq!(
         arguments,
         "--no-progress --no-auto-maintenance --disable-file-logging snapshot list"
     );
-    assert_eq!(ended.stderr.trim(), "said (secret)");
-    assert!(ended.success && !ended.cut);
+    assert_eq!(result.stderr.trim(), "said (secret)");
+    assert!(result.success && !result.truncated);
 }
 
 #[test]
-fn nothing_of_our_environment_steers_the_program() {
-    let (_dir, session) = stand_in("env");
-    let ended = session.run(&call(&[])).unwrap();
-    let out = String::from_utf8(ended.stdout).unwrap();
+fn parent_environment_is_not_inherited() {
+    let (_dir, session) = fake_session("env");
+    let result = session.run(&call(&[])).unwrap();
+    let out = String::from_utf8(result.stdout).unwrap();
     let home = session.home().display().to_string();
     for line in out.lines() {
         let name = line.split_once('=').map_or(line, |(name, _)| name);
@@ -56,46 +56,46 @@ fn nothing_of_our_environment_steers_the_program() {
 }
 
 #[test]
-fn the_two_views_have_configs_of_their_own() {
-    let (_dir, session) = stand_in("echo \"$KOPIA_CONFIG_PATH\"");
-    let config = |view| {
-        let ended = session.run(&Call::new("it failed", view, ["x"])).unwrap();
-        String::from_utf8(ended.stdout).unwrap()
+fn read_only_and_writable_connections_have_separate_configs() {
+    let (_dir, session) = fake_session("echo \"$KOPIA_CONFIG_PATH\"");
+    let config = |access| {
+        let result = session.run(&Call::new("it failed", access, ["x"])).unwrap();
+        String::from_utf8(result.stdout).unwrap()
     };
-    assert_ne!(config(View::Reading), config(View::Writing));
+    assert_ne!(config(Access::ReadOnly), config(Access::ReadWrite));
 }
 
 #[test]
-fn a_program_that_does_not_answer_is_ended() {
-    let (_dir, session) = stand_in("exec sleep 60");
+fn hung_command_is_killed() {
+    let (_dir, session) = fake_session("exec sleep 60");
     let mut slow = call(&[]);
-    slow.patience = Some(Duration::from_millis(200));
-    let begun = Instant::now();
+    slow.timeout = Some(Duration::from_millis(200));
+    let started = Instant::now();
     let error = session.run(&slow).unwrap_err();
     assert_eq!(error.class(), ErrorClass::Unreachable);
-    assert!(begun.elapsed() < Duration::from_secs(30));
+    assert!(started.elapsed() < Duration::from_secs(30));
 }
 
 #[test]
-fn of_a_long_answer_only_what_matters_is_kept_and_no_more_than_is_read() {
-    let (_dir, session) = stand_in("seq 100000; printf end");
-    let keeps = |line: &[u8]| line == b"99999" || line == b"end";
-    let ended = session.run(&call(&[]).keeping(&keeps)).unwrap();
-    assert_eq!(ended.stdout, b"99999\nend\n");
-    let all = session.run(&call(&[]).keeping(&|_: &[u8]| true)).unwrap();
-    assert!(all.stdout.starts_with(b"1\n2\n") && all.stdout.len() < SAID_LIMIT + 10);
+fn filtered_stdout_is_bounded() {
+    let (_dir, session) = fake_session("seq 100000; printf end");
+    let filter = |line: &[u8]| line == b"99999" || line == b"end";
+    let result = session.run(&call(&[]).filter_stdout(&filter)).unwrap();
+    assert_eq!(result.stdout, b"99999\nend\n");
+    let all = session.run(&call(&[]).filter_stdout(&|_: &[u8]| true)).unwrap();
+    assert!(all.stdout.starts_with(b"1\n2\n") && all.stdout.len() < STDERR_LIMIT + 10);
 }
 
 #[test]
-fn much_talk_is_bounded_and_its_end_is_kept() {
-    let (_dir, session) = stand_in("yes chatter | head -c 1000000 >&2; echo the end >&2; exit 1");
-    let ended = session.run(&call(&[])).unwrap();
-    assert!(ended.cut && !ended.success);
-    assert!(ended.stderr.len() <= SAID_LIMIT && ended.stderr.ends_with("the end\n"));
+fn long_stderr_keeps_its_tail() {
+    let (_dir, session) = fake_session("yes chatter | head -c 1000000 >&2; echo the end >&2; exit 1");
+    let result = session.run(&call(&[])).unwrap();
+    assert!(result.truncated && !result.success);
+    assert!(result.stderr.len() <= STDERR_LIMIT && result.stderr.ends_with("the end\n"));
 }
 
 #[test]
-fn a_program_that_is_not_there_is_named() {
+fn error_names_missing_binary() {
     let at = Location::Directory("/repository".into());
     let session = Session::new("/no/such/program".into(), &Password::new("p"), &at, None).unwrap();
     let error = session.run(&call(&[])).unwrap_err();
@@ -103,13 +103,13 @@ fn a_program_that_is_not_there_is_named() {
 }
 
 #[test]
-fn its_files_go_with_the_session() {
-    let (_dir, session) = stand_in("touch \"$KOPIA_CONFIG_PATH\"");
-    assert!(!session.connected(View::Writing));
+fn session_files_are_removed_on_drop() {
+    let (_dir, session) = fake_session("touch \"$KOPIA_CONFIG_PATH\"");
+    assert!(!session.connected(Access::ReadWrite));
     session
-        .run(&Call::new("it failed", View::Writing, ["x"]))
+        .run(&Call::new("it failed", Access::ReadWrite, ["x"]))
         .unwrap();
-    assert!(session.connected(View::Writing) && !session.connected(View::Reading));
+    assert!(session.connected(Access::ReadWrite) && !session.connected(Access::ReadOnly));
     let home = session.home().to_owned();
     drop(session);
     assert!(!home.exists());

@@ -17,7 +17,7 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_api::shared::{AdoptionMode, DeletionPolicy};
 use holdfast_core::deletion::Policy;
 use holdfast_core::retention::adopt::{
-    Adopter, Adoption, Found, Identity, Recorded, Remembered, Tagged, Why, adopt,
+    Adopter, Adoption, Found, Identity, JournalEntry, Recorded, SkipReason, Tagged, adopt,
 };
 use holdfast_core::retention::retain;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -182,22 +182,22 @@ pub fn decide<'a>(
                     gives: said.with(word(policy)),
                     pinned: pinned || said.pin,
                 }),
-                Adoption::Leave(Why::Contested) => {
+                Adoption::Leave(SkipReason::Contested) => {
                     let others = claim.iter().filter(|other| *other != n);
                     let names = others.map(|other| facts.claimants[*other].key().to_string());
                     told[*n].contested_with.extend(names);
                 }
-                Adoption::Leave(Why::Unknown) => {
+                Adoption::Leave(SkipReason::Unknown) => {
                     told[*n].held = Some(held.cloned().unwrap_or(Held::MemoryIncomplete));
                 }
                 Adoption::Leave(
-                    Why::OtherCluster
-                    | Why::AlreadyRecorded
-                    | Why::CameBack
-                    | Why::OtherIdentity
-                    | Why::OtherNamespace
-                    | Why::LetGo
-                    | Why::OfAnotherProgram,
+                    SkipReason::OtherCluster
+                    | SkipReason::AlreadyRecorded
+                    | SkipReason::Reappeared
+                    | SkipReason::OtherIdentity
+                    | SkipReason::OtherNamespace
+                    | SkipReason::RetainedUnderPolicy
+                    | SkipReason::OfAnotherProgram,
                 ) => {}
             }
         }
@@ -228,11 +228,11 @@ fn judge(
     };
     let entry = facts.let_go.get(listed);
     let remembered = if facts.incomplete {
-        Remembered::Unreadable
+        JournalEntry::Unreadable
     } else {
         entry
             .as_ref()
-            .map_or(Remembered::Nothing, |entry| Remembered::Released {
+            .map_or(JournalEntry::Nothing, |entry| JournalEntry::Released {
                 policy: read(entry.policy),
                 pinned: entry.pinned,
             })

@@ -9,7 +9,7 @@ use crate::controllers::deletion::kept::LetGo;
 use crate::controllers::policy;
 use holdfast_api::shared::DeletionPolicy;
 use holdfast_api::{ClusterRepository, Repository, SnapshotPolicy, conditions};
-use holdfast_core::identity::Named;
+use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
@@ -69,7 +69,7 @@ fn claimant(edit: impl FnOnce(&mut Value)) -> Claimant {
     });
     edit(&mut object);
     let policy: SnapshotPolicy = serde_json::from_value(object).unwrap();
-    let named = Named {
+    let named = SourceIdentity {
         username: policy.metadata.name.clone().unwrap(),
         hostname: policy.metadata.namespace.clone().unwrap(),
     };

@@ -2,7 +2,7 @@
 //! which id they are known now.
 //!
 //! **Promises.** A pin of another program reaches the object's status, and retention with it. A snapshot whose record was
-//! written anew, as pinning does, is known again by the rule of [`holdfast_core::pins::known_as`] and by nothing less; its
+//! written anew, as pinning does, is known again by the rule of [`holdfast_core::pins::resolve_id`] and by nothing less; its
 //! object records the new id then. What a pin Job recorded after the listing had begun is newer than the listing.
 //!
 //! **Assumes.** The listing is whole. Objects that are being deleted are the lane's: the mover finds their snapshots by the
@@ -14,7 +14,7 @@ use crate::context::{Context, Error};
 use crate::controllers::deletion::listed_again;
 use crate::controllers::snapshot::{pins, write_status};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_core::pins::{Found, Recorded, Seen, known_as};
+use holdfast_core::pins::{Found, Recorded, Seen, resolve_id};
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
@@ -64,7 +64,7 @@ pub fn of<'a>(scan: &Scan<'a>) -> Vec<(Arc<SnapshotView>, &'a ListedSnapshot)> {
                         of: row.snapshot_uid.as_deref().map(|uid| (uid, uids.contains(uid))),
                         recorded: recorded.contains(row.snapshot_id.as_str()),
                     });
-                    by_id.get(known_as(&known, same)?)?
+                    by_id.get(resolve_id(&known, same)?)?
                 }
             };
             is_news(view, listed).then(|| (Arc::clone(view), listed))

@@ -27,10 +27,10 @@ use holdfast_core::backoff;
 use holdfast_core::deletion::ack;
 use holdfast_core::deletion::batch::stopped;
 use holdfast_core::deletion::breaker::strictest_threshold;
-use holdfast_core::deletion::look::{self, Again, Beside, Reappeared};
 use holdfast_core::deletion::messages;
 use holdfast_core::deletion::names::job_name;
-use holdfast_protocol::letters::Letter;
+use holdfast_core::deletion::verification::{self, ConcurrentWriter, Reappeared, ReappearedAction};
+use holdfast_protocol::result_codes::ResultCode;
 use jiff::Timestamp;
 use memory::{Memory, Row};
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -84,7 +84,7 @@ pub fn compare(
             seen.new += 1;
         }
     }
-    seen.next = look::next(over, Some(began));
+    seen.next = verification::next(over, Some(began));
     seen
 }
 
@@ -95,24 +95,24 @@ pub fn over(ctx: &Context, view: &RepositoryView, memories: &[Memory], now: Time
     let repository = named(view);
     let own = memories.iter().filter(|memory| memory.repository == repository);
     let named: HashSet<&str> = own.clone().flat_map(|m| &m.beside).map(String::as_str).collect();
-    let mut writers: HashMap<String, Beside> = HashMap::new();
+    let mut writers: HashMap<String, ConcurrentWriter> = HashMap::new();
     if !named.is_empty() {
         for job in ctx.cache.jobs(|job| named.contains(job.uid())) {
             let ended = job.is_terminal() || job.is_stopped();
             let beside = match job.ended_at().filter(|_| ended) {
-                Some(at) => Beside::Ended(at),
-                None => Beside::Runs,
+                Some(at) => ConcurrentWriter::Ended(at),
+                None => ConcurrentWriter::Running,
             };
             writers.insert(job.uid().to_owned(), beside);
         }
     }
     own.filter_map(|memory| {
-        let beside: Vec<Beside> = memory
+        let beside: Vec<ConcurrentWriter> = memory
             .beside
             .iter()
             .filter_map(|uid| writers.get(uid).copied())
             .collect();
-        Some(look::over(memory.confirmed_at?, &beside, now))
+        Some(verification::settled_at(memory.confirmed_at?, &beside, now))
     })
     .collect()
 }
@@ -132,7 +132,7 @@ pub async fn put_off(
     };
     let memories = memory::of(ctx, unique_id).await?;
     let catalog = view.status.catalog.clone().unwrap_or_default();
-    let next = look::next(&over(ctx, view, &memories, now), catalog.looked_at);
+    let next = verification::next(&over(ctx, view, &memories, now), catalog.looked_at);
     let Some(next) = next.filter(|next| *next > now) else {
         return Ok(None);
     };
@@ -235,10 +235,10 @@ fn judge(
     view: &RepositoryView,
     found: &Reappeared,
     now: Timestamp,
-) -> Again {
+) -> ReappearedAction {
     let threshold = strictest_threshold(&observed.queue.repositories, &settings(ctx));
     let acknowledged = ack::read(&facts::repository(view), None, now).in_force;
-    look::judge(found, threshold, acknowledged, now)
+    verification::judge(found, threshold, acknowledged, now)
 }
 
 /// One look at what came back to a lane whose own members leave it free.
@@ -265,12 +265,12 @@ pub async fn reconcile(
         let again = judge(ctx, observed, &view, &found, now);
         tell(ctx, observed, &view, &found, again, now).await?;
         match again {
-            Again::Held => {}
-            Again::Later(at) => {
+            ReappearedAction::Held => {}
+            ReappearedAction::Later(at) => {
                 let wait = Duration::try_from(at.duration_since(now)).unwrap_or_default();
                 return Ok(Some(Next::After(wait.min(AGAIN * 4))));
             }
-            Again::Delete(_) => {
+            ReappearedAction::Delete(_) => {
                 return fire(ctx, key, lock, observed, &view, remembered, now)
                     .await
                     .map(Some);
@@ -312,16 +312,16 @@ async fn tell(
     observed: &mut Observed,
     view: &RepositoryView,
     found: &Reappeared,
-    again: Again,
+    again: ReappearedAction,
     now: Timestamp,
 ) -> Result<(), Error> {
-    let held = again == Again::Held;
+    let held = again == ReappearedAction::Held;
     let newly = held && !found.held;
     let message = messages::reappeared(WORDS, &view.key, found, again);
     let reason = match again {
-        Again::Held => "ThresholdExceeded",
-        Again::Delete(why) => why.reason(),
-        Again::Later(_) => "BackingOff",
+        ReappearedAction::Held => "ThresholdExceeded",
+        ReappearedAction::Delete(why) => why.reason(),
+        ReappearedAction::Later(_) => "BackingOff",
     };
     let generation = view.metadata.generation;
     records::tell(ctx, observed, view, |status| {
@@ -376,7 +376,10 @@ async fn fire(
     };
     let queue: Vec<_> = observed.queue.repositories.iter().collect();
     if stopped(&queue, &facts::repository(&view), &settings(ctx)).is_some()
-        || !matches!(judge(ctx, observed, &view, &told(&status), now), Again::Delete(_))
+        || !matches!(
+            judge(ctx, observed, &view, &told(&status), now),
+            ReappearedAction::Delete(_)
+        )
     {
         return Ok(Next::After(AGAIN));
     }
@@ -446,7 +449,7 @@ pub async fn settle(
     ctx: &Context,
     observed: &mut Observed,
     ended: &BatchJob,
-    letters: &[Letter],
+    result_codes: &[ResultCode],
     now: Timestamp,
 ) -> Result<(), Error> {
     let Some(view) = observed.repositories.get(&ended.repository).cloned() else {
@@ -458,13 +461,13 @@ pub async fn settle(
     let gone: HashSet<&str> = ended
         .members
         .iter()
-        .zip(letters)
+        .zip(result_codes)
         .filter(|(_, letter)| letter.confirms())
         .map(|(uid, _)| uid.as_str())
         .collect();
     let mut left = remembered.members;
     left.retain(|row| !gone.contains(row.uid.as_str()));
-    let failed = (gone.len() < letters.len()).then(|| ended.job.uid());
+    let failed = (gone.len() < result_codes.len()).then(|| ended.job.uid());
     settle_rows(ctx, observed, &view, &left, failed, now).await
 }
 

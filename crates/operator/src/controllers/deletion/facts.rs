@@ -13,8 +13,9 @@ use holdfast_api::shared::{CascadePolicy, DeletionPolicy, NamespaceDeletePolicy,
 use holdfast_api::{conditions, names};
 use holdfast_core::deletion::guard::{self, effective_cascade, effective_policy};
 use holdfast_core::deletion::{
-    Cascade, HeldCondition, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Place, Policy,
-    RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts, Resolution, Sharing, SlidingWindow, Stamp,
+    Cascade, HeldCondition, JobNamespace, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner,
+    Policy, PrunedBy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts, Resolution, Sharing,
+    SlidingWindow,
 };
 use holdfast_protocol::work::BatchMember;
 use jiff::Timestamp;
@@ -40,7 +41,7 @@ pub struct Around {
     /// Its own backup Job.
     pub mover: OwnMover,
     /// Where its delete Job would run.
-    pub place: Place,
+    pub place: JobNamespace,
 }
 
 /// Facts about a pending Snapshot.
@@ -80,7 +81,7 @@ pub fn member(view: &SnapshotView, around: Around) -> MemberFacts {
         place: around.place,
         attempts: deletion.map_or(0, |d| d.attempts),
         next_attempt_at: deletion.and_then(|d| d.next_attempt_at),
-        rides_alone: deletion.is_some_and(|d| d.outcome.as_deref() == Some(member::NO_ANSWER)),
+        isolated: deletion.is_some_and(|d| d.outcome.as_deref() == Some(member::NO_ANSWER)),
         document_bytes,
     }
 }
@@ -93,16 +94,16 @@ fn cascade(policy: CascadePolicy) -> Cascade {
     }
 }
 
-fn stamp(view: &SnapshotView) -> Stamp {
-    match Stamp::parse(view.annotation(names::PRUNED_BY)) {
-        Stamp::Retention if justified::is_void(view) => Stamp::Unjustified,
-        stamp @ (Stamp::None
-        | Stamp::Retention
-        | Stamp::Unjustified
-        | Stamp::FailedHistory
-        | Stamp::PolicyCascade
-        | Stamp::ReplacedRun
-        | Stamp::Unknown) => stamp,
+fn stamp(view: &SnapshotView) -> PrunedBy {
+    match PrunedBy::parse(view.annotation(names::PRUNED_BY)) {
+        PrunedBy::Retention if justified::is_void(view) => PrunedBy::Unjustified,
+        stamp @ (PrunedBy::None
+        | PrunedBy::Retention
+        | PrunedBy::Unjustified
+        | PrunedBy::FailedHistory
+        | PrunedBy::PolicyCascade
+        | PrunedBy::ReplacedRun
+        | PrunedBy::Unknown) => stamp,
     }
 }
 
@@ -196,7 +197,7 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
                     threshold: window.threshold,
                 })
             }),
-        refused_acknowledgement: protection.invalid_acknowledgement,
+        rejected_acknowledgement: protection.invalid_acknowledgement,
         held_through: protection.held_through,
         backoff_until: protection.jobs.and_then(|j| j.next_attempt_at),
     }
@@ -246,12 +247,12 @@ pub fn namespace(known: NamespaceKnown) -> NamespaceState {
 
 /// The namespace in which a delete Job would run.
 #[must_use]
-pub fn place(name: &str, known: NamespaceKnown) -> Place {
+pub fn place(name: &str, known: NamespaceKnown) -> JobNamespace {
     match known {
-        _ if name.is_empty() => Place::NotSet,
-        NamespaceKnown::Live => Place::Fine,
-        NamespaceKnown::Terminating => Place::Terminating,
-        NamespaceKnown::Absent => Place::Unknown,
+        _ if name.is_empty() => JobNamespace::NotSet,
+        NamespaceKnown::Live => JobNamespace::Active,
+        NamespaceKnown::Terminating => JobNamespace::Terminating,
+        NamespaceKnown::Absent => JobNamespace::Unknown,
     }
 }
 

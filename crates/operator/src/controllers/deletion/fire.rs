@@ -25,8 +25,8 @@ use crate::jobs::create::{Created, NOT_READ, SecretFact, secret};
 use crate::jobs::needs::{self, Needs};
 use crate::runtime::queue::Next;
 use holdfast_api::names;
+use holdfast_core::deletion::exclusive::{self, Turn, Writers};
 use holdfast_core::deletion::names::repository_label;
-use holdfast_core::deletion::silence::{self, Turn, Writers};
 use holdfast_core::deletion::{Batch, DeleteReason, HeldChange, Plan, Settings, Verdict, wave};
 use holdfast_protocol::work::BatchMember;
 use jiff::{SignedDuration, Timestamp};
@@ -70,8 +70,8 @@ impl Gates {
         let waits = self
             .writers
             .as_ref()
-            .is_some_and(|writers| match silence::turn(writers, now) {
-                Turn::Alone | Turn::BesideWriters => false,
+            .is_some_and(|writers| match exclusive::turn(writers, now) {
+                Turn::Alone | Turn::ConcurrentWithWriters => false,
                 Turn::AfterWriters(_) | Turn::WritersFirst(_) => true,
             });
         capped || waits

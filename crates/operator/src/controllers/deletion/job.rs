@@ -14,7 +14,7 @@ use crate::jobs::name_repository;
 use crate::runtime::queue::Next;
 use holdfast_api::names;
 use holdfast_core::deletion::names::repository_label;
-use holdfast_protocol::work::{BatchMember, Operation, WorkDocument};
+use holdfast_protocol::work::{BatchMember, MoverJobSpec, Operation};
 use jiff::Timestamp;
 use kube::api::Api;
 use std::collections::BTreeMap;
@@ -54,7 +54,7 @@ pub fn mover(
         active_deadline_seconds: DEADLINE_SECONDS
             .saturating_add(slowness(repository))
             .saturating_add(i64::try_from(members.len()).unwrap_or(DEADLINE_SECONDS)),
-        document: WorkDocument {
+        document: MoverJobSpec {
             version: holdfast_protocol::VERSION,
             cluster: ctx.cluster.clone(),
             repository: access(repository),

@@ -6,8 +6,8 @@
 use super::justified;
 use super::member::NO_ANSWER;
 use crate::jobs::outcome::Read;
-use holdfast_protocol::letters::Letter;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::result_codes::ResultCode;
 
 /// What a Job's end means.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Verdict {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberResult {
     /// Its letter.
-    pub letter: Letter,
+    pub letter: ResultCode,
     /// Why it is not confirmed, for people; empty when it is.
     pub why: String,
 }
@@ -51,7 +51,7 @@ pub fn judge(members: usize, unique_id: &str, read: &Read) -> Verdict {
     };
     let failure = outcome.error.as_ref();
     let said = failure.map(|f| f.message.clone());
-    let Some(letters) = outcome.letters(members) else {
+    let Some(result_codes) = outcome.result_codes(members) else {
         return Verdict::Repository {
             reason: failure.map_or_else(|| "NoResult".to_owned(), |f| format!("{:?}", f.class)),
             message: said.unwrap_or_else(|| {
@@ -73,7 +73,7 @@ pub fn judge(members: usize, unique_id: &str, read: &Read) -> Verdict {
     }
     if let Some(failure) = failure
         && is_of_repository(failure.class)
-        && letters
+        && result_codes
             .iter()
             .all(|l| !l.confirms() && is_for_want_of_repository(*l))
     {
@@ -82,7 +82,7 @@ pub fn judge(members: usize, unique_id: &str, read: &Read) -> Verdict {
             message: failure.message.clone(),
         };
     }
-    let results = letters
+    let results = result_codes
         .into_iter()
         .map(|letter| MemberResult {
             letter,
@@ -90,7 +90,10 @@ pub fn judge(members: usize, unique_id: &str, read: &Read) -> Verdict {
         })
         .collect();
     let missing = match &outcome.result {
-        OperationResult::Batch { missing, letters: _ } => missing.clone(),
+        OperationResult::Batch {
+            missing,
+            result_codes: _,
+        } => missing.clone(),
         OperationResult::None
         | OperationResult::Bootstrapped { .. }
         | OperationResult::BackedUp { .. }
@@ -117,33 +120,33 @@ fn is_of_repository(class: FailureClass) -> bool {
     }
 }
 
-fn is_for_want_of_repository(letter: Letter) -> bool {
+fn is_for_want_of_repository(letter: ResultCode) -> bool {
     match letter {
-        Letter::Failed | Letter::RepositoryReplaced => true,
-        Letter::Deleted
-        | Letter::Absent
-        | Letter::NeverSeen
-        | Letter::StillThere
-        | Letter::Mismatch
-        | Letter::OtherCluster
-        | Letter::Unjustified
-        | Letter::Pinned => false,
+        ResultCode::Failed | ResultCode::RepositoryReplaced => true,
+        ResultCode::Deleted
+        | ResultCode::Absent
+        | ResultCode::NeverSeen
+        | ResultCode::StillListed
+        | ResultCode::Mismatch
+        | ResultCode::OtherCluster
+        | ResultCode::Unjustified
+        | ResultCode::Pinned => false,
     }
 }
 
-fn why(letter: Letter, said: Option<&str>) -> String {
+fn why(letter: ResultCode, said: Option<&str>) -> String {
     match letter {
-        Letter::Deleted | Letter::Absent => String::new(),
-        Letter::NeverSeen => "The snapshot is not in this repository, and nothing recorded that it ever was: it may be in another one, so it does not count as deleted.".to_owned(),
-        Letter::Failed => said
+        ResultCode::Deleted | ResultCode::Absent => String::new(),
+        ResultCode::NeverSeen => "The snapshot is not in this repository, and nothing recorded that it ever was: it may be in another one, so it does not count as deleted.".to_owned(),
+        ResultCode::Failed => said
             .unwrap_or("The snapshot could not be deleted; the delete Job gave no reason.")
             .to_owned(),
-        Letter::StillThere => "The deletion seemed to work, but the snapshot is still listed afterwards.".to_owned(),
-        Letter::Mismatch => "The listed snapshot has another source or start time than this object records, so it was not touched. If this object is wrong, put the annotation skip-snapshot-cleanup on it.".to_owned(),
-        Letter::RepositoryReplaced => "The repository is another one than the one that was recorded; nothing was touched.".to_owned(),
-        Letter::Unjustified => "It was pruned in favour of snapshots that are not all in the repository, so it was not touched; tried again with what is kept now.".to_owned(),
-        Letter::Pinned => justified::PINNED.to_owned(),
-        Letter::OtherCluster => "The snapshot carries the tag of another cluster, so it was not touched. To let this object go, put the annotation skip-snapshot-cleanup on it.".to_owned(),
+        ResultCode::StillListed => "The deletion seemed to work, but the snapshot is still listed afterwards.".to_owned(),
+        ResultCode::Mismatch => "The listed snapshot has another source or start time than this object records, so it was not touched. If this object is wrong, put the annotation skip-snapshot-cleanup on it.".to_owned(),
+        ResultCode::RepositoryReplaced => "The repository is another one than the one that was recorded; nothing was touched.".to_owned(),
+        ResultCode::Unjustified => "It was pruned in favour of snapshots that are not all in the repository, so it was not touched; tried again with what is kept now.".to_owned(),
+        ResultCode::Pinned => justified::PINNED.to_owned(),
+        ResultCode::OtherCluster => "The snapshot carries the tag of another cluster, so it was not touched. To let this object go, put the annotation skip-snapshot-cleanup on it.".to_owned(),
     }
 }
 

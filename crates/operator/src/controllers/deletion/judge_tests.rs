@@ -1,7 +1,7 @@
 use super::*;
 use holdfast_protocol::outcome::{Failure, OperationResult, Outcome};
 
-fn read(unique_id: &str, letters: Option<&str>, class: Option<FailureClass>) -> Read {
+fn read(unique_id: &str, result_codes: Option<&str>, class: Option<FailureClass>) -> Read {
     Read::Outcome {
         exited_well: class.is_none(),
         outcome: Box::new(Outcome {
@@ -11,15 +11,15 @@ fn read(unique_id: &str, letters: Option<&str>, class: Option<FailureClass>) -> 
                 class,
                 message: "disk full".to_owned(),
             }),
-            result: letters.map_or(OperationResult::None, |letters| OperationResult::Batch {
+            result: result_codes.map_or(OperationResult::None, |result_codes| OperationResult::Batch {
                 missing: Vec::new(),
-                letters: letters.to_owned(),
+                result_codes: result_codes.to_owned(),
             }),
         }),
     }
 }
 
-fn letters(verdict: &Verdict) -> Vec<Letter> {
+fn result_codes(verdict: &Verdict) -> Vec<ResultCode> {
     match verdict {
         Verdict::Members { results, .. } => results.iter().map(|r| r.letter).collect(),
         Verdict::Repository { .. } => Vec::new(),
@@ -36,7 +36,7 @@ fn is_repository(verdict: &Verdict, word: &str) -> bool {
 #[test]
 fn an_absent_id_that_was_never_recorded_here_confirms_nothing_and_is_no_trouble_of_the_repository() {
     let verdict = judge(1, "id", &read("id", Some("N"), None));
-    assert_eq!(letters(&verdict), [Letter::NeverSeen]);
+    assert_eq!(result_codes(&verdict), [ResultCode::NeverSeen]);
     let Verdict::Members { results, .. } = verdict else {
         panic!("a member's")
     };
@@ -51,8 +51,8 @@ fn each_member_has_its_own_result() {
         &read("id", Some("DFA"), Some(FailureClass::OperationFailed)),
     );
     assert_eq!(
-        letters(&verdict),
-        vec![Letter::Deleted, Letter::Failed, Letter::Absent]
+        result_codes(&verdict),
+        vec![ResultCode::Deleted, ResultCode::Failed, ResultCode::Absent]
     );
     let Verdict::Members { results, .. } = verdict else {
         unreachable!()
@@ -94,11 +94,14 @@ fn a_repository_that_cannot_be_written_counts_against_no_member() {
         "id",
         &read("id", Some("FD"), Some(FailureClass::BackendUnreachable)),
     );
-    assert_eq!(letters(&one_worked), vec![Letter::Failed, Letter::Deleted]);
+    assert_eq!(
+        result_codes(&one_worked),
+        vec![ResultCode::Failed, ResultCode::Deleted]
+    );
     let its_own = judge(
         2,
         "id",
         &read("id", Some("FF"), Some(FailureClass::OperationFailed)),
     );
-    assert_eq!(letters(&its_own).len(), 2);
+    assert_eq!(result_codes(&its_own).len(), 2);
 }

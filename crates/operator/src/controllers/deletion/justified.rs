@@ -17,11 +17,11 @@ use crate::context::{Context, Error};
 use crate::controllers::policy;
 use crate::controllers::snapshot::pins;
 use holdfast_api::names;
-use holdfast_core::deletion::{DeleteReason, Plan, RetainReason, Stamp, Verdict};
-use holdfast_core::retention::justify::{Justified, Standing, justify};
+use holdfast_core::deletion::{DeleteReason, Plan, PrunedBy, RetainReason, Verdict};
+use holdfast_core::retention::justify::{Justified, KeptState, justify};
 use holdfast_protocol::WORK_LIMIT;
-use holdfast_protocol::letters::Letter;
-use holdfast_protocol::work::cut;
+use holdfast_protocol::result_codes::ResultCode;
+use holdfast_protocol::work::short_id;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,10 +93,10 @@ impl Riders {
         why: DeleteReason,
         bytes: usize,
     ) -> bool {
-        let stamp = Stamp::parse(view.annotation(names::PRUNED_BY));
+        let stamp = PrunedBy::parse(view.annotation(names::PRUNED_BY));
         let ids = match (why, stamp) {
-            (DeleteReason::OwnPrune, Stamp::Retention) => match judge(ctx, queue, view) {
-                Justified::By(ids) => Some(ids.iter().map(|id| cut(id).to_owned()).collect::<Vec<_>>()),
+            (DeleteReason::OwnPrune, PrunedBy::Retention) => match judge(ctx, queue, view) {
+                Justified::By(ids) => Some(ids.iter().map(|id| short_id(id).to_owned()).collect::<Vec<_>>()),
                 // The scan that the lost result asked for says it: the next batch has this member.
                 Justified::Later(_) => return true,
                 Justified::Void(ids) => {
@@ -164,13 +164,13 @@ fn judge(ctx: &Context, queue: &QueueKey, view: &SnapshotView) -> Justified {
     let standing = |id: &str| {
         let recorders = ctx.cache.live_recorders(queue, id);
         if recorders.iter().any(|s| s.is_vanished()) {
-            Standing::Vanished
+            KeptState::Vanished
         } else if recorders.is_empty() {
-            Standing::Gone
+            KeptState::Gone
         } else if recorders.iter().any(|s| in_doubt(s)) {
-            Standing::InDoubt
+            KeptState::InDoubt
         } else {
-            Standing::Kept
+            KeptState::Kept
         }
     };
     justify(&stamped(view), standing, kept_now)
@@ -244,7 +244,7 @@ pub async fn vanish<'a>(
             ids.extend(now_kept.iter().map(String::as_str));
         }
         let mut gone = BTreeSet::new();
-        for id in ids.into_iter().filter(|id| missing.contains(cut(id))) {
+        for id in ids.into_iter().filter(|id| missing.contains(short_id(id))) {
             for recorder in ctx.cache.live_recorders(&queue, id) {
                 gone.insert(id.to_owned());
                 vanished.insert(recorder.key(), recorder);
@@ -290,17 +290,17 @@ async fn mark(ctx: &Context, view: Arc<SnapshotView>, now: Timestamp) -> Result<
 
 /// Whether a letter is about what a prune stands on.
 #[must_use]
-pub fn is_unjustified(letter: Letter) -> bool {
+pub fn is_unjustified(letter: ResultCode) -> bool {
     match letter {
-        Letter::Unjustified => true,
-        Letter::Deleted
-        | Letter::Absent
-        | Letter::NeverSeen
-        | Letter::Failed
-        | Letter::StillThere
-        | Letter::Mismatch
-        | Letter::RepositoryReplaced
-        | Letter::OtherCluster
-        | Letter::Pinned => false,
+        ResultCode::Unjustified => true,
+        ResultCode::Deleted
+        | ResultCode::Absent
+        | ResultCode::NeverSeen
+        | ResultCode::Failed
+        | ResultCode::StillListed
+        | ResultCode::Mismatch
+        | ResultCode::RepositoryReplaced
+        | ResultCode::OtherCluster
+        | ResultCode::Pinned => false,
     }
 }

@@ -127,12 +127,12 @@ pub struct LetGo {
 
 impl LetGo {
     /// Reads the maps of a physical repository.
-    pub(in crate::protect) fn read(mut maps: Vec<ConfigMap>, unique_id: &str) -> Self {
+    pub(in crate::controllers) fn read(mut maps: Vec<ConfigMap>, unique_id: &str) -> Self {
         let of = |map: &ConfigMap| {
             map.metadata
                 .labels
                 .as_ref()?
-                .get(names::KEPT_MEMORY_LABEL)
+                .get(names::RETAINED_JOURNAL_LABEL)
                 .cloned()
         };
         let (own, unknown) = (short_hash(unique_id), short_hash(""));
@@ -368,7 +368,7 @@ mod tests {
         for maps in [[&strict, &loose], [&loose, &strict]] {
             let maps = maps.map(|entry| ConfigMap {
                 metadata: serde_json::from_value(
-                    json!({ "labels": { names::KEPT_MEMORY_LABEL: short_hash("id") } }),
+                    json!({ "labels": { names::RETAINED_JOURNAL_LABEL: short_hash("id") } }),
                 )
                 .unwrap(),
                 data: Some([("x".to_owned(), serde_json::to_string(entry).unwrap())].into()),

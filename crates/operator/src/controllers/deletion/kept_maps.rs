@@ -120,7 +120,7 @@ async fn write(
     ctx.leadership.guard()?;
     let labels = json!({
         names::MANAGED_BY_LABEL: names::MANAGED_BY,
-        names::KEPT_MEMORY_LABEL: short_hash(unique_id),
+        names::RETAINED_JOURNAL_LABEL: short_hash(unique_id),
     });
     if exists {
         // The labels again: what is not found by them is not read.

@@ -19,7 +19,7 @@ use crate::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use holdfast_api::names;
-use holdfast_core::deletion::silence::PATIENCE;
+use holdfast_core::deletion::exclusive::MAX_BATCH_WAIT;
 use jiff::Timestamp;
 use kube::api::{Api, ListParams};
 
@@ -75,7 +75,7 @@ pub async fn running(
     let repositories: Vec<&RepositoryKey> = observed.repositories.keys().collect();
     let waits = jobs.into_iter().filter_map(|job| {
         let created = job.metadata.creation_timestamp.as_ref().map_or(now, |t| t.0);
-        let until = created.checked_add(PATIENCE).unwrap_or(Timestamp::MAX);
+        let until = created.checked_add(MAX_BATCH_WAIT).unwrap_or(Timestamp::MAX);
         let until = Some(until).filter(|until| *until > now)?;
         may_be_of(&ctx.cache, queue, &repositories, &job).then_some(Running {
             job,

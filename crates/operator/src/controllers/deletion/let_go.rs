@@ -29,7 +29,11 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The map that an entry belongs to.
 fn map_name(unique_id: &str, key: &str) -> String {
     let shard = Sha256::digest(key).first().map_or(0, |byte| byte >> 4);
-    format!("{}{}-{shard:x}", names::KEPT_MEMORY_PREFIX, short_hash(unique_id))
+    format!(
+        "{}{}-{shard:x}",
+        names::RETAINED_JOURNAL_PREFIX,
+        short_hash(unique_id)
+    )
 }
 
 /// What is remembered of a physical repository, and of what recorded none.
@@ -39,7 +43,7 @@ fn map_name(unique_id: &str, key: &str) -> String {
 pub async fn of(ctx: &Context, unique_id: &str) -> Result<LetGo, Error> {
     let mut maps = Vec::new();
     for whose in [unique_id, ""] {
-        let label = format!("{}={}", names::KEPT_MEMORY_LABEL, short_hash(whose));
+        let label = format!("{}={}", names::RETAINED_JOURNAL_LABEL, short_hash(whose));
         let those = ListParams::default().labels(&label);
         maps.extend(kept_maps::api(ctx).list(&those).await?.items);
     }

@@ -16,7 +16,7 @@ use crate::cache::{Cache, NamespaceKnown, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::runtime::read;
 use holdfast_api::{ClusterRepository, Repository, SnapshotPolicy, names};
-use holdfast_core::deletion::silence::Writers;
+use holdfast_core::deletion::exclusive::Writers;
 use holdfast_core::deletion::{Batch, Cascade, Owner};
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;

@@ -75,7 +75,7 @@ pub async fn marks(
     let touched = look_after_movers(ctx, observed, plan, proven, now).await?;
     let patience = Patience::new(observed, plan, now);
     let firing: BTreeSet<&str> = plan
-        .fire
+        .submit
         .iter()
         .flat_map(|b| b.members.iter().map(String::as_str))
         .collect();
@@ -358,7 +358,7 @@ async fn look_after_movers(
     for decision in &plan.decisions {
         let wait = match decision.verdict {
             Verdict::Wait(wait) => Some(wait),
-            Verdict::Delete(_) => decision.not_yet,
+            Verdict::Delete(_) => decision.deferred_by,
             Verdict::InFlight
             | Verdict::Release(_)
             | Verdict::Orphan(_)

@@ -13,7 +13,7 @@ use futures::stream;
 use holdfast_api::conditions;
 use holdfast_api::snapshot::{DeletionStatus, SnapshotPhase};
 use holdfast_core::deletion::{DeleteReason, HeldChange, RetainReason};
-use holdfast_protocol::letters::Letter;
+use holdfast_protocol::result_codes::ResultCode;
 use jiff::Timestamp;
 use kube::api::Api;
 use serde_json::{Value, json};
@@ -282,7 +282,7 @@ pub fn never_seen(view: &SnapshotView, why: &str) -> SnapshotStatusView {
     let mut status = status_of(view);
     let deletion = status.deletion.get_or_insert_default();
     deletion.job = None;
-    deletion.outcome = Some(Letter::NeverSeen.reason().to_owned());
+    deletion.outcome = Some(ResultCode::NeverSeen.reason().to_owned());
     deletion.last_error = Some(why.to_owned());
     deletion.next_attempt_at = None;
     status
@@ -292,7 +292,7 @@ pub fn never_seen(view: &SnapshotView, why: &str) -> SnapshotStatusView {
 #[must_use]
 pub fn is_never_seen(view: &SnapshotView) -> bool {
     let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
-    deletion.is_some_and(|d| d.job.is_none() && d.outcome.as_deref() == Some(Letter::NeverSeen.reason()))
+    deletion.is_some_and(|d| d.job.is_none() && d.outcome.as_deref() == Some(ResultCode::NeverSeen.reason()))
 }
 
 /// A live Snapshot whose snapshot is not in the repository.
@@ -332,7 +332,7 @@ pub fn is_confirmed(view: &SnapshotView) -> bool {
     let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
     deletion.is_some_and(|d| {
         d.job.is_some()
-            && Letter::ALL
+            && ResultCode::ALL
                 .iter()
                 .any(|l| l.confirms() && d.outcome.as_deref() == Some(l.reason()))
     })

@@ -13,7 +13,7 @@ use crate::jobs::{name_repository, short_hash};
 use crate::runtime::write::{self, WriteError};
 use holdfast_api::names;
 use holdfast_core::deletion::names::repository_label;
-use holdfast_core::deletion::{DeleteReason, Fired};
+use holdfast_core::deletion::{DeleteReason, SubmittedDeletion};
 use holdfast_protocol::work::{BatchMember, Source};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -136,7 +136,7 @@ fn api(ctx: &Context) -> Api<ConfigMap> {
 }
 
 fn name(job: &ObjectKey) -> String {
-    format!("{}{}", names::BATCH_MEMORY_PREFIX, short_hash(&job.to_string()))
+    format!("{}{}", names::BATCH_JOURNAL_PREFIX, short_hash(&job.to_string()))
 }
 
 /// Writes the memory of one batch, and drops what is older than a day.
@@ -190,7 +190,7 @@ async fn put(
             "namespace": ctx.settings.namespace,
             "labels": {
                 names::MANAGED_BY_LABEL: names::MANAGED_BY,
-                names::BATCH_MEMORY_LABEL: repository_label(repository),
+                names::BATCH_JOURNAL_LABEL: repository_label(repository),
             },
             "annotations": { names::WRITTEN_AT: now.to_string() },
         },
@@ -245,7 +245,7 @@ pub async fn confirm(
 /// # Errors
 /// [`Error`].
 pub async fn of(ctx: &Context, unique_id: &str) -> Result<Vec<Memory>, Error> {
-    let ours = ListParams::default().labels(names::BATCH_MEMORY_LABEL);
+    let ours = ListParams::default().labels(names::BATCH_JOURNAL_LABEL);
     let list = api(ctx).list(&ours).await?;
     let all = list.items.iter().map(Memory::read);
     Ok(all.filter(|memory| memory.unique_id == unique_id).collect())
@@ -254,7 +254,7 @@ pub async fn of(ctx: &Context, unique_id: &str) -> Result<Vec<Memory>, Error> {
 /// External deletions that batches on this physical repository fired lately without an acknowledgement, each once. What
 /// does not say why it was deleted counts.
 #[must_use]
-pub fn fired(memories: &[Memory]) -> Vec<Fired> {
+pub fn fired(memories: &[Memory]) -> Vec<SubmittedDeletion> {
     let exempt = [DeleteReason::OwnPrune, DeleteReason::Acknowledged].map(DeleteReason::reason);
     let mut newest: BTreeMap<&str, Timestamp> = BTreeMap::new();
     for memory in memories.iter().filter(|memory| !memory.came_back) {
@@ -269,7 +269,7 @@ pub fn fired(memories: &[Memory]) -> Vec<Fired> {
     }
     newest
         .into_iter()
-        .map(|(uid, at)| Fired {
+        .map(|(uid, at)| SubmittedDeletion {
             uid: uid.to_owned(),
             at,
         })
@@ -344,7 +344,7 @@ async fn drop_map(ctx: &Context, name: &str, uid: &str) -> Result<(), Error> {
 pub async fn forget(ctx: &Context, now: Timestamp) -> Result<(), Error> {
     let maps: Api<PartialObjectMeta<ConfigMap>> =
         Api::namespaced(ctx.client.clone(), &ctx.settings.namespace);
-    let ours = ListParams::default().labels(names::BATCH_MEMORY_LABEL);
+    let ours = ListParams::default().labels(names::BATCH_JOURNAL_LABEL);
     for map in maps.list(&ours).await?.items {
         let meta = map.metadata;
         let written = meta.annotations.as_ref().and_then(|a| a.get(names::WRITTEN_AT));

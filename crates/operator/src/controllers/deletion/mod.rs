@@ -46,7 +46,7 @@ use crate::context::{Context, Error};
 use crate::runtime::metrics::RepositoryKind;
 use crate::runtime::queue::Next;
 use holdfast_api::names;
-use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, silence, wave};
+use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, exclusive, wave};
 use jiff::Timestamp;
 use lease::Says;
 use live::Live;
@@ -141,7 +141,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     };
     let mut marks = mark::marks(ctx, &observed, &plan, &proven, now).await?;
     let mut later = marks.split_off();
-    let left = (!jobs.is_empty() || plan.fire.is_some()) && later.cut();
+    let left = (!jobs.is_empty() || plan.submit.is_some()) && later.cut();
     let mut marked = mark::write(ctx, &observed, marks).await?;
     records::kept(ctx, &mut observed, &plan, now).await?;
     let missed = let_go::remember(ctx, &observed, &plan).await?;
@@ -151,7 +151,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     refused |= !stay.is_empty() || !missed.refused.is_empty();
     refused |= release::release(ctx, &observed, &plan, &stay).await?;
     let mut next = next(&plan, !jobs.is_empty(), now);
-    let fired = match (plan.withdraw, &plan.fire, &lock) {
+    let fired = match (plan.withdraw, &plan.submit, &lock) {
         (Some(why), _, _) => {
             next = sooner(next, Duration::from_secs(5));
             settle::withdraw(ctx, &mut observed, why, now)
@@ -165,11 +165,11 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
         // Without a lock (no unique id) nothing fires; the decision says so too.
         (None, Some(_), None) | (None, None, _) => Ok(None),
     };
-    if silence::go_on(!jobs.is_empty(), plan.fire.is_some()) {
+    if exclusive::resume_writers(!jobs.is_empty(), plan.submit.is_some()) {
         refused |= writers::resume(ctx, key, lock.as_ref()).await?;
     }
     // What came back has its turn when nothing of the lane's own is under way.
-    let free = plan.withdraw.is_none() && plan.fire.is_none() && jobs.is_empty();
+    let free = plan.withdraw.is_none() && plan.submit.is_none() && jobs.is_empty();
     if let (true, true, Some(held), Some(_)) = (came_back, free, &lock, plan.threshold())
         && let Some(again) = again::reconcile(ctx, key, held, &mut observed, now).await?
         && let Next::After(delay) = again
@@ -187,7 +187,7 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
         next = sooner(next, CATCH_UP);
     }
     records::nothing_unknown_is_pending(ctx, &plan).await?;
-    if let (QueueLatchChange::Forget, None, Some(held)) = (&plan.latch, &plan.fire, &lock) {
+    if let (QueueLatchChange::Forget, None, Some(held)) = (&plan.latch, &plan.submit, &lock) {
         lease::remember(ctx, held, None, now).await?;
     }
     records::after(ctx, &mut observed, &plan, now).await?;
@@ -211,7 +211,7 @@ async fn wait(
 ) -> Result<lease::Lock, Error> {
     let says = match (plan.waits_for_writers(), lock.waiting_since()) {
         (true, None) => Says::Waits(Some(now)),
-        (false, Some(_)) if plan.fire.is_none() && !came_back => Says::Waits(None),
+        (false, Some(_)) if plan.submit.is_none() && !came_back => Says::Waits(None),
         (true, Some(_)) | (false, _) => return Ok(lock),
     };
     lease::write(ctx, &lock, says, now).await

@@ -234,7 +234,7 @@ pub fn queue(
             CacheSync::Cold
         },
         foreign_manager: false,
-        api_going_away: proven.api_going_away,
+        crd_terminating: proven.crd_terminating,
         most_members: repositories.values().filter_map(|view| most_members(view)).min(),
         writers: live.writers.clone(),
         maintenance: is_maintained(cache, key),

@@ -9,7 +9,7 @@ use crate::cache::{Cache, Pending, ResolvedTo};
 use crate::context::{Context, Error};
 use crate::runtime::read;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
-use holdfast_core::deletion::{Fired, QueueLatch};
+use holdfast_core::deletion::{QueueLatch, SubmittedDeletion};
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use kube::api::Api;
@@ -21,7 +21,7 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Default)]
 pub struct Proven {
     /// The CRD of Snapshot is being deleted.
-    pub api_going_away: bool,
+    pub crd_terminating: bool,
     /// It is not there at all: nothing can be written to a Snapshot, and nothing is decided.
     pub api_gone: bool,
     /// Repository objects that exist although the world does not have them.
@@ -35,7 +35,7 @@ pub struct Proven {
     /// What the lane itself remembers of a hold.
     pub latch: Option<QueueLatch>,
     /// What was fired lately; only read for a sliding window.
-    pub fired: Vec<Fired>,
+    pub fired: Vec<SubmittedDeletion>,
     /// Backup Jobs that are there although the world does not have them.
     pub present_jobs: BTreeMap<ObjectKey, Arc<JobView>>,
 }
@@ -50,7 +50,7 @@ pub async fn prove(ctx: &Context, pending: &[Pending]) -> Result<Proven, Error> 
         return Ok(proven);
     }
     match definition(ctx).await? {
-        Some(going_away) => proven.api_going_away = going_away,
+        Some(going_away) => proven.crd_terminating = going_away,
         None => {
             proven.api_gone = true;
             return Ok(proven);

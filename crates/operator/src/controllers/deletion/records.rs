@@ -14,9 +14,9 @@ use holdfast_api::repository::{
 };
 use holdfast_api::{ClusterRepository, Repository, Snapshot, conditions, names};
 use holdfast_core::backoff;
-use holdfast_core::deletion::look;
-use holdfast_core::deletion::messages::{self, Words};
-use holdfast_core::deletion::split::{self, Follows, Silent};
+use holdfast_core::deletion::messages::{self, AnnotationKeys};
+use holdfast_core::deletion::split::{self, SplitState, SplitStep};
+use holdfast_core::deletion::verification;
 use holdfast_core::deletion::{
     AcknowledgementChange, Decision, LatchChange, Plan, QueueLatchChange, ReleaseReason, RepositoryPlan,
     Verdict,
@@ -29,7 +29,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The literal names that sentences need.
-pub const WORDS: Words<'static> = Words {
+pub const WORDS: AnnotationKeys<'static> = AnnotationKeys {
     allow_mass_deletion: names::ALLOW_MASS_DELETION,
     skip_snapshot_cleanup: names::SKIP_SNAPSHOT_CLEANUP,
 };
@@ -206,7 +206,7 @@ pub struct Failure<'a> {
     /// UID of the Job that failed, if there was one: none is counted twice.
     pub job: Option<&'a str>,
     /// What follows from its silence, if its mover ran and left nothing to read.
-    pub silent: Option<Follows>,
+    pub silent: Option<SplitStep>,
     /// The word for condition and event.
     pub reason: &'a str,
     /// For people.
@@ -215,8 +215,8 @@ pub struct Failure<'a> {
 
 /// What a repository remembers of delete Jobs that left no result.
 #[must_use]
-pub fn silence_of(jobs: Option<&DeletionJobsStatus>) -> Silent {
-    Silent {
+pub fn silence_of(jobs: Option<&DeletionJobsStatus>) -> SplitState {
+    SplitState {
         times: jobs.and_then(|j| j.unanswered).unwrap_or_default(),
         most_members: jobs.and_then(|j| j.most_members),
     }
@@ -246,10 +246,10 @@ pub async fn failed(
     }
     // Smaller batches are a new beginning: the pauses begin anew as well.
     let failures = match silent {
-        Some(Follows::Halved(_)) => 1,
-        Some(Follows::Again(_) | Follows::Alone(_)) | None => jobs.failures.saturating_add(1),
+        Some(SplitStep::Halved(_)) => 1,
+        Some(SplitStep::Retry(_) | SplitStep::Alone(_)) | None => jobs.failures.saturating_add(1),
     };
-    let remembered = silent.map_or_else(|| silence_of(Some(&jobs)), Follows::record);
+    let remembered = silent.map_or_else(|| silence_of(Some(&jobs)), SplitStep::record);
     // Something that a person puts there ends a wait sooner than a repository that a Job could not reach.
     let patience = if job.is_some() { failures } else { failures.min(2) };
     let generation = view.metadata.generation;
@@ -304,14 +304,14 @@ pub async fn worked(
     tell(ctx, observed, view, |status| {
         if confirmed {
             let catalog = status.catalog.get_or_insert_default();
-            catalog.second_look_at = Some(look::scheduled(catalog.second_look_at, now));
+            catalog.second_look_at = Some(verification::scheduled(catalog.second_look_at, now));
         }
         if let Some(protection) = &mut status.deletion_protection
             && let Some(jobs) = &mut protection.jobs
             // Not twice for one Job: two answers in a row make batches large again.
             && jobs.counted.as_deref() != Some(job)
         {
-            let kept = split::answered(silence_of(Some(jobs)), jobs.failures > 0);
+            let kept = split::after_result(silence_of(Some(jobs)), jobs.failures > 0);
             protection.jobs = kept.most_members.map(|most| DeletionJobsStatus {
                 counted: Some(job.to_owned()),
                 most_members: Some(most),

@@ -24,8 +24,8 @@ use crate::runtime::write;
 use holdfast_core::backoff;
 use holdfast_core::deletion::Withdraw;
 use holdfast_core::deletion::messages;
-use holdfast_core::deletion::split::{self, Follows, Silent};
-use holdfast_protocol::letters::Letter;
+use holdfast_core::deletion::split::{self, SplitState, SplitStep};
+use holdfast_protocol::result_codes::ResultCode;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, PropagationPolicy};
@@ -69,8 +69,8 @@ pub async fn settle(
                 records::worked(ctx, observed, &repository, uid, !gone.is_empty(), now).await?;
             }
             if ended.again {
-                let letters: Vec<Letter> = results.iter().map(|r| r.letter).collect();
-                again::settle(ctx, observed, ended, &letters, now).await?;
+                let result_codes: Vec<ResultCode> = results.iter().map(|r| r.letter).collect();
+                again::settle(ctx, observed, ended, &result_codes, now).await?;
             }
             each(ctx, observed, ended, &results, &missing, now).await?;
             results.iter().all(|r| r.letter.confirms())
@@ -129,19 +129,19 @@ async fn not_for_members(
         let uid = ended.job.uid();
         let jobs = repository.protection().jobs;
         let known = members(observed, ended).any(|(_, view)| is_known(view));
-        let follows =
-            silent.then(|| split::silent(records::silence_of(jobs.as_ref()), ended.members.len(), known));
+        let follows = silent
+            .then(|| split::after_no_result(records::silence_of(jobs.as_ref()), ended.members.len(), known));
         let counted = jobs.as_ref().and_then(|j| j.counted.as_deref()) == Some(uid);
         alone = match follows {
             // Counted before a crash: what was remembered then says it.
             Some(_) if counted => {
-                ended.members.len() == 1 && records::silence_of(jobs.as_ref()) == Silent::default()
+                ended.members.len() == 1 && records::silence_of(jobs.as_ref()) == SplitState::default()
             }
-            Some(Follows::Alone(_)) => true,
-            Some(Follows::Again(_) | Follows::Halved(_)) | None => false,
+            Some(SplitStep::Alone(_)) => true,
+            Some(SplitStep::Retry(_) | SplitStep::Halved(_)) | None => false,
         };
         let message = match follows {
-            Some(Follows::Halved(Silent {
+            Some(SplitStep::Halved(SplitState {
                 most_members: Some(most),
                 ..
             })) => {
@@ -149,7 +149,9 @@ async fn not_for_members(
                     "{message} The next delete Jobs carry at most {most}, until the Snapshot that ends them is found."
                 )
             }
-            Some(Follows::Halved(_) | Follows::Again(_) | Follows::Alone(_)) | None => message.to_owned(),
+            Some(SplitStep::Halved(_) | SplitStep::Retry(_) | SplitStep::Alone(_)) | None => {
+                message.to_owned()
+            }
         };
         let failure = records::Failure {
             job: Some(uid),
@@ -233,7 +235,7 @@ async fn each(
         // As void as one without a justification, and for good: the object cannot be undeleted.
         if results
             .get(n)
-            .is_some_and(|result| result.letter == Letter::Pinned)
+            .is_some_and(|result| result.letter == ResultCode::Pinned)
         {
             void.insert(view.uid().to_owned(), justified::PINNED.to_owned());
         }
@@ -296,7 +298,7 @@ async fn one(
         ctx.metrics.batch_members(MemberOutcome::Failed, 1);
         return Ok(());
     }
-    if result.letter == Letter::NeverSeen {
+    if result.letter == ResultCode::NeverSeen {
         recorded(member::write(ctx, view, &member::never_seen(view, &result.why)).await?)?;
         ctx.metrics.batch_members(MemberOutcome::Failed, 1);
         return Ok(());

@@ -6,8 +6,8 @@ use crate::cache::keys::QueueKey;
 use crate::cache::views::{JobView, SnapshotView};
 use holdfast_api::conditions;
 use holdfast_core::deletion::{
-    Cascade, DeleteReason, HeldChange, HeldCondition, MemberFacts, NamespaceState, OwnMover, Owner, Place,
-    Policy, Resolution, Sharing, Stamp,
+    Cascade, DeleteReason, HeldChange, HeldCondition, JobNamespace, MemberFacts, NamespaceState, OwnMover,
+    Owner, Policy, PrunedBy, Resolution, Sharing,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -50,7 +50,7 @@ fn facts_of(view: &SnapshotView) -> MemberFacts {
         repository: Resolution::Unreadable,
         sharing: Sharing::Alone,
         mover: OwnMover::None,
-        place: Place::Fine,
+        place: JobNamespace::Active,
     };
     facts::member(view, around)
 }
@@ -73,7 +73,7 @@ fn a_snapshot_is_read_as_it_stands() {
     let plain = facts_of(&view(|_| {}));
     assert_eq!(
         (plain.policy, plain.cascade, plain.stamp),
-        (Policy::Delete, Cascade::Retain, Stamp::None)
+        (Policy::Delete, Cascade::Retain, PrunedBy::None)
     );
     assert_eq!(plain.held, HeldCondition::NotHeld);
     assert_eq!(plain.deleted_at, now());
@@ -91,7 +91,7 @@ fn words_of_a_newer_release_are_unknown_and_never_delete() {
     }));
     assert_eq!(
         (newer.policy, newer.cascade, newer.stamp),
-        (Policy::Unknown, Cascade::Unknown, Stamp::Unknown)
+        (Policy::Unknown, Cascade::Unknown, PrunedBy::Unknown)
     );
 }
 
@@ -146,11 +146,11 @@ fn a_namespace_that_is_not_known_is_unreadable_and_no_place() {
         facts::namespace(NamespaceKnown::Absent),
         NamespaceState::Unreadable
     );
-    assert_eq!(facts::place("ns", NamespaceKnown::Absent), Place::Unknown);
-    assert_eq!(facts::place("", NamespaceKnown::Live), Place::NotSet);
+    assert_eq!(facts::place("ns", NamespaceKnown::Absent), JobNamespace::Unknown);
+    assert_eq!(facts::place("", NamespaceKnown::Live), JobNamespace::NotSet);
     assert_eq!(
         facts::place("ns", NamespaceKnown::Terminating),
-        Place::Terminating
+        JobNamespace::Terminating
     );
 }
 

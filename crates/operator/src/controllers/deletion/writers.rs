@@ -1,5 +1,5 @@
 //! Who else writes to a repository (`docs/design.md` 3.6, "The repository to itself"): facts for
-//! [`holdfast_core::deletion::silence`], and the question that a writer asks before it begins.
+//! [`holdfast_core::deletion::exclusive`], and the question that a writer asks before it begins.
 //!
 //! **Promises.** Only for engines whose deletions need silence: nothing is read for the others. What a batch or a
 //! writer rests on is read live, under the gate of the repository, so that neither is let through beside the other. A
@@ -18,7 +18,7 @@ use crate::jobs::outcome;
 use crate::runtime::write::{self, WriteError};
 use holdfast_api::repository::Engine;
 use holdfast_api::{conditions, names};
-use holdfast_core::deletion::silence::{self, Begin, Turn, Writers, begin};
+use holdfast_core::deletion::exclusive::{self, Begin, Turn, Writers, begin};
 use holdfast_core::reasons::BackupReason;
 use jiff::Timestamp;
 use kube::api::{Api, ListParams};
@@ -234,7 +234,7 @@ async fn goes_on(
         running,
         ..writers.clone()
     };
-    if running == 0 || matches!(silence::turn(&writers, now), Turn::BesideWriters) {
+    if running == 0 || matches!(exclusive::turn(&writers, now), Turn::ConcurrentWithWriters) {
         return Ok(true);
     }
     if lock.waiting_since().is_none() {
@@ -277,7 +277,7 @@ pub async fn resume_beside(ctx: &Context, key: &QueueKey) -> Result<bool, Error>
     }
     let gate = ctx.gates.queue(&unique_id);
     let _gate = gate.lock().await;
-    if !silence::go_on(batch_is_live(ctx, &unique_id).await?, false) {
+    if !exclusive::resume_writers(batch_is_live(ctx, &unique_id).await?, false) {
         return Ok(true);
     }
     resume(ctx, key, None).await
@@ -325,7 +325,7 @@ pub async fn resume_forgotten(ctx: &Context) -> Result<(), Error> {
         }
         let gate = ctx.gates.queue(unique_id);
         let _gate = gate.lock().await;
-        if silence::go_on(batch_is_live(ctx, unique_id).await?, false) {
+        if exclusive::resume_writers(batch_is_live(ctx, unique_id).await?, false) {
             go_on(ctx, &job).await?;
         }
     }
@@ -435,7 +435,7 @@ mod tests {
         for (kind, engine) in says {
             assert_eq!(
                 engine_needs_silence(kind),
-                engine.deletes_need_silence(),
+                engine.deletes_need_exclusive_access(),
                 "{kind:?}"
             );
         }

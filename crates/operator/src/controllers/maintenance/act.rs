@@ -13,7 +13,7 @@ use holdfast_api::maintenance::{ManualRun, TakeoverPolicy};
 use holdfast_api::{conditions, names};
 use holdfast_core::deletion::names::repository_label;
 use holdfast_core::maintenance::{Choice, Effort, Plan, Reason, decide};
-use holdfast_protocol::work::{self, Claim, Operation, WorkDocument};
+use holdfast_protocol::work::{self, MoverJobSpec, Operation, Ownership};
 use jiff::{Timestamp, tz::TimeZone};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::runtime::events::EventType;
@@ -279,13 +279,13 @@ fn mover(ctx: &Context, observed: &Observed, view: &RepositoryView, choice: Choi
             controller: Some(true),
             block_owner_deletion: Some(false),
         }),
-        document: WorkDocument {
+        document: MoverJobSpec {
             version: holdfast_protocol::VERSION,
             cluster: ctx.cluster.clone(),
             repository: repository::access(view),
             operation: Operation::Maintain {
                 effort,
-                claim: Claim {
+                ownership: Ownership {
                     owner: owner_name(ctx, observed),
                     take_over: takeover(observed) == TakeoverPolicy::Force,
                 },

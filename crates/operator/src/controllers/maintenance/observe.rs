@@ -134,7 +134,7 @@ async fn state(
     key: &ObjectKey,
     repository: Option<&RepositoryView>,
 ) -> Result<(Repository, Option<String>), Error> {
-    let not = |why, sentence| Ok((Repository::Not(why), sentence));
+    let not = |why, sentence| Ok((Repository::Unusable(why), sentence));
     let Some(view) = repository else {
         return not(Reason::RepositoryNotFound, None);
     };

@@ -16,7 +16,7 @@ use holdfast_api::maintenance::{
 use holdfast_api::repository::Engine;
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{conditions, names};
-use holdfast_core::maintenance::provide::{self, Act, Facts, Own, Reason};
+use holdfast_core::maintenance::managed::{self, Facts, ManagedAction, ManagedState, Reason};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kube::api::{Api, PostParams, PropagationPolicy};
 use serde_json::json;
@@ -71,16 +71,16 @@ pub async fn provide(ctx: &Context, view: &RepositoryView, overlaps: bool) -> Re
         overlaps,
         other: other.is_some(),
         own: match own.as_deref() {
-            None => Own::Absent,
-            Some(own) if own.spec == wanted => Own::AsSaid,
-            Some(_) => Own::Differs,
+            None => ManagedState::Absent,
+            Some(own) if own.spec == wanted => ManagedState::UpToDate,
+            Some(_) => ManagedState::Differs,
         },
     };
-    let (act, reason) = provide::provide(&facts);
+    let (act, reason) = managed::provide(&facts);
     let api: Api<Maintenance> = Api::namespaced(ctx.client.clone(), place);
     let taken = ctx.cache.maintenance(&key).is_some_and(|there| !is_made(&there));
     let done = match (act, &own) {
-        (Act::Make, _) if taken => {
+        (ManagedAction::Create, _) if taken => {
             return Ok(Standing {
                 reason: Reason::MaintenanceApplyFailed,
                 message: format!(
@@ -88,16 +88,16 @@ pub async fn provide(ctx: &Context, view: &RepositoryView, overlaps: bool) -> Re
                 ),
             });
         }
-        (Act::Make, _) => make(ctx, &api, view, &key, wanted).await,
-        (Act::Change, Some(own)) => change(ctx, &api, own, &wanted).await,
-        (Act::Remove, Some(own)) => {
+        (ManagedAction::Create, _) => make(ctx, &api, view, &key, wanted).await,
+        (ManagedAction::Update, Some(own)) => change(ctx, &api, own, &wanted).await,
+        (ManagedAction::Remove, Some(own)) => {
             ctx.leadership.guard()?;
             let uid = own.metadata.uid.as_deref().unwrap_or_default();
             let gone = write::delete(&api, &key.name, uid, None, PropagationPolicy::Background).await;
             tracing::info!(maintenance = %key, reason = reason.as_str(), "the Maintenance made for a repository is taken away");
             gone.map_err(Error::from)
         }
-        (Act::Leave | Act::Change | Act::Remove, _) => Ok(()),
+        (ManagedAction::Keep | ManagedAction::Update | ManagedAction::Remove, _) => Ok(()),
     };
     match done {
         Ok(()) => {}

@@ -6,7 +6,7 @@ use crate::jobs::outcome::{JobFact, Read};
 use crate::runtime::{diff, write as api};
 use holdfast_api::maintenance::{Maintenance, MaintenanceStatus, TakeoverPolicy};
 use holdfast_api::{conditions, names};
-use holdfast_core::maintenance::{Means, Reason};
+use holdfast_core::maintenance::{Reason, ReasonClass};
 use jiff::Timestamp;
 use kube::api::Api;
 
@@ -26,9 +26,9 @@ pub async fn write(
     let generation = view.metadata.generation;
     status.observed_generation = generation;
     let all = conditions::Kstatus {
-        ready: reason.means() == Means::Ready,
-        reconciling: reason.means() == Means::Reconciling,
-        stalled: reason.means() == Means::Stalled,
+        ready: reason.means() == ReasonClass::Ready,
+        reconciling: reason.means() == ReasonClass::Reconciling,
+        stalled: reason.means() == ReasonClass::Stalled,
     };
     all.set(&mut status.conditions, reason.as_str(), sentence, generation, now);
     let Some(patch) = diff::merge_patch(&before, &status) else {

@@ -10,7 +10,7 @@ use crate::runtime::{diff, write};
 use holdfast_api::policy::{PolicyResolved, PrunedName, ResolvedIdentity, RetentionStatus};
 use holdfast_api::snapshot::Snapshot;
 use holdfast_api::{SnapshotPolicy, conditions, names};
-use holdfast_core::retention::again::{self, Pruned};
+use holdfast_core::retention::recreated::{self, Pruned};
 use jiff::Timestamp;
 use kube::api::{Api, PropagationPolicy};
 use serde_json::json;
@@ -131,7 +131,7 @@ async fn remember_names(
         .filter(|p| p.view.schedule_owner().is_none());
     let names: Vec<String> = by_hand.map(|p| p.view.key().name).collect();
     let known = known_names(facts);
-    let wanted = again::remember(&known, &names, ctx.clock.now());
+    let wanted = recreated::remember(&known, &names, ctx.clock.now());
     if names.is_empty() || wanted == known {
         return Ok(facts.clone());
     }

@@ -287,7 +287,7 @@ fn held(facts: &Facts, prune: &[Prune]) -> Option<String> {
         .collect();
     let status = policy.status.as_ref();
     let held = status.and_then(|s| conditions::get(&s.conditions, conditions::MASS_PRUNE_HELD));
-    let reconcile = mass::Pass {
+    let reconcile = mass::PruneRun {
         prunes: prune.len(),
         adopted: &adopted,
         threshold: facts.threshold,
@@ -306,15 +306,15 @@ fn held(facts: &Facts, prune: &[Prune]) -> Option<String> {
     };
     let generation = policy.metadata.generation.unwrap_or_default();
     let (why, value) = match mass::judge(&reconcile) {
-        mass::Mass::Goes => return None,
-        mass::Mass::HeldForEdit(value) => (
+        mass::PruneVerdict::Proceed => return None,
+        mass::PruneVerdict::HeldForEdit(value) => (
             format!(
                 "Retention would prune {} Snapshots at once, and the policy was edited (generation {generation}) or adopted Snapshots since retention last ran to its end",
                 prune.len()
             ),
             value,
         ),
-        mass::Mass::HeldForAdopted(value) => (
+        mass::PruneVerdict::HeldForAdopted(value) => (
             format!(
                 "Retention would prune {} adopted Snapshots at once (generation {generation})",
                 adopted.len()

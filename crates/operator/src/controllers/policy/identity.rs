@@ -16,7 +16,7 @@ use holdfast_api::policy::ResolvedIdentity;
 use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, names};
-use holdfast_core::identity::{self, About, Defaults, InForce, Named, Own};
+use holdfast_core::identity::{self, Defaults, InForce, Overrides, PolicyContext, SourceIdentity};
 use holdfast_core::reasons::PolicyReason;
 
 /// The identity of a policy.
@@ -53,7 +53,7 @@ pub enum Refused {
         /// Which.
         by: ObjectKey,
         /// What is asked for.
-        named: Named,
+        named: SourceIdentity,
     },
 }
 
@@ -102,7 +102,7 @@ pub fn recorded_namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) ->
 
 /// Whether snapshots that the policy made in this repository bear this name: then we recorded it there, and nobody typed it.
 #[must_use]
-pub fn is_borne(cache: &Cache, key: &ObjectKey, view: &RepositoryView, named: &Named) -> bool {
+pub fn is_borne(cache: &Cache, key: &ObjectKey, view: &RepositoryView, named: &SourceIdentity) -> bool {
     bearers(cache, key, view).any(|(_, borne)| borne == *named)
 }
 
@@ -162,7 +162,11 @@ fn is_shared(cache: &Cache, view: &RepositoryView) -> bool {
 ///
 /// # Errors
 /// [`Refused`]: it has none, and never had one.
-pub fn for_restore(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Named, Refused> {
+pub fn for_restore(
+    cache: &Cache,
+    key: &ObjectKey,
+    policy: &SnapshotPolicy,
+) -> Result<SourceIdentity, Refused> {
     of(cache, key, policy)
         .map(|resolved| resolved.in_force.named().clone())
         .or_else(|refused| {
@@ -181,9 +185,9 @@ fn asked(
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
     shared: bool,
-) -> Result<Named, String> {
+) -> Result<SourceIdentity, String> {
     let own = policy.spec.identity.as_ref();
-    let own = Own {
+    let own = Overrides {
         username: own.and_then(|own| own.username.as_deref()),
         hostname: own.and_then(|own| own.hostname.as_deref()),
     };
@@ -192,7 +196,7 @@ fn asked(
         username: said.and_then(|said| said.username_expr.as_deref()),
         hostname: said.and_then(|said| said.hostname_expr.as_deref()),
     };
-    let about = About {
+    let about = PolicyContext {
         namespace: &key.namespace,
         policy: &key.name,
         labels: policy.metadata.labels.as_ref(),
@@ -200,13 +204,13 @@ fn asked(
         cluster: view.and_then(cluster),
         shared,
     };
-    identity::asked(own, defaults, &about)
+    identity::resolve(own, defaults, &about)
 }
 
 /// Under which identity, where, and of which path: what only one policy may write to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Recorded {
-    named: Named,
+    named: SourceIdentity,
     unique_id: Option<String>,
     source_path: Option<String>,
 }
@@ -216,7 +220,7 @@ fn recorded(policy: &SnapshotPolicy) -> Option<Recorded> {
     let resolved = policy.status.as_ref()?.resolved.as_ref()?;
     let ResolvedIdentity { username, hostname } = resolved.identity.as_ref()?;
     Some(Recorded {
-        named: Named {
+        named: SourceIdentity {
             username: username.clone(),
             hostname: hostname.clone(),
         },
@@ -238,7 +242,7 @@ fn recorded_there(
 }
 
 /// Whether the policy may go on under this name there: in a shared repository the host name says whose a snapshot is.
-fn may_keep(key: &ObjectKey, view: Option<&RepositoryView>, named: &Named) -> bool {
+fn may_keep(key: &ObjectKey, view: Option<&RepositoryView>, named: &SourceIdentity) -> bool {
     view.is_none_or(|view| recorded_namespace_of(view, &named.hostname) == key.namespace)
 }
 
@@ -249,7 +253,7 @@ fn borne_there(
     key: &ObjectKey,
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
-) -> Option<Named> {
+) -> Option<SourceIdentity> {
     let bearers = bearers(cache, key, view?).filter(|(_, named)| may_keep(key, view, named));
     let newest = bearers.max_by(|a, b| a.0.cmp(&b.0)).map(|(_, named)| named)?;
     let recorded = recorded_there(policy, key, view).or_else(|| {
@@ -266,7 +270,7 @@ fn bearers(
     cache: &Cache,
     key: &ObjectKey,
     view: &RepositoryView,
-) -> impl Iterator<Item = (Option<jiff::Timestamp>, Named)> {
+) -> impl Iterator<Item = (Option<jiff::Timestamp>, SourceIdentity)> {
     let own = cache.snapshots_of_policy(key).into_iter();
     own.filter(|snapshot| made_here(snapshot) && is_in(snapshot, view))
         .filter_map(|snapshot| Some((begun(&snapshot), bears(&snapshot)?)))
@@ -297,8 +301,8 @@ fn borne(view: &SnapshotView) -> Option<Identity> {
     of_snapshot.or_else(|| status.resolved.as_ref().filter(|_| runs)?.identity.clone())
 }
 
-fn bears(view: &SnapshotView) -> Option<Named> {
-    borne(view).map(|identity| Named {
+fn bears(view: &SnapshotView) -> Option<SourceIdentity> {
+    borne(view).map(|identity| SourceIdentity {
         username: identity.username,
         hostname: identity.hostname,
     })

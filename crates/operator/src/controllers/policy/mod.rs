@@ -31,7 +31,7 @@ pub use adoption::is_left_waiting;
 pub use decide::{Decision, Facts, completed, counted, decide, is_adopting, keep, kept_now};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::deletion::breaker::strictest;
-use holdfast_core::identity::Named;
+use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::work::Source;
 use identity::Refused;
 use std::collections::BTreeSet;
@@ -94,7 +94,7 @@ const ASK_AGAIN: std::time::Duration = std::time::Duration::from_secs(60);
 
 /// Who and what a snapshot is of: the policy's identity, and the claim (`docs/design.md` 3.7).
 #[must_use]
-pub fn source_of(named: &Named, claim: &str) -> Source {
+pub fn source_of(named: &SourceIdentity, claim: &str) -> Source {
     Source {
         username: named.username.clone(),
         hostname: named.hostname.clone(),

@@ -5,7 +5,7 @@ use super::identity::{Refused, Resolved};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::SnapshotView;
 use holdfast_api::names;
-use holdfast_core::identity::{InForce, Named};
+use holdfast_core::identity::{InForce, SourceIdentity};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
         repository_exists: true,
         cannot: Vec::new(),
         identity: Ok(Resolved {
-            in_force: InForce::Asked(Named {
+            in_force: InForce::Asked(SourceIdentity {
                 username: "p".into(),
                 hostname: "a".into(),
             }),
@@ -112,7 +112,7 @@ fn a_policy_whose_name_is_taken_is_stalled_and_its_retention_goes_on() {
     let mut facts = facts(json!({ "retention": { "keepLatest": 2 } }), five());
     facts.identity = Err(Refused::Taken {
         by: ObjectKey::new("a", "other"),
-        named: Named {
+        named: SourceIdentity {
             username: "p".into(),
             hostname: "a".into(),
         },

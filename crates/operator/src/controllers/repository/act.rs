@@ -21,7 +21,7 @@ use holdfast_api::repository::{ConnectionStatus, Engine, RepositoryPhase, S3Back
 use holdfast_core::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{
-    BucketAccess, EngineKind, KopiaFormat, Operation, RepositoryAccess, ResultsEndpoint, WorkDocument,
+    BucketAccess, EngineKind, KopiaFormat, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint,
 };
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -102,7 +102,7 @@ pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> 
             let usable = view.unique_id().is_some()
                 && same
                 && refusal.is_none()
-                && reason.is_not_reached()
+                && reason.is_unreachable()
                 && core_health::is_usable(decide::probe(view), failures);
             let say = |reason, message: &str| Said {
                 reason,
@@ -219,7 +219,7 @@ fn mover(ctx: &Context, facts: &Facts, op: &'static str, operation: Operation) -
         owner_uid: view.uid().to_owned(),
         works_for: name_repository(&view.key),
         owner: view.key.namespace().map(|_| owner(view)),
-        document: WorkDocument {
+        document: MoverJobSpec {
             version: holdfast_protocol::VERSION,
             cluster: ctx.cluster.clone(),
             repository: access(view),

@@ -223,7 +223,7 @@ pub fn probe(view: &RepositoryView) -> Probe {
 /// Whether so many failures in a row leave it usable. After a positive answer, such as that the password is wrong, one is
 /// enough.
 fn is_usable(view: &RepositoryView, failures: u32) -> bool {
-    failures == 0 || (failed_reason(view).is_not_reached() && health::is_usable(probe(view), failures))
+    failures == 0 || (failed_reason(view).is_unreachable() && health::is_usable(probe(view), failures))
 }
 
 fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
@@ -334,7 +334,7 @@ fn never_started(facts: &Facts, job: &JobFact, now: Timestamp) -> Option<String>
 /// It took longer than it may: no sign that the backend is away. The next try may take longer.
 fn slow(facts: &Facts, at: Timestamp) -> Step {
     let view = &facts.view;
-    let (seconds, longer) = (deadline(view), health::longer(deadline(view)));
+    let (seconds, longer) = (deadline(view), health::extended_deadline(deadline(view)));
     let message = format!(
         "Connecting took longer than {seconds} s and was cut off: the repository is slow, its backend does not answer, or the node was still pulling the image of the mover. The next try may take {longer} s."
     );

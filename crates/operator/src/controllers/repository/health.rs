@@ -58,7 +58,7 @@ pub fn not_reached(
 ) {
     let mut health = answered(status, view, now);
     // The store answered, and the repository was not reached all the same.
-    if reason.is_not_reached() || reason == Reason::CredentialsRefused {
+    if reason.is_unreachable() || reason == Reason::CredentialsRefused {
         health.consecutive_probe_failures = health.consecutive_probe_failures.saturating_add(1);
         health.first_failure_at = health.first_failure_at.or(Some(whole(now)));
         let (kind, generation) = (conditions::BACKEND_REACHABLE, view.metadata.generation);

@@ -24,7 +24,7 @@ use crate::cache::keys::RepositoryKey;
 use crate::context::{Context, Error};
 use crate::controllers::maintenance::provided;
 use crate::runtime::queue::Next;
-use holdfast_core::maintenance::provide;
+use holdfast_core::maintenance::managed;
 use std::time::Duration;
 
 /// How soon it is tried again to make a Maintenance that the API server did not take.
@@ -47,7 +47,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let configured = maintenance.is_configured();
     ctx.metrics
         .maintenance_configured(key.into(), key.name(), configured);
-    let refused = maintenance.reason == provide::Reason::MaintenanceApplyFailed;
+    let refused = maintenance.reason == managed::Reason::MaintenanceApplyFailed;
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
     let now = ctx.clock.now();
     let step = decide::decide(&facts, now);

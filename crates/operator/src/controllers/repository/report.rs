@@ -27,7 +27,7 @@ impl Said {
     /// refusal back, only a connection does.
     pub fn standing_refusal(view: &RepositoryView, reason: Reason) -> Option<Self> {
         let refused = failed_reason(view);
-        let stands = view.unique_id().is_some() && reason.is_not_reached() && !refused.is_not_reached();
+        let stands = view.unique_id().is_some() && reason.is_unreachable() && !refused.is_unreachable();
         stands.then(|| Self {
             reason: refused,
             message: last_message(view),

@@ -9,7 +9,7 @@ use crate::jobs::needs::{Needs, Unmet};
 use crate::jobs::outcome::JobFact;
 use crate::jobs::outcome::Read;
 use holdfast_api::Repository;
-use holdfast_core::maintenance::provide;
+use holdfast_core::maintenance::managed;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ fn facts(spec: Value, status: Value) -> Facts {
         shared_with: Vec::new(),
         overlaps: Vec::new(),
         maintenance: Standing {
-            reason: provide::Reason::MaintenanceDisabled,
+            reason: managed::Reason::MaintenanceDisabled,
             message: String::new(),
         },
         allowed_namespaces: None,
@@ -447,7 +447,7 @@ fn a_connected_repository_that_refuses_says_so_until_it_is_opened_again() {
             word.clone_into(&mut view.status.conditions[0].reason);
             f.view = Arc::new(view);
             assert_eq!(settles(&decide(&f, now())), Some(reason));
-            assert!(reason.is_stalled() && !reason.is_not_reached());
+            assert!(reason.is_stalled() && !reason.is_unreachable());
             // What is put right on the server's side changes no Secret: it is tried again all the same.
             let later = Timestamp::from_second(1_000_021).unwrap();
             assert!(matches!(decide(&f, later), Step::Connect { create: false }));

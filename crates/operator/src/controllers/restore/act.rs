@@ -14,11 +14,11 @@ use crate::jobs::outcome::{JobFact, Read, refused_pod};
 use crate::jobs::projection::{self, Hold, Projection};
 use crate::runtime::queue::Next;
 use crate::runtime::write::{self, WriteError};
-use holdfast_api::restore::{BoundClaim, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
+use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
 use holdfast_api::snapshot::{JobStatus, Timing};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
-use holdfast_core::restore::{Reason, room_for};
+use holdfast_core::restore::{Reason, pvc_size_for};
 use holdfast_protocol::work::Operation;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
@@ -158,7 +158,7 @@ async fn begin(ctx: &Context, facts: &Facts, claim: &Claim, now: Timestamp) -> R
     report::write(ctx, facts, |status| {
         begin_anew(status, facts);
         status.target = Some(TargetStatus {
-            pvc_ref: Some(BoundClaim {
+            pvc_ref: Some(PvcIdentity {
                 name: claim.name.clone(),
                 uid: Some(claim.uid.clone()),
             }),
@@ -199,7 +199,7 @@ async fn pin(ctx: &Context, facts: &Facts, resolved: ResolvedRestore, now: Times
         status.next_attempt_at = None;
         if !facts.populates() {
             status.target = Some(TargetStatus {
-                pvc_ref: Some(BoundClaim {
+                pvc_ref: Some(PvcIdentity {
                     name: job::target(&facts.view),
                     uid: None,
                 }),
@@ -450,7 +450,7 @@ async fn make_claim(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next
         return Err(Error::Conflict);
     };
     let size = facts.resolved().and_then(|r| r.size_bytes).unwrap_or(0);
-    let room = room_for(u64::try_from(size).unwrap_or(0));
+    let room = pvc_size_for(u64::try_from(size).unwrap_or(0));
     let modes = if new.access_modes.is_empty() {
         vec!["ReadWriteOnce".to_owned()]
     } else {

@@ -11,8 +11,8 @@ use holdfast_api::names;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
-use holdfast_core::restore::{Missing, OnMissing, Reason, may_restore, may_restore_of, missing};
-use holdfast_protocol::restore::{Found, NotSet};
+use holdfast_core::restore::{Missing, OnMissing, Reason, may_restore, may_restore_from_cluster, missing};
+use holdfast_protocol::restore::{ResolvedSnapshot, Unrestored};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
@@ -68,7 +68,7 @@ pub struct Written {
     /// Bytes.
     pub bytes: u64,
     /// What could not be set, if the engine can tell.
-    pub not_set: Option<NotSet>,
+    pub not_set: Option<Unrestored>,
     /// Why that makes it fail.
     pub failed: Option<String>,
 }
@@ -219,7 +219,7 @@ fn resolve(facts: &Facts, now: Timestamp) -> Step {
 }
 
 /// Why a snapshot that was found is not restored unasked: another cluster took it.
-fn other_cluster(facts: &Facts, asks: &Asks, found: &Found) -> Option<String> {
+fn other_cluster(facts: &Facts, asks: &Asks, found: &ResolvedSnapshot) -> Option<String> {
     let of_cluster = matches!(asks.repository, Some(RepositoryKey::ClusterRepository { .. }));
     let meta = &facts.view.metadata;
     let own = meta
@@ -237,7 +237,7 @@ fn other_cluster(facts: &Facts, asks: &Asks, found: &Found) -> Option<String> {
         .collect();
     let other = found.other_cluster.as_deref();
     let by_id = asks.wanted.snapshot_id.is_some();
-    if may_restore_of(of_cluster, other, by_id, &asked_for) {
+    if may_restore_from_cluster(of_cluster, other, by_id, &asked_for) {
         return None;
     }
     let (other, key) = (other.unwrap_or_default(), names::RESTORE_FROM_CLUSTERS);
@@ -273,7 +273,7 @@ fn none_there(facts: &Facts, what: &str, others: &[String], now: Timestamp) -> S
         .and_then(duration)
         .unwrap_or_default();
     match missing(on, since(facts), wait, now, !others.is_empty()) {
-        Missing::LookAgain(until) => {
+        Missing::RetryUntil(until) => {
             let message = format!("{what}. Looked for again until {until}.");
             let pause = AGAIN.min(until.duration_since(now));
             if facts.job.is_some() {

@@ -14,8 +14,8 @@ use crate::runtime::queue::Next;
 use crate::runtime::write;
 use holdfast_api::restore::{NotRestored, RestoreProgress, RestoreStatus};
 use holdfast_api::snapshot::RunFailure;
-use holdfast_core::restore::{Means, Reason};
-use holdfast_protocol::restore::NotSet;
+use holdfast_core::restore::{Reason, ReasonClass};
+use holdfast_protocol::restore::Unrestored;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kube::api::Api;
@@ -85,8 +85,8 @@ pub(super) fn remember_claim(status: &mut RestoreStatus, facts: &Facts) {
     status.ended_claims.push(uid.to_owned());
 }
 
-fn not_restored(not_set: &NotSet) -> NotRestored {
-    let NotSet {
+fn not_restored(not_set: &Unrestored) -> NotRestored {
+    let Unrestored {
         owners,
         modes,
         times,
@@ -170,7 +170,7 @@ pub async fn end(
     message: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let failed = reason.means() == Means::Failed;
+    let failed = reason.means() == ReasonClass::Failed;
     copies::withdraw_recorded(ctx, facts).await?;
     ctx.results.progress().forget(&job::run(&facts.view));
     let written = report::write(ctx, facts, |status| {
@@ -209,7 +209,7 @@ pub async fn end(
 }
 
 async fn told(ctx: &Context, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
-    let failed = reason.means() == Means::Failed;
+    let failed = reason.means() == ReasonClass::Failed;
     let (kind, action, result) = if failed {
         (EventType::Warning, "ReadConditions", BackupResult::Failed)
     } else {

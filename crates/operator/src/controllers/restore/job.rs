@@ -16,8 +16,10 @@ use holdfast_api::{Restore, names};
 use holdfast_core::restore::Reason;
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::{Existing, Found, How, Refused, RestoreAnswer, RestoreItem};
-use holdfast_protocol::work::{Operation, ResultsEndpoint, Source, WorkDocument};
+use holdfast_protocol::restore::{
+    Existing, Rejection, ResolvedSnapshot, RestoreItem, RestoreResult, WriteOptions,
+};
+use holdfast_protocol::work::{MoverJobSpec, Operation, ResultsEndpoint, Source};
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -173,7 +175,7 @@ pub fn mover(ctx: &Context, restore: &Restore, repository: &RepositoryView, oper
             controller: Some(true),
             block_owner_deletion: Some(false),
         }),
-        document: WorkDocument {
+        document: MoverJobSpec {
             version: holdfast_protocol::VERSION,
             cluster: ctx.cluster.clone(),
             repository: repository::access(repository),
@@ -215,7 +217,7 @@ pub fn is_privileged(restore: &Restore) -> bool {
         .spec
         .mover
         .as_ref()
-        .is_some_and(MoverSpec::asks_for_privileges)
+        .is_some_and(MoverSpec::requests_privileges)
 }
 
 /// The Job of a mover: one that writes is what the Restore asks for, one that looks up a snapshot is never privileged.
@@ -251,20 +253,20 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
         },
         start_time: resolved.start_time,
         to: RESTORE_DIR.to_owned(),
-        how: how(restore.spec.options.as_ref()),
+        options: how(restore.spec.options.as_ref()),
     }
 }
 
 /// How files are written; without options nothing is overwritten.
 #[must_use]
-pub fn how(options: Option<&RestoreOptions>) -> How {
+pub fn how(options: Option<&RestoreOptions>) -> WriteOptions {
     let Some(options) = options else {
-        return How {
-            existing: Existing::Refuse,
-            delete_others: false,
+        return WriteOptions {
+            existing: Existing::Reject,
+            delete_extra: false,
             owners: true,
             sparse: true,
-            all_or_fail: false,
+            strict_metadata: false,
         };
     };
     let existing = if options.skip_existing == Some(true) {
@@ -272,14 +274,14 @@ pub fn how(options: Option<&RestoreOptions>) -> How {
     } else if options.overwrite_files == Some(true) || options.enable_file_deletion {
         Existing::Replace
     } else {
-        Existing::Refuse
+        Existing::Reject
     };
-    How {
+    WriteOptions {
         existing,
-        delete_others: options.enable_file_deletion,
+        delete_extra: options.enable_file_deletion,
         owners: options.skip_owners != Some(true),
         sparse: options.write_sparse_files.unwrap_or(true),
-        all_or_fail: !options.ignore_permission_errors,
+        strict_metadata: !options.ignore_permission_errors,
     }
 }
 
@@ -287,7 +289,7 @@ pub fn how(options: Option<&RestoreOptions>) -> How {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
     /// It is this snapshot.
-    Resolved(Found),
+    Resolved(ResolvedSnapshot),
     /// None fits.
     Nothing {
         /// Snapshots of the identity.
@@ -344,10 +346,10 @@ pub fn answer(job: &JobFact) -> Answer {
         };
     };
     match answer {
-        RestoreAnswer::Resolved {
+        RestoreResult::Resolved {
             found: Some(found), ..
         } => Answer::Resolved(found.clone()),
-        RestoreAnswer::Resolved {
+        RestoreResult::Resolved {
             found: None,
             of_identity,
             paths,
@@ -356,10 +358,10 @@ pub fn answer(job: &JobFact) -> Answer {
             of_identity: *of_identity,
             others: others.clone(),
         },
-        RestoreAnswer::Resolved {
+        RestoreResult::Resolved {
             found: None, paths, ..
         } => Answer::Ambiguous(paths.clone()),
-        RestoreAnswer::Restored {
+        RestoreResult::Restored {
             files,
             bytes,
             not_set,
@@ -370,17 +372,17 @@ pub fn answer(job: &JobFact) -> Answer {
             not_set: not_set.clone(),
             failed: outcome.error.as_ref().map(|f| f.message.clone()),
         }),
-        RestoreAnswer::Refused { why } => {
+        RestoreResult::Rejected { why } => {
             let message = outcome
                 .error
                 .as_ref()
                 .map(|f| f.message.clone())
                 .unwrap_or_default();
             match why {
-                Refused::SnapshotNotFound => Answer::Gone,
-                Refused::TargetNotEmpty => Answer::Failed(Reason::TargetNotEmpty, message),
-                Refused::TargetIsRepository => Answer::Failed(Reason::TargetIsRepository, message),
-                Refused::Unknown => Answer::Failed(Reason::RestoreFailed, message),
+                Rejection::SnapshotNotFound => Answer::Gone,
+                Rejection::TargetNotEmpty => Answer::Failed(Reason::TargetNotEmpty, message),
+                Rejection::TargetIsRepository => Answer::Failed(Reason::TargetIsRepository, message),
+                Rejection::Unknown => Answer::Failed(Reason::RestoreFailed, message),
             }
         }
     }
@@ -392,7 +394,7 @@ pub fn refused(job: &JobFact) -> bool {
     match &job.read {
         Read::Outcome { outcome, .. } => matches!(
             outcome.result,
-            OperationResult::Restore(RestoreAnswer::Refused { .. })
+            OperationResult::Restore(RestoreResult::Rejected { .. })
         ),
         Read::Unreadable(_) | Read::Silent(_) => false,
     }
@@ -401,7 +403,7 @@ pub fn refused(job: &JobFact) -> bool {
 /// What is recorded of a snapshot that was found.
 #[must_use]
 pub fn pin(
-    found: &Found,
+    found: &ResolvedSnapshot,
     repository: Option<&RepositoryKey>,
     job: &JobFact,
     now: Timestamp,

@@ -11,7 +11,7 @@ use crate::jobs::outcome::{self, JobFact};
 use crate::jobs::privileged;
 use holdfast_api::Restore;
 use holdfast_api::restore::{ResolvedRestore, RestorePhase};
-use holdfast_core::identity::Named;
+use holdfast_core::identity::SourceIdentity;
 use holdfast_core::restore::Reason;
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -179,7 +179,7 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
                 .and_then(|r| keys::resolve(r, &namespace));
             let found = access(ctx, &facts.view, key.as_ref()).await?;
             if let (Ok(view), Some(identity)) = (&found, &resolved.identity) {
-                let named = Named {
+                let named = SourceIdentity {
                     username: identity.username.clone(),
                     hostname: identity.hostname.clone(),
                 };

@@ -7,7 +7,7 @@ use crate::context::{Context, Error};
 use crate::runtime::{diff, write};
 use holdfast_api::restore::{RestorePhase, RestoreStatus};
 use holdfast_api::{Restore, conditions, names};
-use holdfast_core::restore::{Means, Reason};
+use holdfast_core::restore::{Reason, ReasonClass};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::Api;
@@ -41,20 +41,22 @@ pub fn say(status: &mut RestoreStatus, facts: &Facts, reason: Reason, message: &
     let pinned = status.resolved.is_some();
     status.observed_generation = generation;
     status.phase = Some(match reason.means() {
-        Means::Waits | Means::Runs if reason == Reason::Restoring || reason == Reason::WaitingForVolume => {
+        ReasonClass::Waiting | ReasonClass::Running
+            if reason == Reason::Restoring || reason == Reason::WaitingForVolume =>
+        {
             RestorePhase::Restoring
         }
-        Means::Runs => RestorePhase::Resolving,
+        ReasonClass::Running => RestorePhase::Resolving,
         // A wait in the middle of things does not look like one before they began.
-        Means::Waits if pinned && status.job.is_some() => RestorePhase::Restoring,
-        Means::Waits => RestorePhase::Pending,
-        Means::Done => RestorePhase::Completed,
-        Means::Failed => RestorePhase::Failed,
+        ReasonClass::Waiting if pinned && status.job.is_some() => RestorePhase::Restoring,
+        ReasonClass::Waiting => RestorePhase::Pending,
+        ReasonClass::Done => RestorePhase::Completed,
+        ReasonClass::Failed => RestorePhase::Failed,
     });
     let all = conditions::Kstatus {
-        ready: reason.means() == Means::Done,
-        reconciling: matches!(reason.means(), Means::Waits | Means::Runs),
-        stalled: reason.means() == Means::Failed,
+        ready: reason.means() == ReasonClass::Done,
+        reconciling: matches!(reason.means(), ReasonClass::Waiting | ReasonClass::Running),
+        stalled: reason.means() == ReasonClass::Failed,
     };
     let list = &mut status.conditions;
     all.set(list, reason.as_str(), message, generation, now);

@@ -10,9 +10,9 @@ use holdfast_api::restore::{Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{Restore, names};
-use holdfast_core::identity::Named;
+use holdfast_core::identity::SourceIdentity;
 use holdfast_core::restore::{Reason, may_restore};
-use holdfast_protocol::restore::{Others, Wanted};
+use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
 use jiff::Timestamp;
 use kube::api::Api;
 
@@ -37,7 +37,7 @@ pub struct Asks {
     /// Which.
     pub repository: Option<RepositoryKey>,
     /// For what.
-    pub wanted: Wanted,
+    pub wanted: SnapshotQuery,
 }
 
 /// Which key of `spec.source` is set, for the column.
@@ -93,7 +93,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
         };
         let repository = given.or(own).flatten();
         Asks {
-            wanted: Wanted {
+            wanted: SnapshotQuery {
                 username: identity.username,
                 hostname: identity.hostname,
                 path: Some(policy::identity::path_of(&claim.name)),
@@ -108,7 +108,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
     } else if let Some(named) = &source.identity {
         Asks {
             repository: given.flatten(),
-            wanted: Wanted {
+            wanted: SnapshotQuery {
                 username: named.username.clone(),
                 hostname: named.hostname.clone(),
                 path: named.source_path.clone(),
@@ -131,7 +131,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
         }
         (_, view) => view,
     };
-    let named = Named {
+    let named = SourceIdentity {
         username: asks.wanted.username.clone(),
         hostname: asks.wanted.hostname.clone(),
     };
@@ -148,7 +148,7 @@ pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<
 /// Whether the operator itself recorded this name in that repository; else somebody typed it, on the Restore or, by its
 /// specs, on the policy.
 #[must_use]
-pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, named: &Named) -> bool {
+pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, named: &SourceIdentity) -> bool {
     let source = &restore.spec.source;
     match (&source.snapshot_ref, &source.from_policy) {
         (Some(_), _) => true,
@@ -162,12 +162,12 @@ pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, name
 
 /// Whose snapshots of a path may be a policy's under another name: this namespace's, whatever repository object it has over
 /// the bucket. Another namespace's claim of the same name is none.
-fn others(ctx: &Context, repository: Option<&RepositoryKey>, namespace: &str) -> Others {
+fn others(ctx: &Context, repository: Option<&RepositoryKey>, namespace: &str) -> IdentityScope {
     let view = repository.and_then(|key| ctx.cache.repository(key));
     let said = view
         .as_ref()
         .and_then(|view| view.spec.identity_defaults.as_ref());
-    Others {
+    IdentityScope {
         namespace: Some(namespace.to_owned()),
         cluster: said.and_then(|said| said.cluster.clone()),
     }

@@ -13,8 +13,8 @@ use holdfast_api::Restore;
 use holdfast_api::restore::{Resolution, RestoreOptions};
 use holdfast_core::restore::Reason;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
-use holdfast_protocol::restore::{Existing, Found, Refused, RestoreAnswer, Wanted};
-use holdfast_protocol::work::Source as Named;
+use holdfast_protocol::restore::{Existing, Rejection, ResolvedSnapshot, RestoreResult, SnapshotQuery};
+use holdfast_protocol::work::Source as SourceIdentity;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ fn asks() -> Source {
             namespace: "a".into(),
             name: "r".into(),
         }),
-        wanted: Wanted {
+        wanted: SnapshotQuery {
             username: "p".into(),
             hostname: "a".into(),
             path: Some("/pvc/c".into()),
@@ -155,10 +155,10 @@ fn which_snapshot_it_is_is_recorded_before_anything_is_written() {
     assert!(matches!(decide(&fresh, at(1)), Step::Ask(..)));
     let mut found = fresh.clone();
     found.job = Some(ended(
-        OperationResult::Restore(RestoreAnswer::Resolved {
-            found: Some(Found {
+        OperationResult::Restore(RestoreResult::Resolved {
+            found: Some(ResolvedSnapshot {
                 snapshot_id: "s".into(),
-                source: Named {
+                source: SourceIdentity {
                     username: "p".into(),
                     hostname: "a".into(),
                     path: "/pvc/c".into(),
@@ -200,10 +200,10 @@ fn which_snapshot_it_is_is_recorded_before_anything_is_written() {
 fn what_another_cluster_put_into_a_shared_repository_is_restored_only_when_asked_for() {
     let answer = |other: Option<&str>| {
         ended(
-            OperationResult::Restore(RestoreAnswer::Resolved {
-                found: Some(Found {
+            OperationResult::Restore(RestoreResult::Resolved {
+                found: Some(ResolvedSnapshot {
                     snapshot_id: "s".into(),
-                    source: Named {
+                    source: SourceIdentity {
                         username: "p".into(),
                         hostname: "a".into(),
                         path: "/pvc/c".into(),
@@ -280,7 +280,7 @@ fn another_repository_than_the_recorded_one_is_not_restored_from() {
 
 #[test]
 fn without_a_snapshot_the_policy_decides_when_the_wait_is_over() {
-    let nothing = OperationResult::Restore(RestoreAnswer::Resolved {
+    let nothing = OperationResult::Restore(RestoreResult::Resolved {
         found: None,
         of_identity: 3,
         paths: Vec::new(),
@@ -321,7 +321,7 @@ fn without_a_snapshot_the_policy_decides_when_the_wait_is_over() {
 fn data_of_the_same_path_under_another_name_is_no_reason_for_an_empty_volume() {
     let with = |others: &[&str], policy: Value, now: i64| {
         let mut facts = facts(json!({ "policy": policy }), json!({ "phase": "Resolving" }));
-        let nothing = OperationResult::Restore(RestoreAnswer::Resolved {
+        let nothing = OperationResult::Restore(RestoreResult::Resolved {
             found: None,
             of_identity: 0,
             paths: Vec::new(),
@@ -352,7 +352,7 @@ fn the_ends_of_a_writing_mover_are_told_apart() {
         facts.job = Some(ended(result, class));
         decide(&facts, at(5))
     };
-    let restored = OperationResult::Restore(RestoreAnswer::Restored {
+    let restored = OperationResult::Restore(RestoreResult::Restored {
         snapshot_id: "s".into(),
         files: 2,
         bytes: 3,
@@ -366,23 +366,23 @@ fn the_ends_of_a_writing_mover_are_told_apart() {
         panic!("written, and failed");
     };
     assert_eq!(written.failed.as_deref(), Some("why"));
-    let refused = |why| OperationResult::Restore(RestoreAnswer::Refused { why });
+    let refused = |why| OperationResult::Restore(RestoreResult::Rejected { why });
     let class = Some(FailureClass::OperationFailed);
     assert_eq!(
-        failed(end(refused(Refused::TargetNotEmpty), class)),
+        failed(end(refused(Rejection::TargetNotEmpty), class)),
         Reason::TargetNotEmpty
     );
     assert_eq!(
-        failed(end(refused(Refused::TargetIsRepository), class)),
+        failed(end(refused(Rejection::TargetIsRepository), class)),
         Reason::TargetIsRepository
     );
     assert_eq!(
-        failed(end(refused(Refused::SnapshotNotFound), class)),
+        failed(end(refused(Rejection::SnapshotNotFound), class)),
         Reason::SnapshotMissing,
         "a policy goes on without one that never was, not without one that was recorded"
     );
     let mut trying = facts(json!({}), pinned());
-    let mut job = ended(refused(Refused::TargetNotEmpty), class);
+    let mut job = ended(refused(Rejection::TargetNotEmpty), class);
     job.state = JobState::Active;
     trying.job = Some(job);
     assert_eq!(
@@ -526,8 +526,8 @@ fn a_filled_volume_is_handed_over_and_a_hijacked_claim_is_not_touched() {
 fn nothing_is_overwritten_or_deleted_unless_it_is_asked_for() {
     let options = |value: Value| job::how(Some(&serde_json::from_value::<RestoreOptions>(value).unwrap()));
     for how in [job::how(None), options(json!({}))] {
-        assert_eq!((how.existing, how.delete_others), (Existing::Refuse, false));
-        assert!(how.owners && how.sparse && !how.all_or_fail);
+        assert_eq!((how.existing, how.delete_extra), (Existing::Reject, false));
+        assert!(how.owners && how.sparse && !how.strict_metadata);
     }
     assert_eq!(
         options(json!({ "overwriteFiles": true })).existing,
@@ -535,8 +535,8 @@ fn nothing_is_overwritten_or_deleted_unless_it_is_asked_for() {
     );
     assert_eq!(options(json!({ "skipExisting": true })).existing, Existing::Keep);
     let exact = options(json!({ "enableFileDeletion": true }));
-    assert_eq!((exact.existing, exact.delete_others), (Existing::Replace, true));
-    assert!(options(json!({ "ignorePermissionErrors": false })).all_or_fail);
+    assert_eq!((exact.existing, exact.delete_extra), (Existing::Replace, true));
+    assert!(options(json!({ "ignorePermissionErrors": false })).strict_metadata);
     assert!(!options(json!({ "skipOwners": true })).owners);
 }
 

@@ -19,14 +19,14 @@ use crate::runtime::queue::Next;
 use crate::runtime::{diff, write};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::policy::SnapshotPolicySpec;
-use holdfast_api::reading;
 use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, Snapshot, SnapshotPhase};
+use holdfast_api::source_options;
 use holdfast_api::{conditions, names};
-use holdfast_core::deletion::silence::Begin;
+use holdfast_core::deletion::exclusive::Begin;
 use holdfast_core::reasons::BackupReason;
 use holdfast_protocol::SOURCE_DIR;
-use holdfast_protocol::work::{BackupItem, How, Operation, WorkDocument};
+use holdfast_protocol::work::{BackupItem, BackupOptions, MoverJobSpec, Operation};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::{Api, PropagationPolicy};
@@ -350,7 +350,7 @@ async fn start(ctx: &Context, view: &SnapshotView, run: &Possible, now: Timestam
             controller: Some(true),
             block_owner_deletion: Some(false),
         }),
-        document: WorkDocument {
+        document: MoverJobSpec {
             version: holdfast_protocol::VERSION,
             cluster: ctx.cluster.clone(),
             repository: super::super::repository::access(&run.repository),
@@ -361,7 +361,7 @@ async fn start(ctx: &Context, view: &SnapshotView, run: &Possible, now: Timestam
                     source,
                     tags: run.snapshot.spec.tags.clone(),
                     description: run.snapshot.spec.description.clone(),
-                    how: how(&run.policy.spec),
+                    options: how(&run.policy.spec),
                 }],
             },
             results: None,
@@ -538,17 +538,19 @@ async fn running(ctx: &Context, view: &SnapshotView, job: &JobFact, now: Timesta
 }
 
 /// How the policy wants its source to be read and stored.
-fn how(policy: &SnapshotPolicySpec) -> How {
+fn how(policy: &SnapshotPolicySpec) -> BackupOptions {
     let compression = policy.compression.clone().unwrap_or_default();
     let errors = policy.error_handling.clone().unwrap_or_default();
     let never = compression.never_compress.iter();
-    How {
+    BackupOptions {
         ignore: Some(policy.ignore_rules()),
         ignore_cache_dirs: policy.files.as_ref().and_then(|files| files.ignore_cache_dirs),
         ignore_file_errors: errors.ignore_file_errors,
         ignore_dir_errors: errors.ignore_dir_errors,
         ignore_unknown_types: errors.ignore_unknown_types,
         compressor: compression.compressor,
-        never_compress: never.map(|end| reading::extension(end).to_owned()).collect(),
+        never_compress: never
+            .map(|end| source_options::extension(end).to_owned())
+            .collect(),
     }
 }

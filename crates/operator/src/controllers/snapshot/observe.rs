@@ -15,8 +15,8 @@ use holdfast_api::repository::RepositoryPhase;
 use holdfast_api::shared::Origin;
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{SnapshotPolicy, conditions, names};
-use holdfast_core::identity::Named;
-use holdfast_core::retention::again::{self, Pruned};
+use holdfast_core::identity::SourceIdentity;
+use holdfast_core::retention::recreated::{self, Pruned};
 use jiff::Timestamp;
 use kube::api::Api;
 use std::sync::Arc;
@@ -96,7 +96,7 @@ pub struct Possible {
     /// The source claim.
     pub claim: String,
     /// Who the snapshot is of.
-    pub identity: Named,
+    pub identity: SourceIdentity,
     /// The mover reads a copy of the credentials.
     pub projects: bool,
     /// The mover is a privileged one, to which the namespace agreed.
@@ -154,7 +154,7 @@ fn made_again(ctx: &Context, view: &SnapshotView) -> Option<Timestamp> {
         })
         .collect();
     let created_at = view.metadata.creation_timestamp.as_ref()?.0;
-    again::made_again(&pruned, view.metadata.name.as_deref()?, created_at)
+    recreated::pruned_at(&pruned, view.metadata.name.as_deref()?, created_at)
 }
 
 fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
@@ -241,7 +241,7 @@ async fn run(ctx: &Context, view: &SnapshotView) -> Result<Run, Error> {
         return Ok(Run::Blocked(Blocked::NamespaceNotAllowed(repository.key.clone())));
     }
     let recipe = policy.spec.mover.as_ref();
-    let privileged = recipe.is_some_and(MoverSpec::asks_for_privileges);
+    let privileged = recipe.is_some_and(MoverSpec::requests_privileges);
     if privileged && !privileged::is_agreed(ctx, &key.namespace).await? {
         return Ok(Run::Blocked(Blocked::PrivilegedMoverNotPermitted(policy_key)));
     }

@@ -206,7 +206,7 @@ fn interrupted(
     Some(Interrupted {
         job_uid: job.uid().to_owned(),
         attempts,
-        next_attempt_at: health::run_again(attempts, now)?,
+        next_attempt_at: health::retry_run_at(attempts, now)?,
     })
 }
 

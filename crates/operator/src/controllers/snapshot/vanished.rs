@@ -13,7 +13,7 @@ use crate::context::{Context, Error};
 use crate::controllers::deletion::vanished;
 use crate::jobs::outcome::Read;
 use holdfast_protocol::outcome::OperationResult;
-use holdfast_protocol::work::cut;
+use holdfast_protocol::work::short_id;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ fn gone(view: &SnapshotView, read: &Read, others: &[Arc<SnapshotView>]) -> Vec<A
         .filter(|other| other.metadata.deletion_timestamp.is_none() && other.uid() != view.uid())
         .filter(|other| here.is_some() && other.pinned_unique_id() == here)
         .filter(|other| {
-            let id = other.snapshot_id().map(cut);
+            let id = other.snapshot_id().map(short_id);
             id.is_some_and(|id| vanished.iter().any(|gone| gone == id))
         })
         .filter(|other| !other.is_vanished())
@@ -146,7 +146,7 @@ mod tests {
         ];
         let ids: Vec<String> = ["lost", "deleted", "elsewhere", "known", "run", "nobody"]
             .iter()
-            .map(|name| cut(&format!("{name}-0123456789abcdef")).to_owned())
+            .map(|name| short_id(&format!("{name}-0123456789abcdef")).to_owned())
             .collect();
         let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
         let names = |read: &Read| -> Vec<String> {

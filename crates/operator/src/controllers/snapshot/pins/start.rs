@@ -18,7 +18,7 @@ use crate::runtime::queue::Next;
 use holdfast_api::repository::RepositoryPhase;
 use holdfast_api::snapshot::Snapshot;
 use holdfast_api::{conditions, names};
-use holdfast_protocol::work::{Operation, PinItem, WorkDocument};
+use holdfast_protocol::work::{MoverJobSpec, Operation, PinItem};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::Api;
@@ -280,7 +280,7 @@ fn mover(
             controller: Some(true),
             block_owner_deletion: Some(false),
         }),
-        document: WorkDocument {
+        document: MoverJobSpec {
             version: holdfast_protocol::VERSION,
             cluster: ctx.cluster.clone(),
             repository: access(repository),

@@ -1,0 +1,69 @@
+//! Recognizes S3 authentication and authorization errors in error text.
+//!
+//! Such an error is [`crate::ErrorClass::CredentialsRefused`]. It never means that an object is absent.
+
+pub(crate) const ADVICE: &str = "Check the Secret with the S3 credentials: they must be valid and allowed to list, read, write and \
+ delete objects in the bucket";
+
+/// S3 error codes and messages, lowercased because servers differ. The HTTP status is not enough: AWS returns
+/// 400 for some, and kopia only prints the message or the code.
+const AUTH_ERRORS: [&str; 17] = [
+    "accessdenied",
+    "access denied",
+    "is not authorized to perform",
+    "invalidaccesskeyid",
+    "access key id you provided does not exist",
+    "signaturedoesnotmatch",
+    "signature we calculated does not match",
+    "expiredtoken",
+    "token has expired",
+    "invalidtoken",
+    "token is malformed",
+    "tokenrefreshrequired",
+    "token must be refreshed",
+    "requesttimetooskewed",
+    "difference between the request time and the",
+    "notsignedup",
+    "not signed up",
+];
+
+/// Whether `text` reports rejected credentials. Matches inside a path or file name do not count.
+pub(crate) fn is_auth_error(text: &str) -> bool {
+    let text = text.to_lowercase();
+    let is_name_char = |c: char| c.is_alphanumeric() || matches!(c, '/' | '\\' | '-' | '_');
+    AUTH_ERRORS.into_iter().any(|pattern| {
+        text.match_indices(pattern).any(|(at, _)| {
+            let (before, after) = (&text[..at], &text[at + pattern.len()..]);
+            // A dot may end the sentence or start a file extension.
+            let after = after.strip_prefix('.').unwrap_or(after);
+            !before.ends_with(|c| is_name_char(c) || c == '.') && !after.starts_with(is_name_char)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_auth_error;
+
+    #[test]
+    fn auth_errors_match_whole_words_outside_paths() {
+        for text in [
+            "unable to list: Access Denied.",
+            "Error response code AccessDenied.",
+            "<Error><Code>AccessDenied</Code><Message>no</Message></Error>",
+            r#"S3Error { code: "InvalidAccessKeyId", message: "" }"#,
+            "The request signature we calculated does not match the signature you provided.",
+        ] {
+            assert!(is_auth_error(text), "{text}");
+        }
+        for text in [
+            "open /to/AccessDenied.html: input/output error",
+            "open /to/AccessDenied: input/output error",
+            "open /to/errors/accessdenied/index.html: input/output error",
+            "unlink not-AccessDenied_2.html: input/output error",
+            "mkdir /to/Access Denied/2026: input/output error",
+        ] {
+            assert!(!is_auth_error(text), "{text}");
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Inspects a directory before kopia opens or creates a repository in it.
+//!
+//! kopia would create a repository among unrelated files, create a missing directory, and retry for minutes
+//! on a path that is a file. Creation is allowed only in an empty directory or over an interrupted creation.
+
+use crate::{EngineError, ErrorClass, Location, SYSTEM_DIRECTORIES};
+use std::fs;
+use std::io;
+use std::path::Path;
+
+/// The file that makes a directory a repository.
+pub const FORMAT: &str = "kopia.repository.f";
+
+/// Data directories, named after the first letter of their blob ids.
+const DATA: [&str; 4] = ["p", "q", "x", "n"];
+
+/// Files written before the format file, and thus left by an interrupted creation.
+const BEFORE_FORMAT: [&str; 2] = [".shards", "kopia.blobcfg.f"];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Contents {
+    /// No such directory.
+    Absent,
+    /// Empty, apart from leftovers of an interrupted creation.
+    Empty,
+    Repository,
+    /// Repository data without the format file.
+    LostFormat,
+    /// Contains the named unrelated entry.
+    Foreign(String),
+}
+
+/// Classifies the directory. A read error is [`ErrorClass::Unreachable`].
+pub(super) fn inspect(root: &Path) -> Result<Contents, EngineError> {
+    classify(root).map_err(|cause| EngineError::unreadable(root, &cause))
+}
+
+fn classify(root: &Path) -> io::Result<Contents> {
+    let entries = match fs::read_dir(root) {
+        Ok(entries) => entries,
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(Contents::Absent),
+        Err(cause) => return Err(cause),
+    };
+    let mut format = false;
+    let mut data = false;
+    let mut foreign = None;
+    let mut not_directory = None;
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let unfinished = BEFORE_FORMAT.iter().any(|known| name.starts_with(known));
+        if name == FORMAT {
+            format = true;
+        } else if DATA.contains(&name.as_str()) {
+            if entry.file_type()?.is_dir() {
+                data = true;
+            } else {
+                not_directory = Some(name);
+            }
+        } else if !SYSTEM_DIRECTORIES.contains(&name.as_str())
+            && !unfinished
+            && !name.starts_with(&format!("{FORMAT}.tmp"))
+        {
+            foreign = Some(name);
+        }
+    }
+    Ok(match (format, data, foreign.or(not_directory.clone())) {
+        (true, _, _) => match not_directory {
+            // kopia would retry listing it forever.
+            Some(name) => {
+                let why = format!("`{name}` is not a directory");
+                return Err(io::Error::new(io::ErrorKind::NotADirectory, why));
+            }
+            None => Contents::Repository,
+        },
+        (false, true, _) => Contents::LostFormat,
+        (false, false, Some(name)) => Contents::Foreign(name),
+        (false, false, None) => Contents::Empty,
+    })
+}
+
+/// Fails with [`ErrorClass::Unreachable`] unless `root` still holds a repository.
+pub(super) fn require_repository(root: &Path) -> Result<(), EngineError> {
+    let reason = match inspect(root)? {
+        Contents::Repository => return Ok(()),
+        Contents::Absent => "the directory no longer exists",
+        Contents::Empty => "the directory is empty",
+        Contents::LostFormat => "`kopia.repository.f` is missing",
+        Contents::Foreign(_) => "the directory contains only unrelated files",
+    };
+    Err(EngineError::unreadable(root, &io::Error::other(reason)))
+}
+
+/// `--prefix` arguments that together list every blob. Without a prefix kopia walks all directories, fails on
+/// a root-owned `lost+found` and counts the copies in `.snapshot`.
+pub(super) fn listings(at: &Location) -> Vec<Option<&'static str>> {
+    const KINDS: [&str; 8] = [
+        "--prefix=_",
+        "--prefix=kopia",
+        "--prefix=m",
+        "--prefix=n",
+        "--prefix=p",
+        "--prefix=q",
+        "--prefix=s",
+        "--prefix=x",
+    ];
+    match at {
+        Location::Directory(root) if SYSTEM_DIRECTORIES.iter().any(|name| root.join(name).exists()) => {
+            KINDS.map(Some).into()
+        }
+        Location::Directory(_) | Location::Bucket(_) => vec![None],
+    }
+}
+
+/// Creates the directory and removes leftovers of an interrupted creation. Fails if it contains anything
+/// else.
+pub(super) fn prepare(root: &Path) -> Result<(), EngineError> {
+    let rejected = |why: String, advice: &str| {
+        let context = format!("cannot create a repository in {}", root.display());
+        Err(EngineError::new(ErrorClass::Failed, context, why, advice))
+    };
+    match inspect(root)? {
+        Contents::Absent | Contents::Empty => {}
+        Contents::Repository => {
+            return rejected("a repository already exists".to_owned(), "Connect to it instead");
+        }
+        Contents::LostFormat => {
+            return rejected(
+                format!("the directory has repository data but `{FORMAT}` is missing"),
+                "Restore that file from a copy; creating a new repository would make the data unreadable",
+            );
+        }
+        Contents::Foreign(name) => {
+            return rejected(
+                format!("the directory is not empty (it has `{name}`)"),
+                "Set the repository's path to an empty directory",
+            );
+        }
+    }
+    fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
+    for name in BEFORE_FORMAT {
+        match fs::remove_file(root.join(name)) {
+            Ok(()) => {}
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => {}
+            Err(cause) => return Err(EngineError::unreadable(root, &cause)),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn classifies_directory_contents() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().join("repository");
+        assert_eq!(inspect(&root).unwrap(), Contents::Absent);
+        prepare(&root).unwrap();
+        fs::create_dir(root.join("lost+found")).unwrap();
+        fs::create_dir(root.join("@eaDir")).unwrap();
+        fs::write(root.join("kopia.blobcfg.f"), "x").unwrap();
+        fs::write(root.join(".shards"), "x").unwrap();
+        assert_eq!(inspect(&root).unwrap(), Contents::Empty);
+        prepare(&root).unwrap();
+        assert!(
+            !root.join("kopia.blobcfg.f").exists(),
+            "the leftover would make kopia fail"
+        );
+        fs::write(root.join("holiday.jpg"), "x").unwrap();
+        assert_eq!(
+            inspect(&root).unwrap(),
+            Contents::Foreign("holiday.jpg".to_owned())
+        );
+        assert!(prepare(&root).unwrap_err().to_string().contains("holiday.jpg"));
+        fs::create_dir(root.join("q")).unwrap();
+        assert_eq!(inspect(&root).unwrap(), Contents::LostFormat);
+        assert!(prepare(&root).unwrap_err().to_string().contains(FORMAT));
+        fs::write(root.join(FORMAT), "x").unwrap();
+        assert_eq!(inspect(&root).unwrap(), Contents::Repository);
+        assert!(prepare(&root).is_err());
+        require_repository(&root).unwrap();
+        fs::write(root.join("x"), "x").unwrap();
+        assert_eq!(
+            require_repository(&root).unwrap_err().class(),
+            ErrorClass::Unreachable
+        );
+        let class = |path: &Path| inspect(path).unwrap_err().class();
+        assert_eq!(class(&root.join(FORMAT)), ErrorClass::Unreachable);
+        assert_eq!(class(&root.join(FORMAT).join("sub")), ErrorClass::Unreachable);
+    }
+}

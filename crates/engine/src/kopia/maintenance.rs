@@ -1,0 +1,232 @@
+//! Verifies a Kopia repository and runs `kopia maintenance` to free unused storage.
+//!
+//! Maintenance keeps kopia's default safety margins. It runs only for the recorded maintenance owner, and
+//! only if it would not delete unrelated objects. kopia compares the owner with the connection's `user@host`,
+//! which is the same in every Job, so this module checks the owner itself and passes `--force`.
+
+use super::command::{Access, Call};
+use super::{Connection, layout, output};
+use crate::{Depth, Effort, EngineError, ErrorClass, Maintainer, Reclaimed, Repository};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+/// `maintenance info --json`.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Info {
+    #[serde(default)]
+    owner: String,
+    /// Number of parallel blob listings during maintenance; 0 is kopia's default.
+    #[serde(default)]
+    list_parallelism: u32,
+    schedule: Schedule,
+}
+
+/// The `user@host` of every connection. kopia records it as the owner of a new repository.
+const CLIENT_NAME: &str = "holdfast@holdfast";
+
+#[derive(Debug, Deserialize)]
+struct Schedule {
+    /// `None` if maintenance has never run.
+    #[serde(default)]
+    runs: Option<BTreeMap<String, Vec<Run>>>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Run {
+    #[serde(default)]
+    success: bool,
+    #[serde(default)]
+    extra: Vec<Extra>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Extra {
+    kind: String,
+    data: serde_json::Value,
+}
+
+/// Unreferenced bytes found by the latest garbage collection: contents too recent to delete, plus contents
+/// removed from the index whose packs still exist.
+fn marked(info: &Info) -> Option<u64> {
+    let latest = info
+        .schedule
+        .runs
+        .as_ref()?
+        .get("snapshot-gc")?
+        .first()
+        .filter(|run| run.success)?;
+    let stats = latest
+        .extra
+        .iter()
+        .find(|extra| extra.kind == "snapshotGCStats")?;
+    let stat = |name: &str| stats.data.get(name).and_then(serde_json::Value::as_u64);
+    Some(stat("unreferencedRecentContentSize")? + stat("deletedContentSize")?)
+}
+
+/// The line `Total: 273638` of `blob stats --raw`.
+fn total(stdout: &str) -> Option<u64> {
+    let line = stdout.lines().find_map(|line| line.strip_prefix("Total: "))?;
+    line.trim().parse().ok()
+}
+
+pub(super) fn unexpected_output(context: &str, command: &str) -> EngineError {
+    let why = format!("unexpected output from `kopia {command}`");
+    let advice = "Use the kopia version of this release's mover image";
+    EngineError::new(ErrorClass::Failed, context, why, advice)
+}
+
+impl Connection {
+    pub(super) fn check_all(&self, depth: Depth) -> Result<(), EngineError> {
+        const CONTEXT: &str = "the repository check failed";
+        let files = match depth {
+            Depth::Structure => "--verify-files-percent=0",
+            Depth::Data => "--verify-files-percent=100",
+        };
+        if let Some(id) = self.list()?.unreadable.first() {
+            let why = format!("the manifest of snapshot {id} is unreadable");
+            let advice = "Restore the damaged files from a copy of the repository";
+            return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
+        }
+        let arguments = ["snapshot", "verify", files];
+        self.run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
+        Ok(())
+    }
+
+    pub(super) fn blob_bytes(&self) -> Result<u64, EngineError> {
+        const CONTEXT: &str = "cannot read the repository size";
+        let bytes = |part| {
+            let call = Call::new(
+                CONTEXT,
+                Access::ReadOnly,
+                ["blob", "stats", "--raw"].into_iter().chain(part),
+            );
+            let result = self.run_checked(&call)?;
+            total(&String::from_utf8_lossy(&result.stdout))
+                .ok_or_else(|| unexpected_output(CONTEXT, "blob stats"))
+        };
+        layout::listings(&self.at).into_iter().map(bytes).sum()
+    }
+
+    fn info(&self, context: &str) -> Result<Info, EngineError> {
+        let reported = self.run_checked(&Call::new(
+            context,
+            Access::ReadOnly,
+            ["maintenance", "info", "--json"],
+        ))?;
+        output::parse(context, &reported.stdout)
+    }
+
+    pub(super) fn recorded_maintainer(&self) -> Result<Maintainer, EngineError> {
+        let info = self.info("cannot read the maintenance owner")?;
+        Ok(Maintainer {
+            is_default: info.owner == CLIENT_NAME,
+            name: info.owner,
+        })
+    }
+
+    pub(super) fn record_maintainer(&self, name: &str) -> Result<(), EngineError> {
+        const CONTEXT: &str = "cannot set the maintenance owner";
+        // kopia expands `me` to the connection's `user@host`.
+        if name.is_empty() || name == "me" {
+            let why = format!("`{name}` is not a valid owner");
+            let advice = "Choose another spec.ownership.owner";
+            return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
+        }
+        self.writable(CONTEXT)?;
+        self.verify_identity(CONTEXT)?;
+        let owner = format!("--owner={name}");
+        self.run_checked(&Call::new(
+            CONTEXT,
+            Access::ReadWrite,
+            ["maintenance", "set", &owner],
+        ))?;
+        let found = self.info(CONTEXT)?.owner;
+        if found == name {
+            return Ok(());
+        }
+        let why = format!("the owner is {found} after the update");
+        let advice = "Make sure that no other kopia client sets the owner, then retry";
+        Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
+    }
+
+    pub(super) fn run_maintenance(
+        &self,
+        effort: Effort,
+        maintainer: Option<&str>,
+    ) -> Result<Reclaimed, EngineError> {
+        const CONTEXT: &str = "cannot run maintenance";
+        self.writable(CONTEXT)?;
+        self.verify_identity(CONTEXT)?;
+        let (wanted, info) = (maintainer.unwrap_or(CLIENT_NAME), self.info(CONTEXT)?);
+        if info.owner != wanted {
+            let why = format!("the maintenance owner is {}, not {wanted}", info.owner);
+            let advice = "Stop maintenance on the other client, then take over ownership";
+            return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
+        }
+        self.check_no_foreign_objects(CONTEXT, info.list_parallelism)?;
+        let before = self.blob_bytes()?;
+        let mut run = vec![
+            "maintenance",
+            "run",
+            match effort {
+                Effort::Quick => "--no-full",
+                Effort::Full => "--full",
+            },
+        ];
+        if wanted != CLIENT_NAME {
+            run.push("--force");
+        }
+        self.run_checked(&Call::new(CONTEXT, Access::ReadWrite, run).without_timeout())?;
+        let marked_bytes = match effort {
+            Effort::Quick => 0,
+            Effort::Full => {
+                marked(&self.info(CONTEXT)?).ok_or_else(|| unexpected_output(CONTEXT, "maintenance info"))?
+            }
+        };
+        Ok(Reclaimed {
+            marked_bytes,
+            // Net of the blobs that maintenance writes.
+            freed_bytes: before.saturating_sub(self.blob_bytes()?),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn recorded(case: &str) -> String {
+        let text = include_str!("../../tests/fixtures/kopia-transcripts.json");
+        let runs: Vec<serde_json::Value> = serde_json::from_str(text).unwrap();
+        let run = runs.iter().find(|r| r["case"] == case).unwrap();
+        run["stdout"].as_str().unwrap().to_owned()
+    }
+
+    #[test]
+    fn parses_recorded_statistics() {
+        assert_eq!(total(&recorded("blob stats")), Some(273_638));
+        let info: Info = serde_json::from_str(&recorded("maintenance info")).unwrap();
+        assert_eq!(marked(&info), Some(0));
+        let later = recorded("maintenance info").replace(
+            "\"unreferencedRecentContentSize\":0",
+            "\"unreferencedRecentContentSize\":704",
+        );
+        assert_eq!(marked(&serde_json::from_str(&later).unwrap()), Some(704));
+    }
+
+    #[test]
+    fn missing_statistics_are_not_zero() {
+        assert_eq!(total("Count: 36\n"), None);
+        assert_eq!(total("Total: 273.6 KB\n"), None);
+        for text in [
+            r#"{"schedule":{}}"#,
+            r#"{"schedule":{"runs":null}}"#,
+            r#"{"schedule":{"runs":{"snapshot-gc":[{"success":false}]}}}"#,
+            r#"{"schedule":{"runs":{"snapshot-gc":[{"success":true,"extra":[{"kind":"snapshotGCStats","data":{}}]}]}}}"#,
+        ] {
+            assert_eq!(marked(&serde_json::from_str(text).unwrap()), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Limits the memory that a Restic restore uses for pack data.
+//!
+//! rustic reads twenty packs at once, which can exceed the pod's memory limit. This backend wrapper blocks
+//! reads while more than [`BUDGET`] bytes (or one larger pack) are read but not yet written.
+//!
+//! The limit is approximate: it counts compressed bytes and resets after [`STALL_TIMEOUT`] without progress. The
+//! container image sets `MALLOC_ARENA_MAX` so that threads reuse each other's freed memory.
+
+use bytes::Bytes;
+use rustic_core::{BytesList, FileType, Id, ReadBackend, RusticResult, WriteBackend};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Bytes.
+const BUDGET: u64 = 96 << 20;
+/// After this long without progress, unwritten bytes are assumed to be unused gaps between blobs.
+const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+struct Usage {
+    /// Read but not yet decoded.
+    read: u64,
+    /// Decoded but not yet reported as written.
+    unwritten: u64,
+}
+
+/// Tracks the pack bytes that a restore holds in memory.
+#[derive(Debug, Default)]
+pub(super) struct MemoryBudget {
+    usage: Mutex<Usage>,
+    changed: Condvar,
+}
+
+impl MemoryBudget {
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn acquire(&self, bytes: u64) {
+        let mut usage = self.usage();
+        while usage.read + usage.unwritten > 0 && usage.read + usage.unwritten + bytes > BUDGET {
+            let (after, waited) = self
+                .changed
+                .wait_timeout(usage, STALL_TIMEOUT)
+                .unwrap_or_else(PoisonError::into_inner);
+            usage = after;
+            if waited.timed_out() {
+                usage.unwritten = 0;
+            }
+        }
+        usage.read += bytes;
+    }
+
+    fn decoded(&self, bytes: u64) {
+        let mut usage = self.usage();
+        usage.read = usage.read.saturating_sub(bytes);
+        usage.unwritten += bytes;
+        self.changed.notify_all();
+    }
+
+    /// Releases bytes that were written to the target.
+    pub(super) fn written(&self, bytes: u64) {
+        let mut usage = self.usage();
+        usage.unwritten = usage.unwritten.saturating_sub(bytes);
+        self.changed.notify_all();
+    }
+}
+
+/// Pack data that counts as decoded once rustic drops it.
+struct Part {
+    bytes: Bytes,
+    budget: Arc<MemoryBudget>,
+}
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        self.budget.decoded(self.bytes.len() as u64);
+    }
+}
+
+/// A backend whose pack reads wait for the memory budget.
+#[derive(Debug)]
+pub(super) struct Throttled {
+    pub(super) inner: Arc<dyn WriteBackend>,
+    pub(super) budget: Arc<MemoryBudget>,
+}
+
+impl ReadBackend for Throttled {
+    fn location(&self) -> String {
+        self.inner.location()
+    }
+
+    fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        self.inner.list_with_size(tpe)
+    }
+
+    fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
+        self.inner.read_full(tpe, id)
+    }
+
+    fn read_partial(
+        &self,
+        tpe: FileType,
+        id: &Id,
+        cacheable: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        // Cacheable reads are trees, which are never written to the target.
+        if tpe != FileType::Pack || cacheable {
+            return self.inner.read_partial(tpe, id, cacheable, offset, length);
+        }
+        self.budget.acquire(length.into());
+        match self.inner.read_partial(tpe, id, cacheable, offset, length) {
+            Ok(bytes) if bytes.len() as u64 == u64::from(length) => Ok(Bytes::from_owner(Part {
+                bytes,
+                budget: Arc::clone(&self.budget),
+            })),
+            other => {
+                self.budget.decoded(length.into());
+                self.budget.written(length.into());
+                other
+            }
+        }
+    }
+
+    fn warmup_path(&self, tpe: FileType, id: &Id) -> String {
+        self.inner.warmup_path(tpe, id)
+    }
+}
+
+impl WriteBackend for Throttled {
+    fn create(&self) -> RusticResult<()> {
+        self.inner.create()
+    }
+
+    fn write_bytes(&self, tpe: FileType, id: &Id, cacheable: bool, content: BytesList) -> RusticResult<()> {
+        self.inner.write_bytes(tpe, id, cacheable, content)
+    }
+
+    fn remove(&self, tpe: FileType, id: &Id, cacheable: bool) -> RusticResult<()> {
+        self.inner.remove(tpe, id, cacheable)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::time::Instant;
+
+    /// Simulates rustic's twenty readers and a slow target.
+    #[test]
+    fn buffered_bytes_stay_within_budget() {
+        const PACK: u64 = 32 << 20;
+        let (budget, now, peak) = (MemoryBudget::default(), AtomicU64::new(0), AtomicU64::new(0));
+        std::thread::scope(|scope| {
+            for _ in 0..20 {
+                scope.spawn(|| {
+                    for _ in 0..3 {
+                        budget.acquire(PACK);
+                        let usage = now.fetch_add(PACK, Ordering::SeqCst) + PACK;
+                        peak.fetch_max(usage, Ordering::SeqCst);
+                        budget.decoded(PACK);
+                        for _ in 0..8 {
+                            std::thread::sleep(Duration::from_millis(1));
+                            now.fetch_sub(PACK / 8, Ordering::SeqCst);
+                            budget.written(PACK / 8);
+                        }
+                    }
+                });
+            }
+        });
+        let peak = peak.load(Ordering::SeqCst);
+        assert!((2 * PACK..=BUDGET).contains(&peak), "{peak}");
+        let usage = budget.usage();
+        assert_eq!((usage.read, usage.unwritten), (0, 0));
+    }
+
+    #[test]
+    fn oversized_pack_and_gaps_do_not_deadlock() {
+        let budget = MemoryBudget::default();
+        budget.acquire(BUDGET * 2);
+        budget.decoded(BUDGET * 2);
+        // Only one byte of the pack was needed.
+        budget.written(1);
+        let started = Instant::now();
+        budget.acquire(BUDGET);
+        assert!(started.elapsed() >= STALL_TIMEOUT);
+        let usage = budget.usage();
+        assert_eq!((usage.read, usage.unwritten), (BUDGET, 0));
+    }
+}

@@ -1,0 +1,357 @@
+//! A rustic storage backend for S3 buckets.
+//!
+//! A listing is complete or an error. No snapshot file is written after a source read error. `config` is
+//! written conditionally, so only one of two concurrent creations succeeds on servers that support
+//! `If-None-Match`.
+
+use super::layout::{self, Contents};
+use super::source_errors::SourceErrors;
+use crate::{Bucket, EngineError, ErrorClass, backend::auth};
+use bytes::Bytes;
+use futures::TryStreamExt;
+use jiff::{SignedDuration, Timestamp};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::path::Path;
+use object_store::{
+    Certificate, ClientOptions, Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
+    PutPayload, RetryConfig,
+};
+use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+
+/// Per request, long enough for a pack over a slow link.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Maximum time that a creation may take between writing its key and its config.
+const CREATION_GRACE: SignedDuration = SignedDuration::from_hours(1);
+
+/// Default region. Self-hosted servers accept any.
+const REGION: &str = "us-east-1";
+
+/// A blocking S3 client for one bucket and prefix.
+pub(super) struct Client {
+    store: AmazonS3,
+    runtime: Runtime,
+    directory: Path,
+    bucket: Bucket,
+}
+
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Client({})", self.bucket)
+    }
+}
+
+impl Client {
+    /// Validates the settings without sending a request.
+    pub(super) fn new(context: &str, bucket: &Bucket) -> Result<Self, EngineError> {
+        let unusable = |why: String| {
+            let advice = "Check the repository's spec.backend.s3 and the Secret and ConfigMap it references";
+            EngineError::new(ErrorClass::Failed, context, why, advice)
+        };
+        let mut options = ClientOptions::new()
+            .with_allow_http(bucket.disable_tls)
+            .with_allow_invalid_certificates(bucket.insecure_skip_verify)
+            .with_timeout(TIMEOUT)
+            .with_connect_timeout(Duration::from_secs(15));
+        if let Some(pem) = &bucket.ca_bundle {
+            let all = Certificate::from_pem_bundle(pem.as_bytes())
+                .map_err(|cause| unusable(format!("cannot parse the CA bundle: {cause}")))?;
+            if all.is_empty() {
+                return Err(unusable("the CA bundle contains no certificate".to_owned()));
+            }
+            options = options.with_no_system_certificates(true);
+            for certificate in all {
+                options = options.with_root_certificate(certificate);
+            }
+        }
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&bucket.name)
+            .with_region(bucket.region.as_deref().unwrap_or(REGION))
+            .with_access_key_id(&bucket.keys.id)
+            .with_secret_access_key(bucket.keys.secret.expose())
+            .with_virtual_hosted_style_request(false)
+            .with_client_options(options)
+            .with_retry(RetryConfig {
+                max_retries: 5,
+                retry_timeout: Duration::from_secs(120),
+                ..RetryConfig::default()
+            });
+        if let Some(endpoint) = &bucket.endpoint {
+            let scheme = if bucket.disable_tls { "http" } else { "https" };
+            builder = builder.with_endpoint(format!("{scheme}://{endpoint}"));
+        }
+        if let Some(session) = &bucket.keys.session {
+            builder = builder.with_token(session.expose());
+        }
+        let store = builder.build().map_err(|cause| unusable(cause.to_string()))?;
+        let directory = Path::parse(bucket.prefix.trim_matches('/'))
+            .map_err(|cause| unusable(format!("invalid prefix: {cause}")))?;
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .map_err(|cause| unusable(cause.to_string()))?;
+        Ok(Self {
+            store,
+            runtime,
+            directory,
+            bucket: bucket.clone(),
+        })
+    }
+
+    pub(super) fn bucket(&self) -> &Bucket {
+        &self.bucket
+    }
+
+    fn child(&self, name: &str) -> Path {
+        self.directory.clone().join(name)
+    }
+
+    fn key(&self, tpe: FileType, id: &Id) -> Path {
+        let hex = id.to_hex();
+        match tpe {
+            FileType::Config => self.child("config"),
+            FileType::Pack => self.child("data").join(&hex.as_str()[..2]).join(hex.as_str()),
+            FileType::Index | FileType::Key | FileType::Snapshot => {
+                self.child(tpe.dirname()).join(hex.as_str())
+            }
+        }
+    }
+
+    /// Lists object keys and sizes recursively.
+    fn list(&self, directory: &Path) -> Result<Vec<(Path, u64)>, Error> {
+        self.runtime.block_on(async {
+            let found = self.store.list(Some(directory));
+            found
+                .map_ok(|meta| (meta.location, meta.size))
+                .try_collect()
+                .await
+        })
+    }
+
+    /// Classifies the contents of the prefix.
+    pub(super) fn inspect(&self, context: &str) -> Result<Contents, EngineError> {
+        let contents = self.runtime.block_on(async {
+            let found = self.store.list_with_delimiter(Some(&self.directory)).await?;
+            let objects = found.objects.iter().map(|meta| &meta.location);
+            let names = objects
+                .chain(&found.common_prefixes)
+                .filter_map(|path| path.filename().map(str::to_owned))
+                .collect();
+            // S3 has no empty directories.
+            layout::classify_names(names, |_| Ok(true))
+        });
+        contents.map_err(|cause: Error| engine_error(context, &cause))
+    }
+
+    /// Removes key files left by an interrupted creation, which could not decrypt the new config. Fails on
+    /// recent keys, since a creation in progress may need them.
+    pub(super) fn remove_stale_keys(&self, context: &str) -> Result<(), EngineError> {
+        let unreachable = |cause: Error| engine_error(context, &cause);
+        let keys: Vec<ObjectMeta> = self
+            .runtime
+            .block_on(self.store.list(Some(&self.child("keys"))).try_collect())
+            .map_err(unreachable)?;
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let old = Timestamp::now() - CREATION_GRACE;
+        if let Some(recent) = keys
+            .iter()
+            .find(|key| key.last_modified.timestamp() >= old.as_second())
+        {
+            let why = format!(
+                "{} was written less than an hour ago, so another creation may be in progress",
+                recent.location
+            );
+            let advice =
+                "Wait up to an hour, or delete `keys/` if no other client is creating the repository";
+            return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
+        }
+        // The other creation may have finished in the meantime.
+        layout::require_empty(self.inspect(context)?, &self.bucket)?;
+        for key in keys.into_iter().map(|key| key.location) {
+            self.runtime
+                .block_on(self.store.delete(&key))
+                .map_err(unreachable)?;
+        }
+        Ok(())
+    }
+
+    /// False only if the server confirms that the snapshot file is absent.
+    pub(super) fn may_exist(&self, snapshot: &str) -> bool {
+        let key = self.child("snapshots").join(snapshot);
+        !matches!(
+            self.runtime.block_on(self.store.head(&key)),
+            Err(Error::NotFound { .. })
+        )
+    }
+}
+
+/// Classifies an S3 error. For listings and HTTP 400 (such as an expired token), only the text reveals the
+/// cause.
+pub(super) fn class_of(cause: &Error) -> ErrorClass {
+    let by_kind = matches!(
+        cause,
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. }
+    );
+    let text = cause.to_string();
+    let by_status = ["status code: 401", "status code: 403"]
+        .into_iter()
+        .any(|s| text.contains(s));
+    if by_kind || by_status || auth::is_auth_error(&text) {
+        ErrorClass::CredentialsRefused
+    } else {
+        ErrorClass::Unreachable
+    }
+}
+
+fn engine_error(context: &str, cause: &Error) -> EngineError {
+    let class = class_of(cause);
+    let advice = if class == ErrorClass::CredentialsRefused {
+        auth::ADVICE
+    } else {
+        "Check the bucket name, the endpoint and network access to it"
+    };
+    EngineError::new(class, context, cause, advice)
+}
+
+#[derive(Debug)]
+pub(super) struct StrictBucket {
+    client: Arc<Client>,
+    source_errors: Arc<SourceErrors>,
+}
+
+impl StrictBucket {
+    pub(super) fn new(client: Arc<Client>, source_errors: Arc<SourceErrors>) -> Self {
+        Self {
+            client,
+            source_errors,
+        }
+    }
+
+    fn get(&self, key: &Path, range: Option<std::ops::Range<u64>>) -> Result<Bytes, Error> {
+        let store = &self.client.store;
+        self.client.runtime.block_on(async {
+            match range {
+                None => store.get(key).await?.bytes().await,
+                Some(range) => store.get_range(key, range).await,
+            }
+        })
+    }
+}
+
+fn backend_error(context: &'static str, key: &Path, cause: Error) -> Box<RusticError> {
+    RusticError::with_source(ErrorKind::Backend, context, cause).attach_context("key", key.to_string())
+}
+
+impl ReadBackend for StrictBucket {
+    fn location(&self) -> String {
+        self.client.bucket.to_string()
+    }
+
+    fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        let short = |length| u32::try_from(length).unwrap_or(u32::MAX);
+        if tpe == FileType::Config {
+            let key = self.client.child("config");
+            return match self.client.runtime.block_on(self.client.store.head(&key)) {
+                Ok(meta) => Ok(vec![(Id::default(), short(meta.size))]),
+                Err(Error::NotFound { .. }) => Ok(Vec::new()),
+                Err(cause) => Err(backend_error("Cannot stat the object `{key}`.", &key, cause)),
+            };
+        }
+        let directory = match tpe {
+            FileType::Pack => self.client.child("data"),
+            FileType::Config | FileType::Index | FileType::Key | FileType::Snapshot => {
+                self.client.child(tpe.dirname())
+            }
+        };
+        let found = self
+            .client
+            .list(&directory)
+            .map_err(|cause| backend_error("Cannot list the prefix `{key}`.", &directory, cause))?;
+        Ok(found
+            .into_iter()
+            .filter_map(|(key, length)| Some((key.filename()?.parse::<Id>().ok()?, short(length))))
+            .collect())
+    }
+
+    fn read_full(&self, tpe: FileType, id: &Id) -> RusticResult<Bytes> {
+        let key = self.client.key(tpe, id);
+        self.get(&key, None)
+            .map_err(|cause| backend_error("The object `{key}` cannot be read.", &key, cause))
+    }
+
+    fn read_partial(
+        &self,
+        tpe: FileType,
+        id: &Id,
+        _cacheable: bool,
+        offset: u32,
+        length: u32,
+    ) -> RusticResult<Bytes> {
+        let key = self.client.key(tpe, id);
+        let begin = u64::from(offset);
+        let part = self
+            .get(&key, Some(begin..begin + u64::from(length)))
+            .map_err(|cause| backend_error("The object `{key}` cannot be read.", &key, cause))?;
+        if part.len() as u64 == u64::from(length) {
+            return Ok(part);
+        }
+        Err(
+            RusticError::new(ErrorKind::Backend, "The object `{key}` is truncated.")
+                .attach_context("key", key.to_string()),
+        )
+    }
+
+    fn warmup_path(&self, tpe: FileType, id: &Id) -> String {
+        self.client.key(tpe, id).to_string()
+    }
+}
+
+impl WriteBackend for StrictBucket {
+    fn create(&self) -> RusticResult<()> {
+        // S3 needs no directories, and the bucket must already exist.
+        Ok(())
+    }
+
+    fn write_bytes(&self, tpe: FileType, id: &Id, _cacheable: bool, content: BytesList) -> RusticResult<()> {
+        // The snapshot file is written last and commits the backup, so all source errors are known by now.
+        if tpe == FileType::Snapshot && self.source_errors.any() {
+            return Err(RusticError::new(
+                ErrorKind::InputOutput,
+                "Part of the source is unreadable; the snapshot was not saved.",
+            ));
+        }
+        let key = self.client.key(tpe, id);
+        let payload: PutPayload = content.into_vec().into_iter().collect();
+        let mode = match tpe {
+            FileType::Config => PutMode::Create,
+            // Content-addressed, so overwriting is harmless.
+            FileType::Index | FileType::Key | FileType::Snapshot | FileType::Pack => PutMode::Overwrite,
+        };
+        let written =
+            self.client
+                .runtime
+                .block_on(self.client.store.put_opts(&key, payload, PutOptions::from(mode)));
+        written
+            .map(|_| ())
+            .map_err(|cause| backend_error("The object `{key}` cannot be written.", &key, cause))
+    }
+
+    fn remove(&self, tpe: FileType, id: &Id, _cacheable: bool) -> RusticResult<()> {
+        let key = self.client.key(tpe, id);
+        match self.client.runtime.block_on(self.client.store.delete(&key)) {
+            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(cause) => Err(backend_error(
+                "The object `{key}` cannot be removed.",
+                &key,
+                cause,
+            )),
+        }
+    }
+}

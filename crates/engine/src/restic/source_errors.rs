@@ -1,0 +1,212 @@
+//! Records read errors in the source during a Restic backup.
+//!
+//! rustic skips unreadable entries and continues. These wrappers record each error so that the snapshot is
+//! not committed. A file deleted from a live volume during the backup is not an error.
+
+use rustic_core::repofile::Node;
+use rustic_core::{
+    ErrorKind, LocalSource, ReadSource, ReadSourceEntry, ReadSourceOpen, RusticError, RusticResult,
+};
+use std::error::Error;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Number of errors quoted in the summary.
+const NAMED: usize = 5;
+
+/// Read errors of the running backup.
+#[derive(Debug, Default)]
+pub(super) struct SourceErrors(Mutex<Vec<String>>);
+
+impl SourceErrors {
+    fn entries(&self) -> MutexGuard<'_, Vec<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn any(&self) -> bool {
+        !self.entries().is_empty()
+    }
+
+    pub(super) fn push(&self, text: String) {
+        self.entries().push(text);
+    }
+
+    /// Empties the list for the next backup.
+    pub(super) fn clear(&self) {
+        self.entries().clear();
+    }
+
+    /// The first errors and the number of remaining ones.
+    pub(super) fn summary(&self) -> Option<String> {
+        let entries = self.entries();
+        let named = &entries[..entries.len().min(NAMED)];
+        let text = named.join("; ");
+        Some(match entries.len() - named.len() {
+            _ if named.is_empty() => return None,
+            0 => text,
+            more => format!("{text} (and {more} more)"),
+        })
+    }
+}
+
+/// A local backup source that records its read errors.
+#[derive(Debug)]
+pub(super) struct WatchedSource {
+    /// The root directory, which `inner` omits.
+    pub(super) root_dir: Option<(PathBuf, Node)>,
+    pub(super) inner: LocalSource,
+    pub(super) source_errors: Arc<SourceErrors>,
+}
+
+pub(super) struct WatchedWalk {
+    root_dir: Option<(PathBuf, Node)>,
+    inner: <LocalSource as ReadSource>::Iter,
+    source_errors: Arc<SourceErrors>,
+}
+
+#[derive(Debug)]
+pub(super) struct WatchedOpen {
+    path: PathBuf,
+    source_errors: Arc<SourceErrors>,
+}
+
+#[derive(Debug)]
+pub(super) struct WatchedReader {
+    file: File,
+    path: PathBuf,
+    source_errors: Arc<SourceErrors>,
+}
+
+/// Whether the error, somewhere in its chain, is "no such file".
+fn vanished(error: &RusticError) -> bool {
+    let mut cause: Option<&(dyn Error + 'static)> = Some(error);
+    while let Some(inner) = cause {
+        if let Some(io) = inner.downcast_ref::<io::Error>() {
+            return io.kind() == io::ErrorKind::NotFound;
+        }
+        cause = inner.source();
+    }
+    // The walker exposes its io::Error only as text (2 is ENOENT).
+    error.display_log().contains("(os error 2)")
+}
+
+impl ReadSource for WatchedSource {
+    type Open = WatchedOpen;
+    type Iter = WatchedWalk;
+
+    fn size(&self) -> RusticResult<Option<u64>> {
+        Ok(None)
+    }
+
+    fn entries(&self) -> WatchedWalk {
+        WatchedWalk {
+            root_dir: self.root_dir.clone(),
+            inner: self.inner.entries(),
+            source_errors: Arc::clone(&self.source_errors),
+        }
+    }
+}
+
+impl Iterator for WatchedWalk {
+    type Item = RusticResult<ReadSourceEntry<WatchedOpen>>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if let Some((path, node)) = self.root_dir.take() {
+            return Some(Ok(ReadSourceEntry {
+                path,
+                node,
+                open: None,
+            }));
+        }
+        Some(match self.inner.next()? {
+            Ok(entry) => Ok(ReadSourceEntry {
+                open: entry.open.is_some().then(|| WatchedOpen {
+                    path: entry.path.clone(),
+                    source_errors: Arc::clone(&self.source_errors),
+                }),
+                path: entry.path,
+                node: entry.node,
+            }),
+            Err(error) => {
+                if !vanished(&error) {
+                    self.source_errors.push(super::convert::reason(&error));
+                }
+                Err(error)
+            }
+        })
+    }
+}
+
+impl ReadSourceOpen for WatchedOpen {
+    type Reader = WatchedReader;
+
+    fn open(self) -> RusticResult<WatchedReader> {
+        match File::open(&self.path) {
+            Ok(file) => Ok(WatchedReader {
+                file,
+                path: self.path,
+                source_errors: self.source_errors,
+            }),
+            Err(cause) => {
+                if cause.kind() != io::ErrorKind::NotFound {
+                    self.source_errors
+                        .push(format!("{}: {cause}", self.path.display()));
+                }
+                Err(RusticError::with_source(
+                    ErrorKind::InputOutput,
+                    "Cannot open a source file.",
+                    cause,
+                ))
+            }
+        }
+    }
+}
+
+impl Read for WatchedReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.file.read(buffer).inspect_err(|cause| {
+            if cause.kind() != io::ErrorKind::Interrupted {
+                self.source_errors
+                    .push(format!("{}: {cause}", self.path.display()));
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn read_error_is_recorded_but_vanished_file_is_not() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("file"), "x").unwrap();
+        let source_errors = Arc::new(SourceErrors::default());
+        let open = |name: &str| WatchedOpen {
+            path: dir.path().join(name),
+            source_errors: Arc::clone(&source_errors),
+        };
+        assert!(open("vanished").open().is_err());
+        let mut text = String::new();
+        open("file").open().unwrap().read_to_string(&mut text).unwrap();
+        assert_eq!((source_errors.any(), text.as_str()), (false, "x"));
+        assert!(open("file/below").open().is_err());
+        assert!(source_errors.any());
+        source_errors.clear();
+        assert_eq!(source_errors.summary(), None);
+        for n in 1..=7 {
+            source_errors.push(format!("file {n}"));
+        }
+        assert_eq!(
+            source_errors.summary().unwrap(),
+            "file 1; file 2; file 3; file 4; file 5 (and 2 more)"
+        );
+        source_errors.clear();
+        // A directory opens, and reading it fails.
+        assert!(open("").open().unwrap().read(&mut [0]).is_err());
+        assert!(source_errors.summary().unwrap().contains("directory"));
+    }
+}

@@ -1,0 +1,156 @@
+//! Options, progress and results of a restore, shared by both engines.
+
+use jiff::Timestamp;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// How to treat a file that exists in both the target and the snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    /// Overwrite the file.
+    Replace,
+    /// Keep the target's file.
+    Keep,
+    /// Fail the restore. Restic checks before writing anything, Kopia file by file.
+    Reject,
+}
+
+/// How files are written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// How to treat existing files.
+    pub existing: Existing,
+    /// Delete files that are not in the snapshot. Incompatible with [`Existing::Keep`].
+    pub delete_extra: bool,
+    /// Restore owners and groups.
+    pub owners: bool,
+    /// Write runs of zeros as holes. Only for an empty target, since holes do not overwrite old data.
+    pub sparse: bool,
+    /// Makes Kopia stop at the first permission error. Restic always continues and reports it.
+    pub strict_metadata: bool,
+}
+
+impl Default for RestoreOptions {
+    fn default() -> Self {
+        Self {
+            existing: Existing::Replace,
+            delete_extra: false,
+            owners: true,
+            sparse: false,
+            strict_metadata: false,
+        }
+    }
+}
+
+/// Shared byte counters of a running restore.
+#[derive(Debug, Clone, Default)]
+pub struct ProgressCounter(Arc<Counters>);
+
+#[derive(Debug, Default)]
+struct Counters {
+    total: AtomicU64,
+    done: AtomicU64,
+}
+
+impl ProgressCounter {
+    /// Total bytes to restore; 0 while unknown.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        self.0.total.load(Ordering::Relaxed)
+    }
+
+    /// Bytes written.
+    #[must_use]
+    pub fn done(&self) -> u64 {
+        self.0.done.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_total(&self, bytes: u64) {
+        self.0.total.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn add(&self, bytes: u64) {
+        self.0.done.fetch_add(bytes, Ordering::Relaxed);
+    }
+}
+
+/// The result of a restore.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Restored {
+    /// Number of files, counting each hard link.
+    pub files: u64,
+    /// Logical size of the files in bytes.
+    pub bytes: u64,
+    /// Metadata that was not restored; `None` if unknown. May be incomplete with [`Existing::Keep`].
+    pub mismatches: Option<Vec<Mismatch>>,
+}
+
+/// One attribute of a file that differs from the snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mismatch {
+    /// Path relative to the target.
+    pub path: String,
+    /// The attribute that was not restored.
+    pub attribute: Attribute,
+}
+
+/// A file attribute, with the value from the snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Attribute {
+    /// UID and GID.
+    Owner(u32, u32),
+    /// Permission bits.
+    Mode(u32),
+    /// Modification time.
+    Time,
+    /// Extended attribute of this name.
+    Xattr(String),
+    /// A device, socket or pipe that could not be created.
+    Special,
+}
+
+impl Attribute {
+    /// A description for logs and status messages.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        match self {
+            Self::Owner(user, group) => format!("owner {user}:{group}"),
+            Self::Mode(mode) => format!("mode {mode:04o}"),
+            Self::Time => "modification time".to_owned(),
+            Self::Xattr(name) => format!("extended attribute {name}"),
+            Self::Special => "special file".to_owned(),
+        }
+    }
+}
+
+/// Seconds as in `st_mtime`: rounded down, also before 1970.
+pub(crate) fn whole_seconds(time: Timestamp) -> i64 {
+    let seconds = time.as_nanosecond().div_euclid(1_000_000_000);
+    i64::try_from(seconds).unwrap_or(time.as_second())
+}
+
+/// Setuid, setgid and sticky bits as (Go, POSIX) pairs.
+const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
+
+/// Converts Go's `FileMode`, which both formats store, to POSIX permission bits.
+pub(crate) fn posix_mode(go: u32) -> u32 {
+    let set = SPECIAL_BITS.iter().filter(|(bit, _)| go & bit != 0);
+    set.fold(go & 0o777, |mode, (_, bit)| mode | bit)
+}
+
+/// The reverse of [`posix_mode`].
+pub(crate) fn go_mode(posix: u32) -> u32 {
+    let set = SPECIAL_BITS.iter().filter(|(_, bit)| posix & bit != 0);
+    set.fold(posix & 0o777, |mode, (bit, _)| mode | bit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn converts_go_modes_to_posix() {
+        assert_eq!(posix_mode(0o750), 0o750);
+        assert_eq!(posix_mode(0o755 | 1 << 23 | 1 << 22 | 1 << 20 | 1 << 31), 0o7755);
+    }
+}

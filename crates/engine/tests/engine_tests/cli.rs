@@ -1,0 +1,54 @@
+//! Runs the real kopia CLI as an independent client of a test repository.
+
+use holdfast_engine::kopia::BINARY_VARIABLE;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+pub const PASSWORD: &str = "correct horse battery staple";
+
+/// The kopia binary. Prints the skip marker if there is none.
+pub fn binary() -> Option<PathBuf> {
+    let named = std::env::var_os(BINARY_VARIABLE).filter(|name| !name.is_empty());
+    if named.is_none() {
+        println!("skipped: no kopia");
+    }
+    named.map(PathBuf::from)
+}
+
+/// A kopia client with its own config and cache.
+pub struct KopiaCli<'a> {
+    binary: &'a Path,
+    home: tempfile::TempDir,
+}
+
+impl<'a> KopiaCli<'a> {
+    pub fn at(binary: &'a Path, repository: &Path) -> Self {
+        let home = tempfile::tempdir().unwrap();
+        let cli = Self { binary, home };
+        cli.ok(&[
+            "repository",
+            "connect",
+            "filesystem",
+            "--path",
+            repository.to_str().unwrap(),
+        ]);
+        cli
+    }
+
+    pub fn ok(&self, arguments: &[&str]) -> String {
+        let output = Command::new(self.binary)
+            .env("KOPIA_PASSWORD", PASSWORD)
+            .env("KOPIA_CONFIG_PATH", self.home.path().join("config"))
+            .env("KOPIA_CACHE_DIRECTORY", self.home.path().join("cache"))
+            .env("KOPIA_LOG_DIR", self.home.path().join("logs"))
+            .env("KOPIA_CHECK_FOR_UPDATES", "false")
+            .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")
+            .args(["--no-progress", "--no-auto-maintenance"])
+            .args(arguments)
+            .output()
+            .unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{arguments:?}: {stderr}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+}

@@ -1,0 +1,159 @@
+//! A fake kopia binary that replays responses from `fixtures/kopia-transcripts.json`.
+
+use holdfast_engine::kopia::Kopia;
+use holdfast_engine::{
+    BackupOptions, BackupRequest, Engine, EngineError, Location, Password, Repository, SnapshotInfo,
+    SourceIdentity,
+};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use tempfile::TempDir;
+
+/// Responds to the n-th `<noun> <verb>` command with the files `<noun>-<verb>.<n>.*`, repeating the last
+/// response. Logs each command with its config file name.
+const PROGRAM: &str = r#"#!/bin/sh
+here=$(dirname "$0")
+echo "$(basename "$KOPIA_CONFIG_PATH") $*" >> "$here/calls"
+words=""
+for word in "$@"; do case "$word" in -*) ;; *) words="$words $word" ;; esac; done
+set -- $words
+name="$1-$2"
+number=$(cat "$here/$name.count" 2>/dev/null || echo 0)
+number=$((number + 1))
+while [ $number -gt 1 ] && [ ! -e "$here/$name.$number.exit" ]; do number=$((number - 1)); done
+echo $number > "$here/$name.count"
+[ "$name" = repository-connect ] && touch "$KOPIA_CONFIG_PATH"
+cat "$here/$name.$number.out"
+cat "$here/$name.$number.err" >&2
+exit "$(cat "$here/$name.$number.exit")"
+"#;
+
+pub struct FakeKopia {
+    dir: TempDir,
+}
+
+/// Exit code and output of one kopia run.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Response {
+    #[serde(default)]
+    pub case: String,
+    pub exit: i64,
+    pub stdout: String,
+    pub stderr: String,
+}
+
+/// All recorded runs, in order.
+pub fn runs() -> Vec<Response> {
+    serde_json::from_str(include_str!("../fixtures/kopia-transcripts.json")).unwrap()
+}
+
+pub fn recorded(case: &str) -> Response {
+    runs().into_iter().find(|run| run.case == case).unwrap()
+}
+
+/// `policy show` output for a source and its parent.
+pub fn policy(text: &str) -> Response {
+    success(&format!("{0}\n{0}\n", text.trim()))
+}
+
+pub fn success(stdout: &str) -> Response {
+    Response {
+        stdout: stdout.to_owned(),
+        ..Response::default()
+    }
+}
+
+impl FakeKopia {
+    pub fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        // Written by a child process to avoid ETXTBSY when another test thread forks.
+        let write = "printf '%s' \"$1\" > \"$0\"; chmod 755 \"$0\"";
+        let path = dir.path().join("kopia");
+        let written = Command::new("sh")
+            .args(["-c", write])
+            .arg(path)
+            .arg(PROGRAM)
+            .status();
+        assert!(written.unwrap().success());
+        let fake = Self { dir };
+        fs::create_dir_all(fake.repository()).unwrap();
+        fs::write(fake.repository().join("kopia.repository.f"), "x").unwrap();
+        fs::create_dir_all(fake.source()).unwrap();
+        fake.responses("repository-connect", &[recorded("connect")]);
+        fake.responses("repository-status", &[recorded("status")]);
+        fake.responses(
+            "policy-show",
+            &[policy(r#"{"retention":{"keepLatest":2147483647}}"#)],
+        );
+        fake
+    }
+
+    pub fn repository(&self) -> PathBuf {
+        self.dir.path().join("repository")
+    }
+
+    pub fn source(&self) -> PathBuf {
+        self.dir.path().join("source")
+    }
+
+    pub fn responses(&self, name: &str, responses: &[Response]) {
+        for (n, answer) in responses.iter().enumerate() {
+            let write = |part: &str, text: &str| {
+                fs::write(self.dir.path().join(format!("{name}.{}.{part}", n + 1)), text).unwrap();
+            };
+            write("out", &answer.stdout);
+            write("err", &answer.stderr);
+            write("exit", &answer.exit.to_string());
+        }
+    }
+
+    pub fn connect(&self) -> Result<Box<dyn Repository>, EngineError> {
+        self.engine()
+            .connect(&self.repository(), &Password::new("open sesame"))
+    }
+
+    pub fn create(&self) -> Result<Box<dyn Repository>, EngineError> {
+        let free = self.dir.path().join("free");
+        self.engine()
+            .initialize(&Location::Directory(free), &Password::new("open sesame"))
+    }
+
+    pub fn engine(&self) -> Kopia {
+        Kopia::with_binary(self.dir.path().join("kopia"))
+    }
+
+    /// The commands so far, prefixed with their config file and without global flags.
+    pub fn calls(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.dir.path().join("calls")).unwrap();
+        assert!(!text.contains("open sesame"), "{text}");
+        let common = "--no-progress --no-auto-maintenance --disable-file-logging ";
+        text.lines().map(|line| line.replace(common, "")).collect()
+    }
+
+    pub fn called(&self, verb: &str) -> Vec<String> {
+        self.calls().into_iter().filter(|c| c.contains(verb)).collect()
+    }
+
+    pub fn back_up(&self) -> Result<Vec<SnapshotInfo>, EngineError> {
+        let request = BackupRequest {
+            read_from: self.source(),
+            source: SourceIdentity {
+                username: "wiki".to_owned(),
+                hostname: "apps".to_owned(),
+                path: "/data".to_owned(),
+            },
+            cluster: "cluster".to_owned(),
+            snapshot_uid: "uid".to_owned(),
+            tags: BTreeMap::new(),
+            description: Some("before 3.0".to_owned()),
+            options: BackupOptions::default(),
+        };
+        let mut taken = Vec::new();
+        self.connect()?
+            .back_up(&[request], &mut |_, info| taken.push(info.clone()))?;
+        Ok(taken)
+    }
+}

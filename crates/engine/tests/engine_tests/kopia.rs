@@ -1,0 +1,548 @@
+//! Runs the conformance suite and Kopia-specific tests against the real kopia CLI. Requires `KOPIA_BIN`.
+
+use crate::cli::{KopiaCli, binary};
+use crate::conformance::{self, Fixture, back_up, password};
+use holdfast_engine::kopia::{Format, Kopia};
+use holdfast_engine::{Effort, Engine, EngineError, ErrorClass, Repository, SnapshotInfo, SourceIdentity};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+macro_rules! conforms {
+    ($($name:ident),* $(,)?) => {
+        $(#[test]
+        fn $name() {
+            if binary().is_some() {
+                conformance::$name(&Kopia::default());
+            }
+        })*
+    };
+}
+
+conforms!(
+    unique_id_is_stable,
+    wrong_password_is_classified,
+    absent_repository_is_not_initialized,
+    unreadable_location_is_not_absent,
+    create_never_overwrites,
+    listing_matches_backup_result,
+    changes_are_deduplicated,
+    unreadable_source_saves_no_snapshot,
+    partly_unreadable_source_saves_no_snapshot,
+    excluded_files_are_omitted,
+    reserved_tags_and_invalid_paths_are_rejected,
+    delete_accepts_absent_and_duplicate_ids,
+    pin_round_trips_and_does_not_block_delete,
+    partial_id_deletes_nothing,
+    listing_is_not_cached,
+    replaced_repository_is_detected,
+    restore_matches_source,
+    restore_applies_existing_file_options,
+    maintenance_marks_only_unreferenced_data,
+    only_owner_runs_maintenance,
+);
+
+#[test]
+fn missing_directory_fails_listing() {
+    if binary().is_some() {
+        // `x` holds the indexes, without which kopia reports an empty repository.
+        conformance::missing_directory_fails_listing(&Kopia::default(), &["", "x"]);
+    }
+}
+
+#[test]
+fn check_finds_damaged_data() {
+    if binary().is_some() {
+        // File data is in `p`; manifests and directories are in `q`.
+        conformance::check_finds_damaged_data(&Kopia::default(), |root| overwrite(&root.join("p")));
+    }
+}
+
+fn overwrite(directory: &Path) {
+    for pack in files(directory) {
+        let length = fs::metadata(&pack).unwrap().len();
+        fs::write(pack, vec![0; usize::try_from(length).unwrap()]).unwrap();
+    }
+}
+
+#[test]
+fn deletes_need_exclusive_access_and_ids_may_change() {
+    let kopia = Kopia::default();
+    assert!(kopia.deletes_need_exclusive_access() && kopia.ids_may_change());
+}
+
+#[test]
+fn kopia_retention_never_expires_holdfast_snapshots() {
+    let Some(binary) = binary() else { return };
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    let uids: Vec<String> = (0..13).map(|n| format!("uid-{n}")).collect();
+    back_up(
+        &fixture,
+        repository.as_mut(),
+        &uids.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    assert_eq!(
+        repository.list().unwrap().snapshots.len(),
+        13,
+        "a fresh repository keeps 10"
+    );
+    // Another client tightens the source's policy. The next backup must reset it.
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    cli.ok(&["policy", "set", "policy@namespace:/pvc/data", "--keep-latest=2"]);
+    cli.ok(&["policy", "set", "--global", "--ignore-identical-snapshots=true"]);
+    let ours = repository.list().unwrap().snapshots[0].source.clone();
+    let other = SourceIdentity {
+        path: "/pvc/never backed up".to_owned(),
+        ..ours.clone()
+    };
+    // One source has its own policy, the other inherits the global one.
+    let both = [ours.clone(), other.clone()];
+    assert_eq!(repository.expiring(&both).unwrap(), both);
+    let mut repository = Kopia::default()
+        .connect(&fixture.repository(), &password())
+        .unwrap();
+    back_up(&fixture, repository.as_mut(), &["another"]);
+    assert_eq!(repository.list().unwrap().snapshots.len(), 14);
+    assert_eq!(repository.expiring(&[ours, other.clone()]).unwrap(), [other]);
+    // The global policy is untouched.
+    let global = cli.ok(&["policy", "show", "--global", "--json"]);
+    assert!(global.contains("\"keepLatest\":10"), "{global}");
+}
+
+/// Adds a path longer than `PATH_MAX` to the source and returns a closure that removes it.
+fn partly_unreadable(fixture: &Fixture) -> impl Fn() {
+    let top = fixture.source().join("d".repeat(250));
+    let mut deepest = fixture.source();
+    for _ in 0..20 {
+        deepest.push("d");
+    }
+    fs::create_dir_all(&deepest).unwrap();
+    fs::write(deepest.join("file"), "unreachable").unwrap();
+    for _ in 0..20 {
+        fs::rename(&deepest, deepest.with_file_name("d".repeat(250))).unwrap();
+        deepest.pop();
+    }
+    move || fs::remove_dir_all(&top).unwrap()
+}
+
+#[test]
+fn ignored_read_errors_are_counted() {
+    if binary().is_none() {
+        return;
+    }
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    let remove = partly_unreadable(&fixture);
+    let mut back_up = |uid: &str, allowed: bool| {
+        let mut request = fixture.request(uid);
+        request.options.ignore_dir_errors = allowed;
+        request.options.ignore_file_errors = allowed;
+        let mut failed = None;
+        repository.back_up(&[request], &mut |_, info| {
+            failed = info.sizes.map(|sizes| sizes.files_failed);
+        })?;
+        Ok::<_, EngineError>(failed)
+    };
+    assert_eq!(back_up("allowed", true).unwrap(), Some(1));
+    // The option does not persist to the next backup.
+    let rejected = back_up("refused", false).unwrap_err();
+    assert_eq!(rejected.class(), ErrorClass::SourceUnreadable);
+    remove();
+    assert_eq!(back_up("whole", false).unwrap(), Some(0));
+}
+
+#[test]
+fn socket_fails_backup_only_if_configured() {
+    if binary().is_none() {
+        return;
+    }
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    let _socket = std::os::unix::net::UnixListener::bind(fixture.source().join("socket")).unwrap();
+    for (uid, ignore, taken) in [
+        ("a", None, true),
+        ("b", Some(false), false),
+        ("c", Some(true), true),
+    ] {
+        let mut request = fixture.request(uid);
+        request.options.ignore_unknown_types = ignore;
+        assert_eq!(
+            repository.back_up(&[request], &mut |_, _| {}).is_ok(),
+            taken,
+            "{uid}"
+        );
+    }
+}
+
+#[test]
+fn applies_compression_options() {
+    let Some(binary) = binary() else { return };
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    let displayed = || {
+        let displayed = cli.ok(&["policy", "show", "policy@namespace:/pvc/data", "--json"]);
+        let displayed: serde_json::Value = serde_json::from_str(&displayed).unwrap();
+        displayed["compression"].clone()
+    };
+    let mut added = |uid: &str, compressor: Option<&str>, never: &[&str]| {
+        // New data for each, which compresses well.
+        let text = format!("{uid} is backed up. ").repeat(100_000);
+        fs::write(fixture.source().join("text.log"), text).unwrap();
+        let mut request = fixture.request(uid);
+        request.options.compressor = compressor.map(str::to_owned);
+        request.options.never_compress = never.iter().map(ToString::to_string).collect();
+        let before = repository.stored_bytes().unwrap();
+        repository.back_up(&[request], &mut |_, _| {}).unwrap();
+        repository.stored_bytes().unwrap() - before
+    };
+    assert!(added("plain", None, &[]) > 1_000_000);
+    assert!(added("zstd", Some("zstd"), &[".jpg"]) < 100_000);
+    assert_eq!(
+        displayed(),
+        serde_json::json!({ "compressorName": "zstd", "neverCompress": [".jpg"] })
+    );
+    assert!(added("never", Some("zstd"), &[".log"]) > 1_000_000);
+    assert!(added("no more", None, &[]) > 1_000_000);
+    assert_eq!(
+        displayed(),
+        serde_json::json!({ "compressorName": "none" }),
+        "back to the default"
+    );
+}
+
+#[test]
+fn global_policy_applies_to_holdfast_sources() {
+    let Some(binary) = binary() else { return };
+    let fixture = Fixture::new();
+    Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    let global = |flag: &str| cli.ok(&["policy", "set", "--global", flag]);
+    global("--ignore-cache-dirs=false");
+    global("--add-ignore=*.log");
+    global("--add-never-compress=.gz");
+    let source = fixture.source();
+    fs::create_dir_all(source.join("cache")).unwrap();
+    let tag = "Signature: 8a477f597d28d172789f06886806bc55";
+    for (name, text) in [
+        ("cache/CACHEDIR.TAG", tag),
+        ("cache/kept", ""),
+        ("x.log", ""),
+        ("x.tmp", ""),
+    ] {
+        fs::write(source.join(name), text).unwrap();
+    }
+    let displayed = || {
+        let displayed = cli.ok(&["policy", "show", "policy@namespace:/pvc/data", "--json"]);
+        serde_json::from_str::<serde_json::Value>(&displayed).unwrap()
+    };
+    // Takes a snapshot and reports which of the three files it contains.
+    let taken = |uid: &str, ignore: Option<&[&str]>, never: &[&str]| {
+        let mut request = fixture.request(uid);
+        request.options.ignore = ignore.map(|rules| rules.iter().map(ToString::to_string).collect());
+        request.options.never_compress = never.iter().map(ToString::to_string).collect();
+        let mut repository = Kopia::default()
+            .connect(&fixture.repository(), &password())
+            .unwrap();
+        let mut id = String::new();
+        let mut took = |_: usize, info: &SnapshotInfo| id.clone_from(&info.id);
+        repository.back_up(&[request], &mut took).unwrap();
+        let files = cli.ok(&["ls", "--recursive", &id]);
+        ["cache/kept", "x.log", "x.tmp"]
+            .map(|name| files.lines().any(|line| line.ends_with(&format!("/{name}"))))
+    };
+    assert_eq!(taken("said", Some(&["*.tmp"]), &[".jpg"]), [true, false, false]);
+    assert_eq!(
+        displayed()["files"]["ignore"],
+        serde_json::json!(["*.log", "*.tmp"])
+    );
+    assert_eq!(
+        displayed()["compression"]["neverCompress"],
+        serde_json::json!([".gz", ".jpg"])
+    );
+    assert_eq!(taken("nothing", Some(&[]), &[]), [true, false, true]);
+    global("--remove-ignore=*.log");
+    assert_eq!(taken("no more", Some(&[]), &[]), [true, true, true]);
+    assert_eq!(
+        displayed()["compression"]["neverCompress"],
+        serde_json::json!([".gz"])
+    );
+}
+
+#[test]
+fn maintenance_never_deletes_unrelated_files() {
+    if binary().is_none() {
+        return;
+    }
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    for name in ["passwords.tgz", "_config.yml"] {
+        // kopia stores a blob as `<id>.f`.
+        let file = fixture.repository().join(format!("{name}.f"));
+        fs::write(&file, "somebody's").unwrap();
+        let old = std::time::SystemTime::now() - std::time::Duration::from_secs(40 * 24 * 3600);
+        let opened = fs::File::options().write(true).open(&file).unwrap();
+        opened.set_modified(old).unwrap();
+        for effort in [Effort::Quick, Effort::Full] {
+            let error = repository.reclaim(effort, None).unwrap_err();
+            assert_eq!(error.class(), ErrorClass::Failed);
+            assert!(error.to_string().contains(&format!("`{name}`")), "{error}");
+        }
+        assert!(file.exists());
+        fs::remove_file(file).unwrap();
+    }
+    fs::write(fixture.repository().join("photos.zip.f"), "somebody's").unwrap();
+    repository.reclaim(Effort::Full, None).unwrap();
+}
+
+#[test]
+fn applies_format_and_parameters() {
+    let Some(binary) = binary() else { return };
+    let fixture = Fixture::new();
+    let hours = |hours: u64| Some(std::time::Duration::from_secs(hours * 3600));
+    let format = Format {
+        encryption: Some("CHACHA20-POLY1305-HMAC-SHA256".to_owned()),
+        splitter: Some("FIXED-1M".to_owned()),
+        hash: Some("BLAKE3-256".to_owned()),
+        ecc: Some(("REED-SOLOMON-CRC32".to_owned(), 5)),
+        epoch_min: hours(6),
+    };
+    let engine = Kopia::default().with_format(format);
+    let repository = engine.create(&fixture.repository(), &password()).unwrap();
+    repository.apply_parameters().unwrap();
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    let status = || {
+        let status = cli.ok(&["repository", "status", "--json"]);
+        serde_json::from_str::<serde_json::Value>(&status).unwrap()
+    };
+    let initial = status();
+    let format = &initial["contentFormat"];
+    assert_eq!(format["encryption"], "CHACHA20-POLY1305-HMAC-SHA256");
+    assert_eq!(format["hash"], "BLAKE3-256");
+    assert_eq!(
+        (&format["ecc"], &format["eccOverheadPercent"]),
+        (&"REED-SOLOMON-CRC32".into(), &5.into())
+    );
+    assert_eq!(initial["objectFormat"]["splitter"], "FIXED-1M");
+    let min_hours = |status: serde_json::Value| {
+        status["contentFormat"]["epochParameters"]["MinEpochDuration"]
+            .as_u64()
+            .unwrap()
+            / 3_600_000_000_000
+    };
+    assert_eq!(min_hours(initial), 6);
+    // Another client's value stays unless a value is configured.
+    cli.ok(&["repository", "set-parameters", "--epoch-min-duration=12h"]);
+    let open = |engine: Kopia| engine.connect(&fixture.repository(), &password()).unwrap();
+    open(Kopia::default()).apply_parameters().unwrap();
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    let now = cli.ok(&["repository", "status", "--json"]);
+    assert_eq!(min_hours(serde_json::from_str(&now).unwrap()), 12);
+    let requested = Format {
+        epoch_min: hours(8),
+        ..Format::default()
+    };
+    open(Kopia::default().with_format(requested))
+        .apply_parameters()
+        .unwrap();
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    let now = cli.ok(&["repository", "status", "--json"]);
+    assert_eq!(min_hours(serde_json::from_str(&now).unwrap()), 8);
+}
+
+#[test]
+fn foreign_pin_is_listed_and_does_not_block_deletion() {
+    let Some(binary) = binary() else { return };
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
+    assert!(taken.iter().all(|info| !info.pinned));
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    let pinned = |repository: &dyn Repository| -> Vec<SnapshotInfo> {
+        let listed = repository.list().unwrap().snapshots.into_iter();
+        listed.filter(|info| info.pinned).collect()
+    };
+    cli.ok(&["snapshot", "pin", &taken[0].id, "--add", "keep"]);
+    let found = pinned(repository.as_ref());
+    assert_eq!(found.len(), 1);
+    // Only the id and the pin change.
+    assert_ne!(found[0].id, taken[0].id);
+    let before = SnapshotInfo {
+        id: found[0].id.clone(),
+        pinned: true,
+        sizes: found[0].sizes,
+        ..taken[0].clone()
+    };
+    assert_eq!(found[0], before);
+    cli.ok(&["snapshot", "pin", &found[0].id, "--remove", "keep"]);
+    assert!(pinned(repository.as_ref()).is_empty());
+
+    // Removing Holdfast's pin keeps the other client's pin.
+    cli.ok(&["snapshot", "pin", &taken[1].id, "--add", "keep"]);
+    let theirs = pinned(repository.as_ref()).remove(0);
+    assert!(!theirs.pin_is_ours);
+    repository.pin(&theirs.id, true).unwrap();
+    let both = pinned(repository.as_ref()).remove(0);
+    assert!(both.pin_is_ours);
+    repository.pin(&both.id, false).unwrap();
+    let theirs = pinned(repository.as_ref()).remove(0);
+    assert!(!theirs.pin_is_ours);
+    repository.pin(&theirs.id, false).unwrap();
+    assert_eq!(pinned(repository.as_ref()), [theirs]);
+    let id = pinned(repository.as_ref()).remove(0).id;
+    repository.delete(std::slice::from_ref(&id)).unwrap();
+    let left = repository.list().unwrap();
+    assert!(!left.contains(&id));
+    assert_eq!(left.snapshots.len(), 1);
+}
+
+#[test]
+fn reading_does_not_modify_repository() {
+    let Some(binary) = binary() else { return };
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    let cli = KopiaCli::at(&binary, &fixture.repository());
+    // A writable connection compacts manifests once there are enough of them.
+    let rewritten = (0..20).any(|number| {
+        back_up(&fixture, repository.as_mut(), &[&format!("uid-{number}")]);
+        let before = files(&fixture.repository());
+        let reading = Kopia::default()
+            .connect(&fixture.repository(), &password())
+            .unwrap();
+        assert_eq!(reading.list().unwrap().snapshots.len(), number + 1);
+        assert_eq!(files(&fixture.repository()), before);
+        cli.ok(&["snapshot", "list", "--all"]);
+        files(&fixture.repository()) != before
+    });
+    assert!(
+        rewritten,
+        "an ordinary connection writes when it reads; else this test proves nothing"
+    );
+}
+
+fn class<T>(result: Result<T, EngineError>) -> ErrorClass {
+    result.err().unwrap().class()
+}
+
+fn files(root: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut todo = vec![root.to_owned()];
+    while let Some(directory) = todo.pop() {
+        for entry in fs::read_dir(directory).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                todo.push(path)
+            } else {
+                found.push(path)
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
+#[test]
+fn damaged_manifest_pack_fails_listing() {
+    if binary().is_none() {
+        return;
+    }
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    for pack in files(&fixture.repository().join("q")) {
+        fs::write(pack, "damaged").unwrap();
+    }
+    let fresh = Kopia::default()
+        .connect(&fixture.repository(), &password())
+        .unwrap();
+    assert!(fresh.list().is_err());
+}
+
+#[test]
+fn recovers_from_interrupted_creation() {
+    if binary().is_none() {
+        return;
+    }
+    let fixture = Fixture::new();
+    let root = fixture.repository();
+    Kopia::default().create(&root, &password()).unwrap();
+    // Simulates a crash before the format file is written.
+    for entry in fs::read_dir(&root).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            fs::remove_dir_all(path).unwrap();
+        }
+    }
+    fs::remove_file(root.join("kopia.repository.f")).unwrap();
+    assert_eq!(
+        class(Kopia::default().connect(&root, &password())),
+        ErrorClass::NotInitialized
+    );
+    let mut repository = Kopia::default().create(&root, &password()).unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+}
+
+#[test]
+fn missing_format_file_blocks_creation() {
+    if binary().is_none() {
+        return;
+    }
+    let fixture = Fixture::new();
+    let root = fixture.repository();
+    let mut repository = Kopia::default().create(&root, &password()).unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    fs::remove_file(root.join("kopia.repository.f")).unwrap();
+    assert_eq!(
+        class(Kopia::default().connect(&root, &password())),
+        ErrorClass::Failed
+    );
+    assert_eq!(
+        class(Kopia::default().create(&root, &password())),
+        ErrorClass::Failed
+    );
+    assert_eq!(class(repository.list()), ErrorClass::Unreachable);
+}
+
+#[test]
+fn ambiguous_identity_is_rejected() {
+    if binary().is_none() {
+        return;
+    }
+    let fixture = Fixture::new();
+    let mut repository = Kopia::default()
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    for (username, hostname) in [
+        ("a@b", "host"),
+        ("a:b", "host"),
+        ("user", "h:o"),
+        ("", "host"),
+        ("user", ""),
+    ] {
+        let mut invalid = fixture.request("one");
+        invalid.source.username = username.to_owned();
+        invalid.source.hostname = hostname.to_owned();
+        let result = repository.back_up(&[invalid], &mut |_, _| panic!("taken"));
+        assert_eq!(result.unwrap_err().class(), ErrorClass::Failed);
+    }
+    assert!(repository.list().unwrap().snapshots.is_empty());
+}

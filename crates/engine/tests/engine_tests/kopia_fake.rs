@@ -1,0 +1,270 @@
+//! Tests the Kopia engine against a fake kopia binary: the commands it runs and how it handles rare
+//! responses.
+
+use crate::fake::{FakeKopia, policy, recorded, success};
+use holdfast_engine::kopia::{Cache, CacheLimits};
+use holdfast_engine::{Engine, ErrorClass, Password, SourceIdentity};
+
+const FIRST: &str = "2538cfac0f51c8f3e9eb2251cabb1bb8";
+const SECOND: &str = "3852e00e6e756d90551476e225232a1c";
+const ABSENT: &str = "00000000000000000000000000000000";
+
+#[test]
+fn classifies_recorded_connect_errors() {
+    for (case, class) in [
+        ("connect to an empty location", ErrorClass::NotInitialized),
+        ("connect, wrong password", ErrorClass::InvalidPassword),
+        ("connect to a path that does not exist", ErrorClass::Unreachable),
+    ] {
+        let fake = FakeKopia::new();
+        fake.responses("repository-connect", &[recorded(case)]);
+        let error = fake.connect().err().unwrap();
+        assert_eq!(error.class(), class, "{case}: {error}");
+    }
+}
+
+#[test]
+fn reads_use_read_only_uncached_connection() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.connect().unwrap().list().unwrap();
+    let calls = fake.calls();
+    assert!(
+        calls.iter().all(|c| c.starts_with("reading.config ")),
+        "{calls:?}"
+    );
+    for flag in [
+        "--readonly",
+        "--max-list-cache-duration=0s",
+        "--disable-repository-format-cache",
+    ] {
+        assert!(calls[0].contains(flag), "{calls:?}");
+    }
+}
+
+#[test]
+fn passes_cache_limits() {
+    let fake = FakeKopia::new();
+    let cache = Cache {
+        directory: None,
+        contents: CacheLimits { soft: 3, hard: 4 },
+        metadata: CacheLimits { soft: 5, hard: 6 },
+    };
+    let kopia = fake.engine().with_cache(cache);
+    kopia
+        .connect(&fake.repository(), &Password::new("open sesame"))
+        .unwrap();
+    let calls = fake.calls();
+    let flags = "--content-cache-size-mb=3 --content-cache-size-limit-mb=4 --metadata-cache-size-mb=5 --metadata-cache-size-limit-mb=6";
+    assert!(calls[0].contains(flags), "{calls:?}");
+}
+
+#[test]
+fn ambiguous_source_is_never_passed_to_kopia() {
+    let source = |username: &str| SourceIdentity {
+        username: username.to_owned(),
+        hostname: "apps".to_owned(),
+        path: "/data".to_owned(),
+    };
+    let fresh = &recorded("show global policy (a fresh repository)").stdout;
+    let keeps = fresh.replace("\"keepLatest\":10", "\"keepLatest\":2147483647");
+    for flag in ["--global", "-h", "@file", "a:b", ""] {
+        let both = [source(flag), source("wiki")];
+        let fake = FakeKopia::new();
+        fake.responses("policy-show", &[success(&keeps), success(fresh)]);
+        let repository = fake.connect().unwrap();
+        assert!(
+            repository.expiring(&both).is_err(),
+            "a skipped source makes the result unknown: {flag}"
+        );
+        assert_eq!(repository.expiring(&both).unwrap(), both[1..]);
+        for call in fake.called("policy show") {
+            assert!(call.ends_with("policy show --json wiki@apps:/data"), "{call}");
+        }
+    }
+}
+
+#[test]
+fn deletes_only_listed_ids_once() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.responses(
+        "snapshot-delete",
+        &[recorded("delete two present ids in one call")],
+    );
+    let repository = fake.connect().unwrap();
+    let requested = [SECOND, ABSENT, FIRST, SECOND].map(str::to_owned);
+    repository.delete(&requested).unwrap();
+    let deletions = fake.called("snapshot delete");
+    assert_eq!(
+        deletions,
+        [format!(
+            "writing.config snapshot delete --delete {FIRST} {SECOND}"
+        )]
+    );
+    // The listing overrides exit code 0.
+    assert!(repository.list().unwrap().contains(FIRST));
+}
+
+#[test]
+fn absent_or_invalid_ids_run_no_delete() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-list", &[recorded("list")]);
+    let repository = fake.connect().unwrap();
+    repository.delete(&[ABSENT.to_owned()]).unwrap();
+    for invalid in [
+        "latest",
+        "",
+        "k5f3a888bfa685b1232139a37c1dd5896",
+        &FIRST[..31],
+        "--all-snapshots-for-source",
+    ] {
+        assert!(
+            repository
+                .delete(&[FIRST.to_owned(), invalid.to_owned()])
+                .is_err()
+        );
+    }
+    assert!(fake.called("snapshot delete").is_empty());
+}
+
+#[test]
+fn pin_uses_holdfast_name_and_listed_id() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.responses("snapshot-pin", &[recorded("pin rewrites the id")]);
+    let repository = fake.connect().unwrap();
+    for invalid in [ABSENT, "latest", "", "k5f3a888bfa685b1232139a37c1dd5896"] {
+        assert!(repository.pin(invalid, true).is_err(), "{invalid}");
+    }
+    // Not pinned by Holdfast, so there is nothing to remove.
+    repository.pin(FIRST, false).unwrap();
+    assert!(fake.called("snapshot pin").is_empty());
+    repository.pin(FIRST, true).unwrap();
+    assert_eq!(
+        fake.called("snapshot pin"),
+        [format!("writing.config snapshot pin {FIRST} --add holdfast")]
+    );
+}
+
+#[test]
+fn failed_pin_is_an_error() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.responses("snapshot-pin", &[recorded("delete one absent id")]);
+    let error = fake.connect().unwrap().pin(FIRST, true).unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Failed);
+}
+
+#[test]
+fn failed_delete_is_an_error() {
+    let fake = FakeKopia::new();
+    let failed = "delete a present, an absent and a present id in one call: the call fails";
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.responses("snapshot-delete", &[recorded(failed)]);
+    let error = fake.connect().unwrap().delete(&[FIRST.to_owned()]).unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Failed);
+}
+
+#[test]
+fn no_backup_while_kopia_retention_is_active() {
+    let fake = FakeKopia::new();
+    let fresh = recorded("show global policy (a fresh repository)");
+    fake.responses("policy-show", &[policy(&fresh.stdout), fresh]);
+    fake.responses(
+        "policy-set",
+        &[recorded("set policy: kopia must never expire by itself")],
+    );
+    let error = fake.back_up().unwrap_err();
+    assert!(error.to_string().contains("could delete older ones"), "{error}");
+    assert!(fake.called("snapshot create").is_empty());
+    let set = fake.called("policy set");
+    assert_eq!(set.len(), 1);
+    assert!(set[0].starts_with("writing.config policy set wiki@apps:/data --keep-latest=2147483647"));
+}
+
+#[test]
+fn new_snapshot_is_read_back() {
+    let fake = FakeKopia::new();
+    fake.responses("snapshot-create", &[recorded("first snapshot")]);
+    fake.responses("snapshot-list", &[recorded("list")]);
+    let taken = fake.back_up().unwrap();
+    assert_eq!(taken[0].id, FIRST);
+    assert_eq!(taken[0].sizes.unwrap().size_bytes, 200_006);
+    let created = fake.called("snapshot create");
+    for part in [
+        "--fail-fast",
+        "--override-source=wiki@apps:/data",
+        "--tags=holdfast-cluster:cluster",
+        "--tags=holdfast-snapshot:uid",
+        "--description=before 3.0",
+    ] {
+        assert!(created[0].contains(part), "{created:?}");
+    }
+}
+
+#[test]
+fn exit_code_0_is_not_proof_of_backup() {
+    for (created, listed) in [
+        (success(""), recorded("list")),
+        (success("{}"), recorded("list")),
+        (recorded("first snapshot"), success("[]")),
+        (recorded("first snapshot"), recorded("list after")),
+    ] {
+        let fake = FakeKopia::new();
+        fake.responses("snapshot-create", &[created]);
+        fake.responses("snapshot-list", &[listed]);
+        assert_eq!(fake.back_up().unwrap_err().class(), ErrorClass::Failed);
+    }
+}
+
+#[test]
+fn partial_snapshot_saved_as_complete_is_deleted() {
+    let fake = FakeKopia::new();
+    let mut partly = recorded("first snapshot");
+    partly.exit = 1;
+    partly.stdout = partly.stdout.replace("\"numFailed\":0", "\"numFailed\":1");
+    fake.responses("snapshot-create", &[partly]);
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.responses("snapshot-delete", &[success("")]);
+    assert_eq!(fake.back_up().unwrap_err().class(), ErrorClass::SourceUnreadable);
+    let deletions = fake.called("snapshot delete");
+    assert_eq!(
+        deletions,
+        [format!("writing.config snapshot delete --delete {FIRST}")]
+    );
+}
+
+#[test]
+fn empty_listing_is_verified() {
+    let packs = r#"[{"id":"kopia.repository"},{"id":"q0123"}]"#;
+    let policies = r#"[{"id":"0123","labels":{"type":"policy"}}]"#;
+    for (manifests, blobs, accepted) in [
+        (policies, packs, true),
+        ("[]", r#"[{"id":"kopia.repository"}]"#, true),
+        ("[]", packs, false),
+    ] {
+        let fake = FakeKopia::new();
+        fake.responses("snapshot-list", &[success("[]")]);
+        fake.responses("manifest-list", &[success(manifests)]);
+        fake.responses("blob-list", &[success(blobs)]);
+        let listed = fake.connect().unwrap().list();
+        match accepted {
+            true => assert!(listed.unwrap().snapshots.is_empty()),
+            false => assert_eq!(listed.unwrap_err().class(), ErrorClass::Unreachable),
+        }
+    }
+}
+
+#[test]
+fn changed_unique_id_blocks_deletion() {
+    let fake = FakeKopia::new();
+    let mut other = recorded("status");
+    other.stdout = other.stdout.replace("ceafba2b", "00000000");
+    fake.responses("repository-status", &[recorded("status"), other]);
+    fake.responses("snapshot-list", &[recorded("list")]);
+    fake.responses("snapshot-delete", &[success("")]);
+    let error = fake.connect().unwrap().delete(&[FIRST.to_owned()]).unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Replaced);
+    assert!(fake.called("snapshot delete").is_empty());
+}

@@ -1,0 +1,12 @@
+//! Integration tests of the Kopia and Restic engines.
+#![allow(clippy::unwrap_used, missing_docs)]
+
+mod cli;
+mod conformance;
+mod fake;
+mod kopia;
+mod kopia_fake;
+mod kopia_race;
+mod kopia_transcripts;
+mod restic;
+mod s3;

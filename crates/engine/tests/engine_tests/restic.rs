@@ -1,0 +1,243 @@
+//! Runs the conformance suite and Restic-specific tests.
+
+use crate::conformance::{self, Fixture, PASSWORD, back_up, password};
+use holdfast_engine::restic::Restic;
+use holdfast_engine::{Effort, Engine, ErrorClass, ProgressCounter, RestoreOptions};
+use std::fs;
+use std::process::Command;
+
+macro_rules! conforms {
+    ($($name:ident),* $(,)?) => {
+        $(#[test]
+        fn $name() {
+            conformance::$name(&Restic);
+        })*
+    };
+}
+
+conforms!(
+    unique_id_is_stable,
+    wrong_password_is_classified,
+    absent_repository_is_not_initialized,
+    unreadable_location_is_not_absent,
+    create_never_overwrites,
+    listing_matches_backup_result,
+    changes_are_deduplicated,
+    unreadable_source_saves_no_snapshot,
+    partly_unreadable_source_saves_no_snapshot,
+    excluded_files_are_omitted,
+    reserved_tags_and_invalid_paths_are_rejected,
+    delete_accepts_absent_and_duplicate_ids,
+    pin_round_trips_and_does_not_block_delete,
+    partial_id_deletes_nothing,
+    listing_is_not_cached,
+    replaced_repository_is_detected,
+    restore_matches_source,
+    restore_applies_existing_file_options,
+    maintenance_marks_only_unreferenced_data,
+    only_owner_runs_maintenance,
+);
+
+#[test]
+fn missing_directory_fails_listing() {
+    conformance::missing_directory_fails_listing(&Restic, &["", "snapshots"]);
+}
+
+#[test]
+fn damaged_snapshot_file_counts_as_present() {
+    let fixture = Fixture::new();
+    let mut repository = Restic.create(&fixture.repository(), &password()).unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
+    let record = fixture.repository().join("snapshots").join(&taken[0].id);
+    fs::write(record, "damaged").unwrap();
+    let listing = repository.list().unwrap();
+    assert!(listing.contains(&taken[0].id));
+    assert_eq!(listing.unreadable, [taken[0].id.clone()]);
+    assert_eq!(conformance::ids(&listing), [taken[1].id.as_str()]);
+    back_up(&fixture, repository.as_mut(), &["three"]);
+}
+
+#[test]
+fn check_finds_damaged_data() {
+    conformance::check_finds_damaged_data(&Restic, |root| {
+        for directory in fs::read_dir(root.join("data")).unwrap() {
+            for pack in fs::read_dir(directory.unwrap().path()).unwrap() {
+                let pack = pack.unwrap();
+                let length = usize::try_from(pack.metadata().unwrap().len()).unwrap();
+                fs::write(pack.path(), vec![0; length]).unwrap();
+            }
+        }
+    });
+}
+
+#[test]
+fn deletes_need_no_exclusive_access() {
+    assert!(!Restic.deletes_need_exclusive_access());
+}
+
+#[test]
+fn recovers_from_interrupted_creation() {
+    let fixture = Fixture::new();
+    let root = fixture.repository();
+    Restic.create(&root, &password()).unwrap();
+    // Simulates a crash before the config is renamed into place.
+    fs::rename(root.join("config"), root.join("config-tmp-")).unwrap();
+    assert_eq!(
+        Restic.connect(&root, &password()).err().unwrap().class(),
+        ErrorClass::NotInitialized
+    );
+    Restic.create(&root, &password()).unwrap();
+    assert_eq!(
+        fs::read_dir(root.join("keys")).unwrap().count(),
+        1,
+        "no key of the first attempt is left"
+    );
+    let mut repository = Restic.connect(&root, &password()).unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+}
+
+#[test]
+fn missing_config_blocks_creation() {
+    let fixture = Fixture::new();
+    let root = fixture.repository();
+    let mut repository = Restic.create(&root, &password()).unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    fs::remove_file(root.join("config")).unwrap();
+    assert_eq!(
+        Restic.connect(&root, &password()).err().unwrap().class(),
+        ErrorClass::Failed
+    );
+    assert_eq!(
+        Restic.create(&root, &password()).err().unwrap().class(),
+        ErrorClass::Failed
+    );
+}
+
+#[test]
+fn restic_cli_reads_holdfast_repository() {
+    let restic = Command::new("restic").arg("version").output();
+    if restic.is_err() {
+        println!("skipped: no restic");
+        return;
+    }
+    let fixture = Fixture::new();
+    let mut repository = Restic.create(&fixture.repository(), &password()).unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
+    repository.delete(&[taken[0].id.clone()]).unwrap();
+    let run = |args: &[&str]| {
+        let output = Command::new("restic")
+            .arg("--no-cache")
+            .arg("--repo")
+            .arg(fixture.repository())
+            .args(args)
+            .env("RESTIC_PASSWORD", PASSWORD)
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8(output.stdout).unwrap()
+    };
+    run(&["check", "--read-data"]);
+    let listed = run(&["snapshots", "--json"]);
+    let has = |id: &str| listed.contains(&format!("\"id\":\"{id}\""));
+    assert!(has(&taken[1].id) && !has(&taken[0].id), "{listed}");
+    assert!(
+        listed.contains("/pvc/data") && listed.contains("holdfast-snapshot=two"),
+        "{listed}"
+    );
+    assert_eq!(run(&["dump", &taken[1].id, "/pvc/data/sub/b"]), "b".repeat(500));
+    // After pruning, both implementations restore the same contents.
+    repository.reclaim(Effort::Full, None).unwrap();
+    run(&["check", "--read-data"]);
+    let (ours, theirs) = (
+        fixture.repository().join("../ours"),
+        fixture.repository().join("../theirs"),
+    );
+    repository
+        .restore(
+            &taken[1].id,
+            &ours,
+            &RestoreOptions::default(),
+            &ProgressCounter::default(),
+        )
+        .unwrap();
+    run(&["restore", &taken[1].id, "--target", theirs.to_str().unwrap()]);
+    for file in ["a", "sub/b"] {
+        let theirs = fs::read(theirs.join("pvc/data").join(file)).unwrap();
+        assert_eq!(fs::read(ours.join(file)).unwrap(), theirs, "{file}");
+    }
+}
+
+#[test]
+fn restores_hard_links_holes_xattrs_and_special_modes() {
+    use std::os::unix::fs::{MetadataExt, PermissionsExt};
+    let dir = tempfile::tempdir().unwrap();
+    let source = dir.path().join("source");
+    fs::create_dir(&source).unwrap();
+    fs::write(source.join("one"), "twice").unwrap();
+    fs::hard_link(source.join("one"), source.join("two")).unwrap();
+    let holed = fs::File::create(source.join("holed")).unwrap();
+    holed.set_len(64 * 1024 * 1024).unwrap();
+    drop(holed);
+    fs::write(source.join("tool"), "#!").unwrap();
+    fs::set_permissions(source.join("tool"), fs::Permissions::from_mode(0o4711)).unwrap();
+    fs::write(source.join("locked"), "").unwrap();
+    fs::set_permissions(source.join("locked"), fs::Permissions::from_mode(0o400)).unwrap();
+    let attributes = xattr::set(source.join("one"), "user.colour", b"green").is_ok();
+    let password = holdfast_engine::Password::new("p");
+    let mut repository = Restic.create(&dir.path().join("repository"), &password).unwrap();
+    let request = holdfast_engine::BackupRequest {
+        read_from: source.clone(),
+        source: holdfast_engine::SourceIdentity {
+            username: "p".into(),
+            hostname: "n".into(),
+            path: "/pvc/data".into(),
+        },
+        cluster: "c".into(),
+        snapshot_uid: "u".into(),
+        tags: Default::default(),
+        description: None,
+        options: Default::default(),
+    };
+    let mut id = String::new();
+    repository
+        .back_up(&[request], &mut |_, info| id.clone_from(&info.id))
+        .unwrap();
+    let target = dir.path().join("target");
+    let options = RestoreOptions {
+        sparse: true,
+        ..RestoreOptions::default()
+    };
+    let meter = ProgressCounter::default();
+    let restored = repository.restore(&id, &target, &options, &meter).unwrap();
+    assert_eq!(restored.mismatches, Some(vec![]));
+    assert_eq!((restored.files, meter.done()), (5, meter.total()));
+    let stat = |name: &str| fs::symlink_metadata(target.join(name)).unwrap();
+    assert_eq!(stat("one").ino(), stat("two").ino());
+    assert_eq!(
+        (stat("holed").len(), stat("holed").blocks()),
+        (64 * 1024 * 1024, 0)
+    );
+    assert_eq!(
+        (stat("tool").mode() & 0o7777, stat("locked").mode() & 0o7777),
+        (0o4711, 0o400)
+    );
+    if attributes {
+        let value = xattr::get(target.join("one"), "user.colour").unwrap();
+        assert_eq!(value.as_deref(), Some(b"green".as_slice()));
+    }
+    // Hard links and read-only files do not block a second restore.
+    let again = repository
+        .restore(
+            &id,
+            &target,
+            &RestoreOptions::default(),
+            &ProgressCounter::default(),
+        )
+        .unwrap();
+    assert_eq!((again.mismatches, again.files), (Some(vec![]), 5));
+    assert_eq!(stat("one").ino(), stat("two").ino());
+}

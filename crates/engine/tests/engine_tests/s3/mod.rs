@@ -1,0 +1,467 @@
+//! Runs the conformance suite and S3-specific tests on both engines. Kopia requires `KOPIA_BIN`.
+//!
+//! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
+
+mod seaweed;
+
+use crate::conformance::{self, Fixture, PASSWORD, back_up, password};
+use holdfast_engine::kopia::Kopia;
+use holdfast_engine::restic::Restic;
+use holdfast_engine::{
+    Bucket, Engine, EngineError, ErrorClass, Location, Password, Repository, S3Credentials,
+};
+use holdfast_testkit::s3::{self, ErrorInjector};
+use holdfast_testkit::tls;
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::net::TcpListener;
+
+const SECRET: &str = "not to be seen anywhere";
+
+/// S3 servers by the directory they serve.
+#[derive(Default)]
+struct Servers(Mutex<BTreeMap<PathBuf, SocketAddr>>);
+
+impl Servers {
+    fn over(&self, directory: &Path) -> SocketAddr {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        *all.entry(directory.to_owned())
+            .or_insert_with(|| serve(directory))
+    }
+}
+
+/// Starts a server on a background thread and returns its address.
+fn listen(serve: impl AsyncFnOnce(TcpListener) + Send + 'static) -> SocketAddr {
+    let (sender, receiver) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            sender.send(listener.local_addr().unwrap()).unwrap();
+            serve(listener).await
+        })
+    });
+    receiver.recv().unwrap()
+}
+
+fn serve(directory: &Path) -> SocketAddr {
+    serve_with_errors(directory, Arc::new(|_| None))
+}
+
+fn serve_with_errors(directory: &Path, inject: ErrorInjector) -> SocketAddr {
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
+    let directory = directory.to_owned();
+    listen(async move |listener| {
+        let _ = s3::serve_with_errors(listener, &directory, "key-id", SECRET, inject).await;
+    })
+}
+
+/// Starts a TLS proxy and returns its address and CA certificate.
+fn with_tls(inner: SocketAddr) -> (SocketAddr, String) {
+    let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let (certificate, key) = (generated.cert.pem(), generated.signing_key.serialize_pem());
+    let outside = listen(async move |listener| {
+        let _ = tls::serve(listener, &certificate, &key, inner).await;
+    });
+    (outside, generated.cert.pem())
+}
+
+fn bucket(server: SocketAddr, name: &str, prefix: &str) -> Bucket {
+    Bucket {
+        name: name.to_owned(),
+        prefix: prefix.to_owned(),
+        endpoint: Some(server.to_string()),
+        region: None,
+        disable_tls: true,
+        insecure_skip_verify: false,
+        ca_bundle: None,
+        keys: S3Credentials {
+            id: "key-id".to_owned(),
+            secret: Password::new(SECRET),
+            session: None,
+        },
+    }
+}
+
+/// An engine wrapper that maps directories to S3 locations.
+struct InBuckets<'a> {
+    engine: &'a dyn Engine,
+    location: Box<dyn Fn(&Path) -> Bucket + Send + Sync>,
+}
+
+impl<'a> InBuckets<'a> {
+    /// Maps each directory to a bucket by serving its parent.
+    fn new(engine: &'a dyn Engine) -> Self {
+        let servers = Servers::default();
+        let location = move |directory: &Path| {
+            let server = servers.over(directory.parent().unwrap());
+            bucket(server, directory.file_name().unwrap().to_str().unwrap(), "")
+        };
+        Self {
+            engine,
+            location: Box::new(location),
+        }
+    }
+
+    fn bucket(&self, directory: &Path) -> Location {
+        Location::Bucket((self.location)(directory))
+    }
+}
+
+impl Engine for InBuckets<'_> {
+    fn deletes_need_exclusive_access(&self) -> bool {
+        self.engine.deletes_need_exclusive_access()
+    }
+
+    fn ids_may_change(&self) -> bool {
+        self.engine.ids_may_change()
+    }
+
+    fn open(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
+        match at {
+            Location::Directory(directory) => self.engine.open(&self.bucket(directory), password),
+            Location::Bucket(_) => self.engine.open(at, password),
+        }
+    }
+
+    fn initialize(&self, at: &Location, password: &Password) -> Result<Box<dyn Repository>, EngineError> {
+        match at {
+            Location::Directory(directory) => {
+                // The engines never create buckets.
+                fs::create_dir_all(directory).unwrap();
+                self.engine.initialize(&self.bucket(directory), password)
+            }
+            Location::Bucket(_) => self.engine.initialize(at, password),
+        }
+    }
+}
+
+fn kopia() -> Option<Kopia> {
+    let present = std::env::var_os("KOPIA_BIN").is_some_and(|name| !name.is_empty());
+    if !present {
+        println!("skipped: no kopia (KOPIA_BIN names none)");
+    }
+    present.then(Kopia::default)
+}
+
+macro_rules! conforms {
+    ($($name:ident),* $(,)?) => {
+        mod restic {
+            $(#[test]
+            fn $name() {
+                super::conformance::$name(&super::InBuckets::new(&super::Restic));
+            })*
+        }
+        mod kopia {
+            $(#[test]
+            fn $name() {
+                if let Some(kopia) = super::kopia() {
+                    super::conformance::$name(&super::InBuckets::new(&kopia));
+                }
+            })*
+        }
+    };
+}
+
+conforms!(
+    unique_id_is_stable,
+    wrong_password_is_classified,
+    create_never_overwrites,
+    listing_matches_backup_result,
+    changes_are_deduplicated,
+    unreadable_source_saves_no_snapshot,
+    partly_unreadable_source_saves_no_snapshot,
+    reserved_tags_and_invalid_paths_are_rejected,
+    delete_accepts_absent_and_duplicate_ids,
+    pin_round_trips_and_does_not_block_delete,
+    partial_id_deletes_nothing,
+    listing_is_not_cached,
+    replaced_repository_is_detected,
+    restore_matches_source,
+    maintenance_marks_only_unreferenced_data,
+);
+
+/// Runs `test` with each available engine and a fresh bucket.
+fn for_each_engine(test: impl Fn(&dyn Engine, &Fixture, SocketAddr)) {
+    let kopia = kopia();
+    let kopia = kopia.as_ref().map(|kopia| kopia as &dyn Engine);
+    for engine in [Some(&Restic as &dyn Engine), kopia].into_iter().flatten() {
+        let fixture = Fixture::new();
+        fs::create_dir(fixture.repository()).unwrap();
+        let server = serve(fixture.repository().parent().unwrap());
+        test(engine, &fixture, server);
+    }
+}
+
+fn class<T>(result: Result<T, EngineError>) -> (ErrorClass, String) {
+    let error = result.err().expect("an error");
+    let text = error.to_string();
+    assert!(!text.contains(SECRET) && !text.contains(PASSWORD), "{text}");
+    (error.class(), text)
+}
+
+#[test]
+fn two_prefixes_of_one_bucket_are_two_repositories() {
+    for_each_engine(|engine, fixture, server| {
+        let at = |prefix| Location::Bucket(bucket(server, "repository", prefix));
+        let mut first = engine.initialize(&at("cluster-a/"), &password()).unwrap();
+        let second = engine.initialize(&at("cluster-b/nested/"), &password()).unwrap();
+        assert_ne!(first.unique_id(), second.unique_id());
+        back_up(fixture, first.as_mut(), &["one"]);
+        assert_eq!(first.list().unwrap().snapshots.len(), 1);
+        assert_eq!(second.list().unwrap().snapshots.len(), 0);
+        assert_eq!(
+            engine.open(&at("cluster-a/"), &password()).unwrap().unique_id(),
+            first.unique_id()
+        );
+        assert_eq!(
+            class(engine.open(&at("cluster-c/"), &password())).0,
+            ErrorClass::NotInitialized
+        );
+        assert_eq!(
+            class(engine.initialize(&at("cluster-a/"), &password())).0,
+            ErrorClass::Failed
+        );
+        assert!(fixture.repository().join("cluster-a").is_dir());
+    });
+}
+
+#[test]
+fn unreadable_bucket_is_not_empty() {
+    for_each_engine(|engine, fixture, server| {
+        let at = Location::Bucket(bucket(server, "repository", ""));
+        let mut repository = engine.initialize(&at, &password()).unwrap();
+        back_up(fixture, repository.as_mut(), &["one"]);
+        let aside = fixture.repository().with_extension("aside");
+        fs::rename(fixture.repository(), &aside).unwrap();
+        let gone = class(repository.list());
+        assert_eq!(gone.0, ErrorClass::Unreachable, "{}", gone.1);
+        fs::rename(&aside, fixture.repository()).unwrap();
+        assert_eq!(repository.list().unwrap().snapshots.len(), 1);
+    });
+}
+
+#[test]
+fn wrong_credentials_are_classified() {
+    for_each_engine(|engine, fixture, server| {
+        let present = bucket(server, "repository", "there/");
+        let mut repository = engine
+            .initialize(&Location::Bucket(present.clone()), &password())
+            .unwrap();
+        back_up(fixture, repository.as_mut(), &["one"]);
+        let mut secret = present.clone();
+        secret.keys.secret = Password::new("another secret");
+        let mut id = present.clone();
+        id.keys.id = "another-id".to_owned();
+        let mut empty_prefix = secret.clone();
+        empty_prefix.prefix = "not-there/".to_owned();
+        for wrong in [secret, id, empty_prefix] {
+            let at = Location::Bucket(wrong);
+            for (class, text) in [
+                class(engine.open(&at, &password())),
+                class(engine.initialize(&at, &password())),
+            ] {
+                assert_eq!(class, ErrorClass::CredentialsRefused, "{at}: {text}");
+                assert!(
+                    text.contains("Check the Secret with the S3 credentials"),
+                    "{text}"
+                );
+                assert!(!text.contains("another secret"), "{text}");
+            }
+        }
+    });
+}
+
+/// Credentials can expire and permissions can change at any time, also for single objects.
+#[test]
+fn denied_request_never_means_absent() {
+    for_each_engine(|engine, fixture, _| {
+        let now = Arc::new(Mutex::new(("nothing", "")));
+        let rejected = Arc::clone(&now);
+        let server = serve_with_errors(
+            fixture.repository().parent().unwrap(),
+            Arc::new(move |path| {
+                let (part, code) = *rejected.lock().unwrap();
+                path.contains(part).then_some(code)
+            }),
+        );
+        let at = Location::Bucket(bucket(server, "repository", ""));
+        let mut repository = engine.initialize(&at, &password()).unwrap();
+        let taken = back_up(fixture, repository.as_mut(), &["one"]);
+        for code in [
+            "ExpiredToken",
+            "AccessDenied",
+            "InvalidAccessKeyId",
+            "InvalidToken",
+        ] {
+            *now.lock().unwrap() = ("", code);
+            for (class, text) in [
+                class(engine.open(&at, &password())),
+                class(engine.initialize(&at, &password())),
+                class(repository.list()),
+                class(repository.delete(&[taken[0].id.clone()])),
+            ] {
+                assert_eq!(class, ErrorClass::CredentialsRefused, "{code}: {text}");
+            }
+        }
+        // Deny only the object that identifies the repository.
+        let format = if engine.deletes_need_exclusive_access() {
+            "kopia.repository"
+        } else {
+            "config"
+        };
+        *now.lock().unwrap() = (format, "AccessDenied");
+        let (class, text) = class(engine.open(&at, &password()));
+        assert_eq!(class, ErrorClass::CredentialsRefused, "{text}");
+        *now.lock().unwrap() = ("nothing", "");
+        assert!(
+            repository.list().unwrap().contains(&taken[0].id),
+            "the snapshot was never deleted"
+        );
+    });
+}
+
+#[test]
+fn private_ca_is_trusted_only_when_configured() {
+    for_each_engine(|engine, fixture, server| {
+        let (server, ca) = with_tls(server);
+        let mut location = bucket(server, "repository", "");
+        location.disable_tls = false;
+        let rejected = class(engine.initialize(&Location::Bucket(location.clone()), &password()));
+        assert_eq!(rejected.0, ErrorClass::Unreachable, "{}", rejected.1);
+        location.ca_bundle = Some(ca);
+        let at = Location::Bucket(location.clone());
+        let mut repository = engine.initialize(&at, &password()).unwrap();
+        back_up(fixture, repository.as_mut(), &["one"]);
+        location.ca_bundle = None;
+        location.insecure_skip_verify = true;
+        let again = engine.open(&Location::Bucket(location), &password()).unwrap();
+        assert_eq!(again.list().unwrap().snapshots.len(), 1);
+    });
+}
+
+#[test]
+fn damaged_snapshot_object_counts_as_present() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.repository()).unwrap();
+    let server = serve(fixture.repository().parent().unwrap());
+    let at = Location::Bucket(bucket(server, "repository", "deep/er"));
+    let mut repository = Restic.initialize(&at, &password()).unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
+    let record = fixture.repository().join("deep/er/snapshots").join(&taken[0].id);
+    fs::write(record, "damaged").unwrap();
+    let listing = repository.list().unwrap();
+    assert_eq!(listing.unreadable, [taken[0].id.clone()]);
+    assert_eq!(conformance::ids(&listing), [taken[1].id.as_str()]);
+}
+
+/// A dangling symlink makes the server list an object that it cannot return.
+#[test]
+fn listed_but_missing_object_counts_as_present() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.repository()).unwrap();
+    let server = serve(fixture.repository().parent().unwrap());
+    let at = Location::Bucket(bucket(server, "repository", "deep/er"));
+    let mut repository = Restic.initialize(&at, &password()).unwrap();
+    let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
+    let record = fixture.repository().join("deep/er/snapshots").join(&taken[0].id);
+    fs::remove_file(&record).unwrap();
+    std::os::unix::fs::symlink("nowhere", &record).unwrap();
+    let listing = repository.list().unwrap();
+    assert_eq!(listing.unreadable, [taken[0].id.clone()]);
+    assert_eq!(conformance::ids(&listing), [taken[1].id.as_str()]);
+    fs::remove_file(&record).unwrap();
+    assert!(repository.list().unwrap().unreadable.is_empty(), "deleted");
+}
+
+#[test]
+fn keys_of_recent_creation_are_kept() {
+    let fixture = Fixture::new();
+    let keys = fixture.repository().join("keys");
+    fs::create_dir_all(&keys).unwrap();
+    let server = serve(fixture.repository().parent().unwrap());
+    let at = Location::Bucket(bucket(server, "repository", ""));
+    let name = "ab".repeat(32);
+    fs::write(keys.join(&name), "a key").unwrap();
+    let (rejected, text) = class(Restic.initialize(&at, &password()));
+    assert_eq!(rejected, ErrorClass::Failed);
+    assert!(text.contains("in progress"), "{text}");
+    assert!(keys.join(&name).exists());
+    let file = fs::File::options().write(true).open(keys.join(&name)).unwrap();
+    let two_hours = std::time::Duration::from_secs(7_200);
+    file.set_modified(std::time::SystemTime::now() - two_hours)
+        .unwrap();
+    Restic.initialize(&at, &password()).unwrap();
+    assert!(!keys.join(&name).exists(), "stale key is removed");
+    Restic.open(&at, &password()).unwrap();
+}
+
+/// kopia writes `kopia.blobcfg` first and `kopia.repository` last.
+#[test]
+fn interrupted_kopia_creation_is_reported_not_cleaned() {
+    let Some(kopia) = kopia() else { return };
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.repository()).unwrap();
+    let server = serve(fixture.repository().parent().unwrap());
+    let at = Location::Bucket(bucket(server, "repository", "a/"));
+    kopia.initialize(&at, &password()).unwrap();
+    let directory = fixture.repository().join("a");
+    for object in fs::read_dir(&directory).unwrap() {
+        let object = object.unwrap();
+        if object.file_name() != "kopia.blobcfg" {
+            fs::remove_file(object.path()).unwrap();
+        }
+    }
+    assert_eq!(class(kopia.open(&at, &password())).0, ErrorClass::NotInitialized);
+    let (rejected, text) = class(kopia.initialize(&at, &password()));
+    assert_eq!(rejected, ErrorClass::Failed);
+    assert!(text.contains("if `a/kopia.blobcfg` is the only one"), "{text}");
+    assert!(
+        directory.join("kopia.blobcfg").exists(),
+        "nothing is removed automatically"
+    );
+    fs::remove_file(directory.join("kopia.blobcfg")).unwrap();
+    kopia.initialize(&at, &password()).unwrap();
+}
+
+/// Runs in a child process with its own system CA bundle.
+#[test]
+fn ca_bundle_replaces_system_cas() {
+    const NAME: &str = "s3::ca_bundle_replaces_system_cas";
+    const CHILD: &str = "HOLDFAST_TEST_SYSTEM_AUTHORITIES";
+    let Some(system) = std::env::var_os(CHILD) else {
+        let directory = tempfile::tempdir().unwrap();
+        let system = directory.path().join("system.pem");
+        let child = std::process::Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", NAME, "--nocapture"])
+            .env(CHILD, &system)
+            .env("SSL_CERT_FILE", &system)
+            .output()
+            .unwrap();
+        assert!(
+            child.status.success(),
+            "{}",
+            String::from_utf8_lossy(&child.stderr)
+        );
+        return;
+    };
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.repository()).unwrap();
+    let (server, system_ca) = with_tls(serve(fixture.repository().parent().unwrap()));
+    fs::write(system, system_ca).unwrap();
+    let mut location = bucket(server, "repository", "");
+    location.disable_tls = false;
+    Restic
+        .initialize(&Location::Bucket(location.clone()), &password())
+        .unwrap();
+    let (_, another) = with_tls(server);
+    location.ca_bundle = Some(another);
+    let rejected = class(Restic.open(&Location::Bucket(location), &password()));
+    assert_eq!(rejected.0, ErrorClass::Unreachable, "{}", rejected.1);
+}

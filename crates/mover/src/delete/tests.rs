@@ -1,0 +1,337 @@
+//! Tests batch deletion against a fake repository with injected failures.
+#![allow(clippy::unwrap_used)]
+use super::*;
+use holdfast_engine::{
+    BackupRequest, Depth, Effort, Listing, Maintainer, ProgressCounter, Reclaimed, RestoreOptions, Restored,
+    SnapshotInfo, SourceIdentity,
+};
+use holdfast_protocol::result_codes::ResultCode;
+use holdfast_protocol::work::Source;
+use jiff::Timestamp;
+use proptest::prelude::*;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// How the fake's `delete` fails.
+#[derive(Debug, Clone, Copy)]
+enum FailureMode {
+    /// Deletes nothing if the call has a poisoned id.
+    AllOrNothing,
+    /// Deletes the ids before the first poisoned id.
+    UpToPoison,
+    /// Deletes all but the poisonous ids, then reports an error.
+    AroundPoison,
+    /// Deletes half and then fails, poison or not; a single id is deleted unless poisonous.
+    Half,
+    /// Panics on a poisonous id, having deleted nothing.
+    Panic,
+    /// Reports success but deletes nothing.
+    FalseSuccess,
+    /// Reports an error for every call and has deleted everything.
+    FalseAlarm,
+}
+
+struct Fake {
+    stored: RefCell<BTreeSet<String>>,
+    poison: BTreeSet<String>,
+    mode: FailureMode,
+    calls: RefCell<Vec<Vec<String>>>,
+    lists: Cell<usize>,
+    failing_list: Option<usize>,
+}
+
+fn broken(what: &str) -> EngineError {
+    EngineError::new(
+        ErrorClass::Unreachable,
+        what,
+        "input/output error",
+        "Check the disk",
+    )
+}
+
+fn id(n: usize) -> String {
+    format!("{n:064}")
+}
+
+impl Fake {
+    fn new(count: usize, poison: &[usize], mode: FailureMode) -> Self {
+        Self {
+            stored: RefCell::new((0..count).map(id).collect()),
+            poison: poison.iter().copied().map(id).collect(),
+            mode,
+            calls: RefCell::default(),
+            lists: Cell::new(0),
+            failing_list: None,
+        }
+    }
+
+    fn remove<'a>(&self, ids: impl IntoIterator<Item = &'a String>) {
+        for id in ids {
+            self.stored.borrow_mut().remove(id);
+        }
+    }
+}
+
+impl Repository for Fake {
+    fn unique_id(&self) -> &'static str {
+        "fake"
+    }
+
+    fn list(&self) -> Result<Listing, EngineError> {
+        self.lists.set(self.lists.get() + 1);
+        if self.failing_list == Some(self.lists.get()) {
+            return Err(broken("the listing failed"));
+        }
+        let stored = self.stored.borrow();
+        let snapshots = stored.iter().map(|id| SnapshotInfo {
+            id: id.clone(),
+            source: SourceIdentity {
+                username: "policy".to_owned(),
+                hostname: "ns".to_owned(),
+                path: "/pvc/data".to_owned(),
+            },
+            start: Timestamp::UNIX_EPOCH,
+            end: None,
+            cluster: None,
+            snapshot_uid: None,
+            pinned: false,
+            pin_is_ours: false,
+            root: Some("files".to_owned()),
+            tags: std::collections::BTreeMap::new(),
+            sizes: None,
+        });
+        Ok(Listing {
+            snapshots: snapshots.collect(),
+            unreadable: Vec::new(),
+        })
+    }
+
+    fn back_up(
+        &mut self,
+        _requests: &[BackupRequest],
+        _taken: &mut dyn FnMut(usize, &SnapshotInfo),
+    ) -> Result<(), EngineError> {
+        Err(broken("no backups here"))
+    }
+
+    fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
+        panic!("asked to pin {id}: {on}");
+    }
+
+    fn restore(
+        &self,
+        id: &str,
+        _to: &Path,
+        _how: &RestoreOptions,
+        _meter: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        panic!("asked to restore {id}");
+    }
+
+    fn check(&self, depth: Depth) -> Result<(), EngineError> {
+        panic!("asked to check {depth:?}");
+    }
+
+    fn reclaim(&mut self, _: Effort, _: Option<&str>) -> Result<Reclaimed, EngineError> {
+        panic!("asked to reclaim");
+    }
+    fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
+        panic!("asked who maintains");
+    }
+    fn set_maintainer(&mut self, _: &str) -> Result<(), EngineError> {
+        panic!("told who maintains");
+    }
+
+    fn stored_bytes(&self) -> Result<u64, EngineError> {
+        panic!("asked for the size");
+    }
+
+    fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
+        self.calls.borrow_mut().push(ids.to_vec());
+        let poisonous = |id: &String| self.poison.contains(id);
+        let first_bad = ids.iter().position(poisonous);
+        match self.mode {
+            FailureMode::FalseSuccess => return Ok(()),
+            FailureMode::FalseAlarm => {
+                self.remove(ids);
+                return Err(broken("a false alarm"));
+            }
+            FailureMode::Half if ids.len() > 1 => {
+                self.remove(ids[..ids.len() / 2].iter().filter(|i| !poisonous(i)));
+                return Err(broken("half of it failed"));
+            }
+            FailureMode::Half
+            | FailureMode::AllOrNothing
+            | FailureMode::UpToPoison
+            | FailureMode::AroundPoison
+            | FailureMode::Panic => {}
+        }
+        let Some(bad) = first_bad else {
+            self.remove(ids);
+            return Ok(());
+        };
+        match self.mode {
+            FailureMode::UpToPoison => self.remove(&ids[..bad]),
+            FailureMode::AroundPoison => self.remove(ids.iter().filter(|i| !poisonous(i))),
+            FailureMode::Panic => panic!("poison"),
+            FailureMode::AllOrNothing
+            | FailureMode::Half
+            | FailureMode::FalseSuccess
+            | FailureMode::FalseAlarm => {}
+        }
+        Err(broken("a poisonous id"))
+    }
+}
+
+fn members(count: usize) -> Vec<BatchMember> {
+    (0..count)
+        .map(|n| BatchMember {
+            uid: format!("uid-{n}"),
+            snapshot_id: id(n),
+            source: Source {
+                username: "policy".to_owned(),
+                hostname: "ns".to_owned(),
+                path: "/pvc/data".to_owned(),
+            },
+            start_time: None,
+            justified_by: None,
+            seen_here: true,
+        })
+        .collect()
+}
+
+/// The result codes and the error message, if any.
+fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<String>) {
+    let (result, message) = match run(fake, "cluster", &members(count), &[], &[], IdStability::Fixed) {
+        Ok(result) => (result, None),
+        Err(failed) => (*failed.result, Some(failed.failure.message)),
+    };
+    let result_codes = match result {
+        OperationResult::Batch {
+            missing: _,
+            result_codes,
+        } => Some(result_codes::read(&result_codes, count).unwrap()),
+        OperationResult::None
+        | OperationResult::Bootstrapped { .. }
+        | OperationResult::BackedUp { .. }
+        | OperationResult::Listed { .. }
+        | OperationResult::Restore(_)
+        | OperationResult::Maintained { .. }
+        | OperationResult::Pinned { .. }
+        | OperationResult::NotOwner { .. } => None,
+    };
+    (result_codes, message)
+}
+
+#[test]
+fn success_needs_one_delete_and_two_listings() {
+    let fake = Fake::new(200, &[], FailureMode::AllOrNothing);
+    assert_eq!(
+        run_batch(&fake, 200),
+        (Some(vec![ResultCode::Deleted; 200]), None)
+    );
+    assert_eq!((fake.calls.borrow().len(), fake.lists.get()), (1, 2));
+}
+
+#[test]
+fn absent_snapshots_need_no_delete_call() {
+    let fake = Fake::new(0, &[], FailureMode::AllOrNothing);
+    assert_eq!(run_batch(&fake, 3), (Some(vec![ResultCode::Absent; 3]), None));
+    assert_eq!(fake.calls.borrow().len(), 0);
+}
+
+#[test]
+fn failing_id_is_isolated() {
+    let modes = [
+        FailureMode::AllOrNothing,
+        FailureMode::UpToPoison,
+        FailureMode::AroundPoison,
+        FailureMode::Half,
+        FailureMode::Panic,
+    ];
+    for mode in modes {
+        for bad in [0, 77, 199] {
+            let fake = Fake::new(200, &[bad], mode);
+            let (result_codes, message) = run_batch(&fake, 200);
+            let mut expected = vec![ResultCode::Deleted; 200];
+            expected[bad] = ResultCode::Failed;
+            assert_eq!(result_codes, Some(expected), "{mode:?} {bad}");
+            assert!(message.unwrap().contains(&id(bad)));
+            let calls = fake.calls.borrow().len();
+            assert!(calls <= 40, "{mode:?} {bad}: {calls} calls");
+        }
+    }
+}
+
+#[test]
+fn listings_are_bounded_when_every_delete_fails() {
+    let all: Vec<usize> = (0..200).collect();
+    let fake = Fake::new(200, &all, FailureMode::AllOrNothing);
+    assert_eq!(run_batch(&fake, 200).0, Some(vec![ResultCode::Failed; 200]));
+    assert_eq!(fake.lists.get(), MAX_RELISTS + 2);
+    assert!(fake.calls.borrow().len() < 250, "{}", fake.calls.borrow().len());
+}
+
+#[test]
+fn read_back_detects_false_success() {
+    let fake = Fake::new(5, &[], FailureMode::FalseSuccess);
+    assert_eq!(
+        run_batch(&fake, 5),
+        (Some(vec![ResultCode::StillListed; 5]), None)
+    );
+}
+
+#[test]
+fn read_back_overrides_false_error() {
+    let fake = Fake::new(5, &[], FailureMode::FalseAlarm);
+    assert_eq!(run_batch(&fake, 5), (Some(vec![ResultCode::Deleted; 5]), None));
+    let single = Fake::new(1, &[], FailureMode::FalseAlarm);
+    assert_eq!(run_batch(&single, 1), (Some(vec![ResultCode::Deleted]), None));
+}
+
+#[test]
+fn failed_listing_confirms_nothing() {
+    for failing in 1..=3 {
+        let mut fake = Fake::new(5, &[2], FailureMode::AllOrNothing);
+        fake.failing_list = Some(failing);
+        let (result_codes, message) = run_batch(&fake, 5);
+        assert_eq!(result_codes, None, "listing {failing}");
+        assert!(message.unwrap().contains("the listing failed"));
+    }
+    let mut fake = Fake::new(5, &[], FailureMode::AllOrNothing);
+    fake.failing_list = Some(2);
+    assert_eq!(run_batch(&fake, 5).0, None, "the read-back");
+}
+
+proptest! {
+    /// In every failure mode, confirmed snapshots are gone, deletable snapshots are deleted, and other
+    /// snapshots remain.
+    #[test]
+    fn results_are_accurate_in_every_failure_mode(
+        count in 1usize..60,
+        poison in prop::collection::btree_set(0usize..60, 0..60),
+        requested in 1usize..60,
+        mode in prop::sample::select(vec![
+            FailureMode::AllOrNothing, FailureMode::UpToPoison, FailureMode::AroundPoison, FailureMode::Half, FailureMode::FalseSuccess,
+            FailureMode::FalseAlarm,
+        ]),
+    ) {
+        let poison: Vec<usize> = poison.into_iter().collect();
+        let fake = Fake::new(count, &poison, mode);
+        let result_codes = run_batch(&fake, requested).0.unwrap();
+        let stored = fake.stored.borrow();
+        for (n, code) in result_codes.into_iter().enumerate() {
+            prop_assert_eq!(code.confirms(), !stored.contains(&id(n)));
+            let blocked = poison.contains(&n) || matches!(mode, FailureMode::FalseSuccess);
+            prop_assert!(code.confirms() || blocked, "{:?} {}", mode, n);
+        }
+        for n in requested..count {
+            prop_assert!(stored.contains(&id(n)));
+        }
+        for call in fake.calls.borrow().iter() {
+            let once: BTreeSet<_> = call.iter().collect();
+            prop_assert_eq!(once.len(), call.len());
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! The resolve operation: selects the snapshot that a Restore asks for, without writing anything.
+
+use crate::run::{Failed, failure, log};
+use holdfast_core::restore::{Candidate, Choice, SearchScope, choose, other_names};
+use holdfast_engine::{Listing, Repository, SnapshotInfo};
+use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::restore::{
+    EXAMPLE_LENGTH, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
+};
+use holdfast_protocol::work::Source;
+
+/// Maximum paths reported for an ambiguous query.
+const MAX_PATHS: usize = 10;
+
+pub(crate) fn run(
+    repository: &dyn Repository,
+    cluster: &str,
+    wanted: &SnapshotQuery,
+) -> Result<OperationResult, Failed> {
+    resolve_in(&repository.list()?, cluster, wanted)
+}
+
+pub(crate) fn resolve_in(
+    listing: &Listing,
+    cluster: &str,
+    wanted: &SnapshotQuery,
+) -> Result<OperationResult, Failed> {
+    let to_result =
+        |found: Option<&SnapshotInfo>, of_identity: usize, paths: Vec<String>, others: Vec<String>| {
+            let found = found.map(|info| ResolvedSnapshot {
+                snapshot_id: info.id.clone(),
+                source: source_of(info),
+                start_time: info.start,
+                size_bytes: info.sizes.map(|s| s.size_bytes),
+                other_cluster: info.cluster.clone().filter(|c| c != cluster),
+            });
+            match &found {
+                Some(found) => log(&format!("resolved to snapshot {}", found.snapshot_id)),
+                None => log("no snapshot matches"),
+            }
+            OperationResult::Restore(RestoreResult::Resolved {
+                found,
+                of_identity: of_identity as u64,
+                paths,
+                others,
+            })
+        };
+    let of_identity = |info: &&SnapshotInfo| {
+        info.source.username == wanted.username
+            && info.source.hostname == wanted.hostname
+            && wanted.path.as_ref().is_none_or(|path| *path == info.source.path)
+    };
+    if let Some(id) = &wanted.snapshot_id {
+        let all: Vec<&SnapshotInfo> = listing.snapshots.iter().filter(of_identity).collect();
+        let found = all.iter().find(|info| info.id == *id).copied();
+        if found.is_none() {
+            all_readable(listing)?;
+        }
+        return Ok(to_result(found, all.len(), Vec::new(), Vec::new()));
+    }
+    all_readable(listing)?;
+    let candidates: Vec<Candidate> = listing.snapshots.iter().map(candidate).collect();
+    let scope = wanted.others.as_ref().map(|others| SearchScope {
+        namespace: others.namespace.clone(),
+        cluster: others.cluster.clone(),
+    });
+    let wanted = holdfast_core::restore::Wanted {
+        username: wanted.username.clone(),
+        hostname: wanted.hostname.clone(),
+        path: wanted.path.clone(),
+        offset: wanted.offset,
+        as_of: wanted.as_of,
+        cluster: cluster.to_owned(),
+    };
+    Ok(match choose(&candidates, &wanted) {
+        Choice::Found(found) => to_result(listing.find(&found.id), 1, Vec::new(), Vec::new()),
+        Choice::Nothing { of_identity } => {
+            let names = scope.map(|scope| other_names(&candidates, &wanted, &scope));
+            let truncate = |name: String| name.chars().take(EXAMPLE_LENGTH).collect();
+            let names = names.into_iter().flatten().take(NAMES_LIMIT).map(truncate);
+            to_result(None, of_identity, Vec::new(), names.collect())
+        }
+        Choice::Ambiguous(paths) => {
+            let count = paths.len();
+            to_result(
+                None,
+                count,
+                paths.into_iter().take(MAX_PATHS).collect(),
+                Vec::new(),
+            )
+        }
+    })
+}
+
+/// Fails if any snapshot is unreadable, because it could be the requested one.
+pub(crate) fn all_readable(listing: &Listing) -> Result<(), Failed> {
+    match listing.unreadable.as_slice() {
+        [] => Ok(()),
+        [first, ..] => {
+            let message = format!(
+                "cannot select a snapshot: {} snapshots are unreadable (first: {first}). Repair the \
+                 repository, or specify a readable snapshot by id",
+                listing.unreadable.len()
+            );
+            Err(failure(FailureClass::BackendUnreachable, message).into())
+        }
+    }
+}
+
+fn candidate(info: &SnapshotInfo) -> Candidate {
+    Candidate {
+        id: info.id.clone(),
+        username: info.source.username.clone(),
+        hostname: info.source.hostname.clone(),
+        path: info.source.path.clone(),
+        start: info.start,
+        cluster: info.cluster.clone(),
+    }
+}
+
+pub(crate) fn source_of(info: &SnapshotInfo) -> Source {
+    Source {
+        username: info.source.username.clone(),
+        hostname: info.source.hostname.clone(),
+        path: info.source.path.clone(),
+    }
+}

@@ -1,0 +1,45 @@
+//! File paths and timeouts of the mover process. Environment variables override the defaults.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+#[derive(Debug, Clone)]
+pub(crate) struct Settings {
+    /// The job spec.
+    pub(crate) work: PathBuf,
+    /// Directory with the password file.
+    pub(crate) secrets: PathBuf,
+    /// Directory with the object store's credentials.
+    pub(crate) backend: PathBuf,
+    /// kopia's cache directory, used if the job spec sets cache sizes.
+    pub(crate) cache: PathBuf,
+    /// Token for posting listings.
+    pub(crate) token: PathBuf,
+    /// The termination message.
+    pub(crate) termination: PathBuf,
+    /// How long to retry posting one chunk.
+    pub(crate) timeout: Duration,
+    /// Delay before connecting, to simulate a slow repository in tests.
+    pub(crate) connect_delay: Duration,
+}
+
+impl Settings {
+    pub(crate) fn from_environment() -> Self {
+        let path =
+            |name: &str, default: &str| std::env::var_os(name).map_or_else(|| default.into(), PathBuf::from);
+        let seconds = |name: &str, default: u64| {
+            let value = std::env::var(name).ok();
+            Duration::from_secs(value.and_then(|s| s.parse().ok()).unwrap_or(default))
+        };
+        Self {
+            work: path("HOLDFAST_WORK_PATH", holdfast_protocol::WORK_PATH),
+            secrets: path("HOLDFAST_SECRET_DIR", holdfast_protocol::SECRET_DIR),
+            backend: path("HOLDFAST_BACKEND_DIR", holdfast_protocol::BACKEND_DIR),
+            cache: path("HOLDFAST_CACHE_DIR", holdfast_protocol::CACHE_DIR),
+            token: path("HOLDFAST_TOKEN_PATH", holdfast_protocol::TOKEN_PATH),
+            termination: path("HOLDFAST_TERMINATION_PATH", "/dev/termination-log"),
+            timeout: seconds("HOLDFAST_RESULTS_PATIENCE_SECONDS", 60),
+            connect_delay: seconds(holdfast_protocol::TEST_CONNECT_DELAY, 0),
+        }
+    }
+}

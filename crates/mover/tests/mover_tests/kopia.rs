@@ -1,0 +1,324 @@
+//! Tests the mover binary against Kopia repositories. Requires `KOPIA_BIN`.
+
+use crate::restores::assert_reports_unrestored_owner;
+use crate::support::{Fixture, PASSWORD, batch, member};
+use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult, TakenSnapshot};
+use holdfast_protocol::work::{BackupOptions, BatchMember, CacheSizes, EngineKind, KopiaFormat, Operation};
+use serde_json::json;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+/// Whether kopia is available. Prints the skip marker if not.
+pub fn is_available() -> bool {
+    let named = std::env::var_os("KOPIA_BIN").is_some_and(|name| !name.is_empty());
+    if !named {
+        println!("skipped: no kopia");
+    }
+    named
+}
+
+fn fixture() -> Option<Fixture> {
+    is_available().then(|| Fixture::with(EngineKind::Kopia))
+}
+
+/// Runs the kopia CLI as an independent client.
+fn kopia(fixture: &Fixture, arguments: &[&str]) -> String {
+    let output = Command::new(std::env::var_os("KOPIA_BIN").unwrap())
+        .env("KOPIA_PASSWORD", PASSWORD)
+        .env("KOPIA_CONFIG_PATH", fixture.path("person.config"))
+        .env("KOPIA_CACHE_DIRECTORY", fixture.path("person-cache"))
+        .env("KOPIA_LOG_DIR", fixture.path("person-logs"))
+        .env("KOPIA_CHECK_FOR_UPDATES", "false")
+        .args(["--no-progress", "--no-auto-maintenance"])
+        .args(arguments)
+        .output()
+        .unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{arguments:?}: {stderr}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn connect(fixture: &Fixture) {
+    let path = fixture.path("repository");
+    kopia(
+        fixture,
+        &[
+            "repository",
+            "connect",
+            "filesystem",
+            "--path",
+            path.to_str().unwrap(),
+        ],
+    );
+}
+
+/// Writes a wrapper script that runs `first` before the real kopia.
+fn program(fixture: &Fixture, first: &str) -> PathBuf {
+    let program = fixture.path("kopia");
+    let real = std::env::var("KOPIA_BIN").unwrap();
+    let script = format!("#!/bin/sh\n{first}\nexec '{real}' \"$@\"\n");
+    // Written by a child process to avoid ETXTBSY when another test thread forks.
+    let write = "printf '%s' \"$1\" > \"$0\"; chmod 755 \"$0\"";
+    let written = Command::new("sh")
+        .args(["-c", write])
+        .arg(&program)
+        .arg(script)
+        .status();
+    assert!(written.unwrap().success());
+    program
+}
+
+fn precise_member(taken: &TakenSnapshot) -> BatchMember {
+    BatchMember {
+        start_time: Some(taken.start_time),
+        ..member(taken)
+    }
+}
+
+#[test]
+fn creates_backs_up_and_deletes() {
+    let Some(fixture) = fixture() else { return };
+    let again = fixture.run(Operation::Bootstrap { create: false });
+    let empty = OperationResult::Bootstrapped {
+        created: false,
+        snapshots: 0,
+        expiring: Some(Expiring::default()),
+        parameters_refused: None,
+    };
+    assert_eq!((again.code, &again.outcome().result), (Some(0), &empty));
+    assert_eq!(again.outcome().unique_id, fixture.unique_id);
+    let taken = fixture.back_up(0..3);
+    assert_eq!((taken[0].size_bytes, taken[0].files_new), (1500, 2));
+    assert_eq!((taken[2].bytes_new, taken[2].files_unchanged), (Some(0), 2));
+    assert_eq!(
+        fixture.back_up(0..3).len(),
+        3,
+        "existing snapshots are reported again"
+    );
+    let mut absent = member(&taken[0]);
+    absent.snapshot_id = "0".repeat(32);
+    let mut elsewhere = member(&taken[2]);
+    elsewhere.source.path = "/pvc/other".to_owned();
+    let run = fixture.run(batch(vec![
+        member(&taken[0]),
+        absent,
+        member(&taken[1]),
+        elsewhere,
+    ]));
+    assert_eq!((run.result_codes(), run.code), ("DADM", Some(1)));
+    connect(&fixture);
+    let left = kopia(&fixture, &["snapshot", "list", "--all", "--json"]);
+    assert!(
+        left.contains(&taken[2].snapshot_id) && !left.contains(&taken[0].snapshot_id),
+        "{left}"
+    );
+    let run = fixture.run(batch(vec![member(&taken[2])]));
+    assert_eq!((run.result_codes(), run.code), ("D", Some(0)));
+}
+
+#[test]
+fn bootstrap_reports_expiring_kopia_policies() {
+    let Some(fixture) = fixture() else { return };
+    let expiring = || match &fixture
+        .run(Operation::Bootstrap { create: false })
+        .outcome()
+        .result
+    {
+        OperationResult::Bootstrapped { expiring, .. } => expiring.clone(),
+        other => panic!("{other:?}"),
+    };
+    // No sources exist yet, and a backup disables retention for its source.
+    let none = Some(Expiring::default());
+    assert_eq!(expiring(), none);
+    fixture.back_up(0..1);
+    assert_eq!(expiring(), none);
+    connect(&fixture);
+    let source = &fixture.item("uid-0").source;
+    let named = format!("{}@{}:{}", source.username, source.hostname, source.path);
+    kopia(&fixture, &["policy", "set", &named, "--keep-latest=5"]);
+    let found = expiring().unwrap();
+    assert_eq!((found.sources, found.first), (1, named));
+}
+
+#[test]
+fn bootstrap_survives_parameter_and_policy_errors() {
+    let Some(fixture) = fixture() else { return };
+    fixture.back_up(0..1);
+    // Simulates a policy that kopia cannot load.
+    let fails = "case \"$*\" in *'policy show'*) echo 'error loading policy' >&2; exit 1;; esac";
+    let program = program(&fixture, fails);
+    let mut spec = fixture.spec(Operation::Bootstrap { create: false });
+    spec.repository.kopia = Some(KopiaFormat {
+        // Below kopia's minimum.
+        epoch_min_seconds: Some(1),
+        ..KopiaFormat::default()
+    });
+    let mut command = fixture.command(&spec);
+    command.env("KOPIA_BIN", program);
+    let run = fixture.finish(command);
+    assert_eq!((run.code, &run.outcome().error), (Some(0), &None));
+    let OperationResult::Bootstrapped {
+        created: false,
+        snapshots: 1,
+        // Unknown, as opposed to zero sources.
+        expiring: None,
+        parameters_refused: Some(why),
+    } = &run.outcome().result
+    else {
+        panic!("{}", run.message);
+    };
+    assert!(why.contains("cannot set the repository parameters"), "{why}");
+    assert!(run.stdout.contains("error loading policy"), "{}", run.stdout);
+}
+
+#[test]
+fn backup_applies_options_tags_and_description() {
+    let Some(fixture) = fixture() else { return };
+    let mut item = fixture.item("uid-0");
+    item.description = Some("before the upgrade".to_owned());
+    item.tags = [("team".to_owned(), "a".to_owned())].into();
+    item.options = BackupOptions {
+        ignore: Some(vec!["*.tmp".to_owned()]),
+        ignore_cache_dirs: Some(false),
+        ignore_file_errors: true,
+        ignore_dir_errors: false,
+        ignore_unknown_types: Some(false),
+        compressor: Some("zstd".to_owned()),
+        never_compress: vec![".jpg".to_owned()],
+    };
+    let mut other = fixture.item("uid-1");
+    other.source.path = "/pvc/other".to_owned();
+    other.options.ignore_dir_errors = true;
+    let run = fixture.run(Operation::Backup {
+        items: vec![item, other],
+    });
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    connect(&fixture);
+    let read = |arguments: &[&str]| -> serde_json::Value {
+        serde_json::from_str(&kopia(&fixture, arguments)).unwrap()
+    };
+    let policy = |path: &str| {
+        let source = format!("policy@namespace:{path}");
+        read(&["policy", "show", &source, "--json"])
+    };
+    let first = policy("/pvc/data");
+    assert_eq!(first["files"]["ignore"], json!(["*.tmp"]));
+    assert_eq!(first["files"]["ignoreCacheDirs"], false);
+    let allowed = |policy: &serde_json::Value| {
+        ["File", "Directory"].map(|kind| policy["errorHandling"][format!("ignore{kind}Errors")] == true)
+    };
+    assert_eq!(allowed(&first), [true, false]);
+    assert_eq!(allowed(&policy("/pvc/other")), [false, true]);
+    assert_eq!(first["errorHandling"]["ignoreUnknownTypes"], false);
+    let compression = json!({ "compressorName": "zstd", "neverCompress": [".jpg"] });
+    assert_eq!(first["compression"], compression);
+    let listed = read(&["snapshot", "list", "policy@namespace:/pvc/data", "--json"]);
+    assert_eq!(listed[0]["description"], "before the upgrade");
+    assert_eq!(listed[0]["tags"]["tag:team"], "a");
+}
+
+#[test]
+fn bootstrap_applies_format_and_cache_settings() {
+    if !is_available() {
+        return;
+    }
+    let mut fixture = Fixture::empty();
+    fixture.engine = EngineKind::Kopia;
+    let mut spec = fixture.spec(Operation::Bootstrap { create: true });
+    spec.repository.kopia = Some(KopiaFormat {
+        encryption: Some("CHACHA20-POLY1305-HMAC-SHA256".to_owned()),
+        splitter: Some("FIXED-1M".to_owned()),
+        hash: Some("BLAKE3-256".to_owned()),
+        ecc: Some(("REED-SOLOMON-CRC32".to_owned(), 5)),
+        epoch_min_seconds: Some(6 * 3600),
+    });
+    spec.repository.cache = Some(CacheSizes {
+        contents: [11, 12],
+        metadata: [13, 14],
+    });
+    // The config file is removed on exit, so record kopia's arguments instead.
+    let calls = fixture.path("calls");
+    let program = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
+    let mut command = fixture.command(&spec);
+    command
+        .env("KOPIA_BIN", program)
+        .env("HOLDFAST_CACHE_DIR", fixture.path("cache"));
+    let run = fixture.finish(command);
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    connect(&fixture);
+    let status = kopia(&fixture, &["repository", "status", "--json"]);
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let format = &status["contentFormat"];
+    assert_eq!(format["encryption"], "CHACHA20-POLY1305-HMAC-SHA256");
+    assert_eq!(status["objectFormat"]["splitter"], "FIXED-1M");
+    assert_eq!(format["hash"], "BLAKE3-256");
+    assert_eq!(format["ecc"], "REED-SOLOMON-CRC32");
+    assert_eq!(format["eccOverheadPercent"], 5);
+    let min_duration = &format["epochParameters"]["MinEpochDuration"];
+    assert_eq!(*min_duration, json!(6 * 3_600_000_000_000_u64));
+    let calls = fs::read_to_string(calls).unwrap();
+    let connects = calls.lines().filter(|call| call.contains("repository connect"));
+    let sizes = "--content-cache-size-mb=11 --content-cache-size-limit-mb=12 \
+                 --metadata-cache-size-mb=13 --metadata-cache-size-limit-mb=14";
+    assert!(connects.clone().count() > 0, "{calls}");
+    assert!(connects.clone().all(|call| call.contains(sizes)), "{calls}");
+    assert!(fixture.path("cache").is_dir());
+}
+
+#[test]
+fn restore_reports_unrestored_metadata() {
+    let Some(fixture) = fixture() else { return };
+    assert_reports_unrestored_owner(&fixture);
+}
+
+#[test]
+fn pinned_snapshot_is_deleted_under_new_id() {
+    let Some(fixture) = fixture() else { return };
+    let taken = fixture.back_up(0..2);
+    connect(&fixture);
+    kopia(
+        &fixture,
+        &["snapshot", "pin", &taken[0].snapshot_id, "--add", "keep"],
+    );
+    let run = fixture.run(batch(vec![precise_member(&taken[0])]));
+    assert_eq!((run.result_codes(), run.code), ("D", Some(0)), "{}", run.stdout);
+    let rewritten = run.stdout.lines().find(|l| l.contains("rewritten")).unwrap();
+    assert!(rewritten.contains(&taken[0].snapshot_id), "{rewritten}");
+    let left = kopia(&fixture, &["snapshot", "list", "--all", "--json"]);
+    let rows: Vec<serde_json::Value> = serde_json::from_str(&left).unwrap();
+    assert_eq!(rows.len(), 1, "{left}");
+    assert_eq!(rows[0]["id"], taken[1].snapshot_id.as_str());
+}
+
+#[test]
+fn failures_are_classified_without_leaking_password() {
+    let Some(fixture) = fixture() else { return };
+    let taken = fixture.back_up(0..1);
+    fs::write(fixture.path("secret/KOPIA_PASSWORD"), "wrong-but-also-secret").unwrap();
+    let wrong = fixture.run(Operation::Bootstrap { create: false });
+    assert_eq!(
+        (wrong.code, wrong.class()),
+        (Some(1), Some(FailureClass::InvalidPassword))
+    );
+    assert!(!wrong.message.contains("wrong-but") && !wrong.stdout.contains("wrong-but"));
+    fs::write(fixture.path("secret/KOPIA_PASSWORD"), PASSWORD).unwrap();
+    let mut missing = fixture.item("uid-1");
+    missing.read_from = fixture.path("absent").to_str().unwrap().to_owned();
+    let run = fixture.run(Operation::Backup { items: vec![missing] });
+    assert_eq!(
+        (run.code, run.class()),
+        (Some(1), Some(FailureClass::SourceUnreadable))
+    );
+    fs::rename(fixture.path("repository/x"), fixture.path("aside")).unwrap();
+    let run = fixture.run(batch(taken.iter().map(member).collect()));
+    assert_eq!(
+        (run.code, run.class()),
+        (Some(1), Some(FailureClass::BackendUnreachable))
+    );
+    assert_eq!(
+        run.outcome().result,
+        OperationResult::None,
+        "nothing is confirmed"
+    );
+}

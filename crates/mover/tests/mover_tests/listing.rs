@@ -1,0 +1,352 @@
+//! Tests posting snapshot listings to a fake of the operator's HTTPS endpoint.
+
+use crate::support::{Fixture, source};
+use holdfast_protocol::WORK_LIMIT;
+use holdfast_protocol::chunks::Assembly;
+use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::work::{Operation, ResultsEndpoint};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+const NAME: &str = "holdfast.holdfast-system.svc";
+
+struct Request {
+    line: String,
+    authorization: String,
+    body: Vec<u8>,
+}
+
+/// A server that responds with the given statuses in order, then with 204.
+struct Server {
+    address: SocketAddr,
+    ca: String,
+    requests: Receiver<Request>,
+}
+
+impl Server {
+    fn start(statuses: &[u16]) -> Self {
+        let mut params = CertificateParams::new(Vec::<String>::new()).unwrap();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let key = KeyPair::generate().unwrap();
+        let certificate = CertificateParams::new(vec![NAME.to_owned()])
+            .unwrap()
+            .signed_by(&key, &ca)
+            .unwrap();
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(
+                vec![certificate.der().clone()],
+                PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der())),
+            )
+            .unwrap();
+        let config = Arc::new(config);
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let statuses = Arc::new(Mutex::new(statuses.to_vec()));
+        let (sender, requests) = channel();
+        std::thread::spawn(move || {
+            for stream in listener.incoming() {
+                let connection = ServerConnection::new(Arc::clone(&config)).unwrap();
+                let stream = StreamOwned::new(connection, stream.unwrap());
+                let (statuses, sender) = (Arc::clone(&statuses), sender.clone());
+                std::thread::spawn(move || {
+                    let mut stream = BufReader::new(stream);
+                    while let Some(request) = read(&mut stream) {
+                        let mut statuses = statuses.lock().unwrap();
+                        let status = if statuses.is_empty() {
+                            204
+                        } else {
+                            statuses.remove(0)
+                        };
+                        drop(statuses);
+                        let _ = sender.send(request);
+                        let head = format!("HTTP/1.1 {status} x\r\nlocation: https://elsewhere/\r\n");
+                        let _ = stream
+                            .get_mut()
+                            .write_all(format!("{head}content-length: 0\r\n\r\n").as_bytes());
+                    }
+                });
+            }
+        });
+        Self {
+            address,
+            ca: ca.as_ref().pem(),
+            requests,
+        }
+    }
+
+    fn endpoint(&self) -> ResultsEndpoint {
+        ResultsEndpoint {
+            address: self.address.to_string(),
+            server_name: NAME.to_owned(),
+            ca: self.ca.clone(),
+            scan: "scan-1".to_owned(),
+        }
+    }
+}
+
+fn read(stream: &mut impl BufRead) -> Option<Request> {
+    let mut line = String::new();
+    if stream.read_line(&mut line).ok()? == 0 {
+        return None;
+    }
+    let (mut authorization, mut length) = (String::new(), 0);
+    loop {
+        let mut header = String::new();
+        stream.read_line(&mut header).ok()?;
+        let header = header.trim();
+        match header.split_once(": ").map(|(k, v)| (k.to_lowercase(), v)) {
+            Some((key, value)) if key == "authorization" => authorization = value.to_owned(),
+            Some((key, value)) if key == "content-length" => length = value.parse().unwrap(),
+            Some(_) => {}
+            None => break,
+        }
+    }
+    let mut body = vec![0; length];
+    stream.read_exact(&mut body).ok()?;
+    Some(Request {
+        line: line.trim().to_owned(),
+        authorization,
+        body,
+    })
+}
+
+#[test]
+fn posts_complete_listing() {
+    let fixture = Fixture::new();
+    let taken = fixture.back_up(0..3);
+    let server = Server::start(&[]);
+    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    let mut assembly = Assembly::default();
+    let request = server.requests.try_recv().unwrap();
+    assert_eq!(request.line, "POST /v1/results/scan-1/chunks/0 HTTP/1.1");
+    assert_eq!(request.authorization, "Bearer secret-token");
+    assembly.push(0, request.body).unwrap();
+    let OperationResult::Listed {
+        snapshots,
+        chunks,
+        digest,
+    } = &run.outcome().result
+    else {
+        panic!("{}", run.message)
+    };
+    assert_eq!((*snapshots, *chunks), (3, 1));
+    let mut rows = assembly.finish(*chunks, *snapshots, digest).unwrap();
+    rows.sort_by_key(|r| r.start_time);
+    for (row, taken) in rows.iter().zip(&taken) {
+        assert_eq!(
+            (&row.snapshot_id, &row.start_time),
+            (&taken.snapshot_id, &taken.start_time)
+        );
+        assert_eq!(row.source, source());
+        assert_eq!(row.size_bytes, Some(1500));
+        assert_eq!(row.snapshot_uid.as_ref(), Some(&taken.uid));
+        assert_eq!(row.cluster.as_deref(), Some(crate::support::CLUSTER));
+    }
+}
+
+#[test]
+fn posts_large_listing_in_chunks() {
+    let fixture = Fixture::new();
+    let path = format!("/pvc/{}", "a folder with a long name/".repeat(120));
+    let path = path.trim_end_matches('/');
+    let mut taken = BTreeMap::new();
+    // As many items as fit in one job spec.
+    for numbers in (0..200).collect::<Vec<_>>().chunks(35) {
+        let items = numbers.iter().map(|n| {
+            let mut item = fixture.item(&format!("uid-{n}"));
+            item.source.path = path.to_owned();
+            item
+        });
+        let spec = fixture.spec(Operation::Backup {
+            items: items.collect(),
+        });
+        assert!(serde_json::to_string(&spec).unwrap().len() <= WORK_LIMIT);
+        let run = fixture.run_spec(&spec);
+        assert_eq!(run.code, Some(0), "{}", run.message);
+        taken.extend(run.taken().into_iter().map(|t| (t.snapshot_id, t.uid)));
+    }
+    assert_eq!(taken.len(), 200);
+    let server = Server::start(&[]);
+    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    let OperationResult::Listed {
+        snapshots,
+        chunks,
+        digest,
+    } = &run.outcome().result
+    else {
+        panic!("{}", run.message)
+    };
+    assert!(*chunks > 1, "{chunks}");
+    let mut assembly = Assembly::default();
+    for (number, request) in (0..).zip(server.requests.try_iter()) {
+        let line = format!("POST /v1/results/scan-1/chunks/{number} HTTP/1.1");
+        assert_eq!(request.line, line);
+        assembly.push(number, request.body).unwrap();
+    }
+    let rows = assembly.finish(*chunks, *snapshots, digest).unwrap();
+    assert!(rows.iter().all(|row| row.source.path == path));
+    let listed = rows
+        .into_iter()
+        .map(|row| (row.snapshot_id, row.snapshot_uid.unwrap()));
+    assert_eq!(listed.collect::<BTreeMap<_, _>>(), taken);
+}
+
+#[test]
+fn empty_repository_posts_one_empty_chunk() {
+    let fixture = Fixture::new();
+    let server = Server::start(&[]);
+    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    assert!(matches!(
+        run.outcome().result,
+        OperationResult::Listed {
+            snapshots: 0,
+            chunks: 1,
+            ..
+        }
+    ));
+    assert_eq!(server.requests.try_recv().unwrap().body, b"[]");
+}
+
+#[test]
+fn transient_error_is_retried_with_fresh_token() {
+    let fixture = Fixture::new();
+    let server = Server::start(&[503, 401]);
+    let spec = fixture.with_results(Operation::List {}, server.endpoint());
+    let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
+    let first = server.requests.recv_timeout(Duration::from_secs(30)).unwrap();
+    fs::write(fixture.path("token"), "renewed").unwrap();
+    assert!(child.wait().unwrap().success());
+    assert_eq!(first.authorization, "Bearer secret-token");
+    let later: Vec<_> = server.requests.try_iter().map(|r| r.authorization).collect();
+    assert_eq!(later.len(), 2);
+    assert_eq!(later.last().map(String::as_str), Some("Bearer renewed"));
+}
+
+#[test]
+fn permanent_error_is_not_retried() {
+    let fixture = Fixture::new();
+    let server = Server::start(&[409]);
+    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    assert_eq!(
+        (run.code, run.class()),
+        (Some(1), Some(FailureClass::OperationFailed))
+    );
+    assert!(run.message.contains("409"), "{}", run.message);
+    assert_eq!(server.requests.try_iter().count(), 1);
+}
+
+#[test]
+fn nothing_is_sent_to_untrusted_endpoint() {
+    let fixture = Fixture::new();
+    let (server, other) = (Server::start(&[307]), Server::start(&[]));
+    let run = |endpoint: ResultsEndpoint| {
+        let run = fixture.run_spec(&fixture.with_results(Operation::List {}, endpoint));
+        assert_eq!(
+            (run.code, run.class()),
+            (Some(1), Some(FailureClass::OperationFailed))
+        );
+        assert_eq!(run.outcome().result, OperationResult::None);
+        run.message
+    };
+    // Wrong CA, wrong server name, closed port, malformed settings.
+    let wrong_ca = run(ResultsEndpoint {
+        ca: other.ca.clone(),
+        ..server.endpoint()
+    });
+    assert!(wrong_ca.contains("within 2 s"), "{wrong_ca}");
+    run(ResultsEndpoint {
+        server_name: "elsewhere.svc".to_owned(),
+        ..server.endpoint()
+    });
+    run(ResultsEndpoint {
+        address: "127.0.0.1:1".to_owned(),
+        ..server.endpoint()
+    });
+    assert!(
+        run(ResultsEndpoint {
+            address: "operator".to_owned(),
+            ..server.endpoint()
+        })
+        .contains("address")
+    );
+    assert!(
+        run(ResultsEndpoint {
+            ca: String::new(),
+            ..server.endpoint()
+        })
+        .contains("ca")
+    );
+    assert_eq!(
+        server.requests.try_iter().count() + other.requests.try_iter().count(),
+        0
+    );
+}
+
+#[test]
+fn a_redirect_is_not_followed() {
+    let fixture = Fixture::new();
+    let server = Server::start(&[307, 307]);
+    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    assert_eq!(run.code, Some(0), "retried until accepted: {}", run.message);
+    let lines: Vec<_> = server.requests.try_iter().map(|r| r.line).collect();
+    assert_eq!(lines.len(), 3);
+    assert!(
+        lines
+            .iter()
+            .all(|l| l.starts_with("POST /v1/results/scan-1/chunks/0 "))
+    );
+}
+
+#[test]
+fn unreadable_snapshot_fails_listing() {
+    let fixture = Fixture::new();
+    let taken = fixture.back_up(0..2);
+    fs::write(
+        fixture.path("repository/snapshots").join(&taken[0].snapshot_id),
+        "damaged",
+    )
+    .unwrap();
+    let server = Server::start(&[]);
+    let run = fixture.run_spec(&fixture.with_results(Operation::List {}, server.endpoint()));
+    assert_eq!(
+        (run.code, run.class()),
+        (Some(1), Some(FailureClass::OperationFailed))
+    );
+    assert!(run.message.contains(&taken[0].snapshot_id));
+    assert_eq!(server.requests.try_iter().count(), 0);
+}
+
+#[test]
+fn sigterm_exits_immediately() {
+    let fixture = Fixture::new();
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = ResultsEndpoint {
+        address: silent.local_addr().unwrap().to_string(),
+        ..Server::start(&[]).endpoint()
+    };
+    let spec = fixture.with_results(Operation::List {}, endpoint);
+    let mut child = fixture.command(&spec).stdout(Stdio::null()).spawn().unwrap();
+    let (_held, _) = silent.accept().unwrap();
+    let started = Instant::now();
+    let kill = format!("kill -TERM {}", child.id());
+    assert!(Command::new("sh").args(["-c", &kill]).status().unwrap().success());
+    assert_eq!(child.wait().unwrap().code(), Some(143));
+    assert!(started.elapsed() < Duration::from_secs(2));
+    assert!(!fixture.path("termination").exists(), "nothing is confirmed");
+}

@@ -1,0 +1,12 @@
+//! Integration tests that run the `holdfast-mover` binary as a Job would.
+#![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm, missing_docs)]
+
+mod batch_of_200;
+mod kopia;
+mod listing;
+mod operations;
+mod pins;
+mod privileged;
+mod restores;
+mod support;
+mod volumes;

@@ -1,0 +1,241 @@
+//! Tests resolving and restoring snapshots with the mover binary.
+
+use crate::privileged::is_root;
+use crate::support::{Fixture, Run, source};
+use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
+use holdfast_protocol::restore::{
+    Existing, Rejection, ResolvedSnapshot, RestoreItem, RestoreResult, SnapshotQuery, Unrestored,
+    WriteOptions,
+};
+use holdfast_protocol::work::Operation;
+use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown};
+
+fn result(run: &Run) -> &RestoreResult {
+    match &run.outcome().result {
+        OperationResult::Restore(result) => result,
+        other => panic!("not a restore result: {other:?} {}", run.message),
+    }
+}
+
+fn wanted(offset: u32) -> Operation {
+    let source = source();
+    Operation::Resolve {
+        wanted: SnapshotQuery {
+            username: source.username,
+            hostname: source.hostname,
+            path: None,
+            snapshot_id: None,
+            offset,
+            as_of: None,
+            others: None,
+        },
+    }
+}
+
+impl Fixture {
+    fn found(&self, offset: u32) -> Option<ResolvedSnapshot> {
+        match result(&self.run(wanted(offset))) {
+            RestoreResult::Resolved { found, .. } => found.clone(),
+            other => panic!("not resolved: {other:?}"),
+        }
+    }
+}
+
+pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
+    RestoreItem {
+        uid: "restore-uid".to_owned(),
+        snapshot_id: taken.snapshot_id.clone(),
+        source: source(),
+        start_time: Some(taken.start_time),
+        to: fixture.path("target").to_str().unwrap().to_owned(),
+        options: WriteOptions {
+            existing,
+            delete_extra: false,
+            owners: true,
+            sparse: true,
+            strict_metadata: false,
+        },
+    }
+}
+
+fn restore_operation(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> Operation {
+    Operation::Restore {
+        item: restore_item(fixture, taken, existing),
+    }
+}
+
+#[test]
+fn resolves_and_restores_from_read_only_repository() {
+    let fixture = Fixture::new();
+    let taken = fixture.back_up(0..1).remove(0);
+    fs::write(fixture.path("source/a"), "changed").unwrap();
+    let newer = fixture.back_up(1..2).remove(0);
+    assert_eq!(
+        fixture.found(0).map(|f| f.snapshot_id),
+        Some(newer.snapshot_id.clone())
+    );
+    assert_eq!(
+        fixture.found(1).map(|f| f.snapshot_id),
+        Some(taken.snapshot_id.clone())
+    );
+    assert_eq!(fixture.found(2), None);
+
+    fs::create_dir(fixture.path("target")).unwrap();
+    let spec = fixture.spec(restore_operation(&fixture, &taken, Existing::Reject));
+    let Some(command) = fixture.command_read_only(&spec) else {
+        eprintln!("skipped: a read-only mount is not allowed here");
+        return;
+    };
+    let run = fixture.finish(command);
+    assert_eq!(run.code, Some(0), "{}", run.message);
+    let expected = RestoreResult::Restored {
+        snapshot_id: taken.snapshot_id.clone(),
+        files: 2,
+        bytes: 1500,
+        not_set: Some(Unrestored::default()),
+    };
+    assert_eq!(result(&run), &expected);
+    let read = |name: &str| fs::read_to_string(fixture.path("target").join(name)).unwrap();
+    assert_eq!((read("a").len(), read("sub/b").len()), (1000, 500));
+    let left: Vec<_> = fs::read_dir(fixture.path("target")).unwrap().collect();
+    assert_eq!(left.len(), 2, "the marker file is removed");
+
+    // A second restore is rejected unless it says how to treat existing files.
+    fs::write(fixture.path("target/a"), "mine").unwrap();
+    let rejected = fixture.run(restore_operation(&fixture, &newer, Existing::Reject));
+    assert_eq!(rejected.code, Some(1));
+    let why = RestoreResult::Rejected {
+        why: Rejection::TargetNotEmpty,
+    };
+    assert_eq!((result(&rejected), read("a").as_str()), (&why, "mine"));
+    let kept = fixture.run(restore_operation(&fixture, &newer, Existing::Keep));
+    assert_eq!(
+        (kept.code, read("a").as_str()),
+        (Some(0), "mine"),
+        "{}",
+        kept.message
+    );
+    let replaced = fixture.run(restore_operation(&fixture, &newer, Existing::Replace));
+    assert_eq!(
+        (replaced.code, read("a").as_str()),
+        (Some(0), "changed"),
+        "{}",
+        replaced.message
+    );
+}
+
+#[test]
+fn applies_as_of_and_file_deletion() {
+    let fixture = Fixture::new();
+    let older = fixture.back_up(0..1).remove(0);
+    let newer = fixture.back_up(1..2).remove(0);
+    assert!(older.start_time < newer.start_time);
+    let Operation::Resolve { mut wanted } = wanted(0) else {
+        panic!("expected a resolve operation");
+    };
+    wanted.as_of = Some(older.start_time);
+    let run = fixture.run(Operation::Resolve { wanted });
+    let RestoreResult::Resolved { found, .. } = result(&run) else {
+        panic!("not resolved: {}", run.message);
+    };
+    assert_eq!(found.as_ref().unwrap().snapshot_id, older.snapshot_id);
+
+    fs::create_dir(fixture.path("target")).unwrap();
+    let more = fixture.path("target/more");
+    fs::write(&more, "mine").unwrap();
+    for delete_extra in [false, true] {
+        let mut item = restore_item(&fixture, &older, Existing::Replace);
+        item.options.delete_extra = delete_extra;
+        let run = fixture.run(Operation::Restore { item });
+        assert_eq!(run.code, Some(0), "{}", run.message);
+        assert_eq!(more.exists(), !delete_extra);
+    }
+}
+
+#[test]
+fn restores_owners_unless_disabled() {
+    if !is_root() {
+        return;
+    }
+    let fixture = Fixture::new();
+    chown(fixture.path("source/a"), Some(1234), Some(1234)).unwrap();
+    let taken = fixture.back_up(0..1).remove(0);
+    fs::create_dir(fixture.path("target")).unwrap();
+    for (owners, owner) in [(false, 0), (true, 1234)] {
+        let mut item = restore_item(&fixture, &taken, Existing::Replace);
+        item.options.owners = owners;
+        let run = fixture.run(Operation::Restore { item });
+        assert_eq!(run.code, Some(0), "{}", run.message);
+        assert_eq!(fs::metadata(fixture.path("target/a")).unwrap().uid(), owner);
+    }
+}
+
+/// Asserts that the result lists owners that the mover may not set.
+pub fn assert_reports_unrestored_owner(fixture: &Fixture) {
+    if !is_root() {
+        return;
+    }
+    chown(fixture.path("source/sub/b"), Some(1000), Some(2000)).unwrap();
+    let taken = fixture.back_up(0..1).remove(0);
+    fs::create_dir(fixture.path("target")).unwrap();
+    let spec = fixture.spec(restore_operation(fixture, &taken, Existing::Reject));
+    let run = fixture.finish(fixture.command_without_chown(&spec));
+    let expected = RestoreResult::Restored {
+        snapshot_id: taken.snapshot_id,
+        files: 2,
+        bytes: 1500,
+        not_set: Some(Unrestored {
+            owners: 1,
+            examples: vec!["sub/b: owner 1000:2000".to_owned()],
+            ..Unrestored::default()
+        }),
+    };
+    assert_eq!((result(&run), run.code), (&expected, Some(0)), "{}", run.stdout);
+}
+
+#[test]
+fn reports_unrestored_metadata() {
+    assert_reports_unrestored_owner(&Fixture::new());
+}
+
+#[test]
+fn strict_restore_fails_on_metadata_with_skip_existing() {
+    if !is_root() {
+        return;
+    }
+    let fixture = Fixture::new();
+    chown(fixture.path("source/sub"), Some(1000), Some(2000)).unwrap();
+    let taken = fixture.back_up(0..1).remove(0);
+    fs::create_dir(fixture.path("target")).unwrap();
+    let mut item = restore_item(&fixture, &taken, Existing::Keep);
+    item.options.strict_metadata = true;
+    let spec = fixture.spec(Operation::Restore { item });
+    let run = fixture.finish(fixture.command_without_chown(&spec));
+    let failure = run.outcome().error.as_ref().expect("it fails");
+    assert!(failure.message.contains("sub: owner 1000:2000"), "{failure:?}");
+}
+
+#[test]
+fn absent_snapshot_or_wrong_source_is_rejected() {
+    let fixture = Fixture::new();
+    let mut taken = fixture.back_up(0..1).remove(0);
+    fs::create_dir(fixture.path("target")).unwrap();
+    let why = RestoreResult::Rejected {
+        why: Rejection::SnapshotNotFound,
+    };
+    let mut item = restore_item(&fixture, &taken, Existing::Reject);
+    item.source.path = "/pvc/another".to_owned();
+    let another = fixture.run(Operation::Restore { item });
+    assert_eq!((another.code, result(&another)), (Some(1), &why));
+    taken.snapshot_id = "0".repeat(64);
+    // With the same start time, the existing snapshot would match as a rewritten copy.
+    taken.start_time -= jiff::SignedDuration::from_secs(5);
+    let absent = fixture.run(restore_operation(&fixture, &taken, Existing::Reject));
+    assert_eq!((absent.code, result(&absent)), (Some(1), &why));
+    assert!(
+        absent.message.contains("is no longer in the repository"),
+        "{}",
+        absent.message
+    );
+}

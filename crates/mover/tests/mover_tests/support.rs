@@ -1,0 +1,292 @@
+//! Runs the built mover as a Job would, with every mounted file in a temporary directory.
+
+use holdfast_protocol::outcome::{FailureClass, OperationResult, Outcome, TakenSnapshot};
+use holdfast_protocol::work::{
+    BackupItem, BatchMember, EngineKind, MoverJobSpec, Operation, RepositoryAccess, ResultsEndpoint, Source,
+};
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use tempfile::TempDir;
+
+pub const PASSWORD: &str = "correct horse battery staple";
+pub const CLUSTER: &str = "0c9e7f3a-cluster";
+
+/// Temporary repository, source, Secret and token.
+pub struct Fixture {
+    pub dir: TempDir,
+    pub unique_id: Option<String>,
+    pub engine: EngineKind,
+    /// UID that the mover switches to.
+    pub user: Option<u32>,
+}
+
+/// Exit code and output of a mover run.
+pub struct Run {
+    pub code: Option<i32>,
+    pub stdout: String,
+    pub message: String,
+    pub outcome: Option<Outcome>,
+}
+
+impl Run {
+    pub fn outcome(&self) -> &Outcome {
+        self.outcome
+            .as_ref()
+            .unwrap_or_else(|| panic!("no outcome: {:?} {}", self.code, self.message))
+    }
+
+    pub fn class(&self) -> Option<FailureClass> {
+        self.outcome().error.as_ref().map(|e| e.class)
+    }
+
+    pub fn result_codes(&self) -> &str {
+        match &self.outcome().result {
+            OperationResult::Batch { result_codes, .. } => result_codes,
+            other => panic!("not a batch result: {other:?}"),
+        }
+    }
+
+    pub fn taken(&self) -> Vec<TakenSnapshot> {
+        let lines = self.stdout.lines().filter(|l| l.starts_with("{\"taken\":"));
+        let values = lines.map(|l| serde_json::from_str::<serde_json::Value>(l).unwrap());
+        values
+            .map(|v| serde_json::from_value(v["taken"].clone()).unwrap())
+            .collect()
+    }
+}
+
+impl Fixture {
+    /// A fixture without a repository.
+    pub fn empty() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        fs::create_dir_all(root.join("source/sub")).unwrap();
+        fs::write(root.join("source/a"), "a".repeat(1000)).unwrap();
+        fs::write(root.join("source/sub/b"), "b".repeat(500)).unwrap();
+        fs::create_dir(root.join("repository")).unwrap();
+        fs::create_dir(root.join("secret")).unwrap();
+        fs::write(root.join("secret/KOPIA_PASSWORD"), format!("{PASSWORD}\n")).unwrap();
+        fs::write(root.join("token"), "secret-token\n").unwrap();
+        Self {
+            dir,
+            unique_id: None,
+            engine: EngineKind::Restic,
+            user: None,
+        }
+    }
+
+    /// A fixture with a Restic repository.
+    pub fn new() -> Self {
+        Self::with(EngineKind::Restic)
+    }
+
+    /// A fixture with a repository of the given engine.
+    pub fn with(engine: EngineKind) -> Self {
+        let mut fixture = Self::empty();
+        fixture.engine = engine;
+        let run = fixture.run(Operation::Bootstrap { create: true });
+        assert_eq!(run.code, Some(0), "{}", run.message);
+        fixture.unique_id.clone_from(&run.outcome().unique_id);
+        assert!(fixture.unique_id.is_some());
+        fixture
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub fn spec(&self, operation: Operation) -> MoverJobSpec {
+        MoverJobSpec {
+            version: holdfast_protocol::VERSION,
+            cluster: CLUSTER.to_owned(),
+            repository: RepositoryAccess {
+                engine: self.engine,
+                path: self.path("repository").to_str().unwrap().to_owned(),
+                bucket: None,
+                password_key: "KOPIA_PASSWORD".to_owned(),
+                unique_id: self.unique_id.clone(),
+                user: self.user,
+                cache: None,
+                kopia: None,
+            },
+            operation,
+            results: None,
+        }
+    }
+
+    pub fn command(&self, spec: &MoverJobSpec) -> Command {
+        self.prepared(spec, Command::new(env!("CARGO_BIN_EXE_holdfast-mover")))
+    }
+
+    /// Mounts the repository read-only, which also restricts root. `None` if mounting is not permitted.
+    pub fn command_read_only(&self, spec: &MoverJobSpec) -> Option<Command> {
+        let script = "mount --bind \"$1\" \"$1\" && mount -o remount,ro,bind \"$1\" && exec \"$2\"";
+        let wrapped = |program: &str| {
+            let mut command = Command::new("unshare");
+            command.args(["--mount", "sh", "-c", script, "sh"]);
+            command.arg(self.path("repository")).arg(program);
+            command
+        };
+        let possible = wrapped("true").output().is_ok_and(|o| o.status.success());
+        possible.then(|| self.prepared(spec, wrapped(env!("CARGO_BIN_EXE_holdfast-mover"))))
+    }
+
+    /// Drops `CAP_CHOWN`.
+    pub fn command_without_chown(&self, spec: &MoverJobSpec) -> Command {
+        let mut command = Command::new("setpriv");
+        command.args(["--bounding-set=-chown", env!("CARGO_BIN_EXE_holdfast-mover")]);
+        self.prepared(spec, command)
+    }
+
+    /// Creates a directory with the given mode.
+    pub fn directory(&self, name: &str, mode: u32) {
+        fs::create_dir_all(self.path(name)).unwrap();
+        fs::set_permissions(self.path(name), fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    /// A repository created by UID 1000 with a snapshot taken by UID 1050. `None` unless run as root.
+    pub fn with_two_users(engine: EngineKind) -> Option<(Self, TakenSnapshot)> {
+        if !crate::privileged::is_root() {
+            return None;
+        }
+        let mut fixture = Self::empty();
+        fixture.engine = engine;
+        for directory in ["", "repository", "target"] {
+            fixture.directory(directory, 0o777);
+        }
+        let created = fixture.run_as(1000, Operation::Bootstrap { create: true });
+        assert_eq!(created.code, Some(0), "{}", created.message);
+        fixture.unique_id.clone_from(&created.outcome().unique_id);
+        let items = vec![fixture.item("uid")];
+        let backup = fixture.run_as(1050, Operation::Backup { items });
+        assert_eq!(backup.code, Some(0), "{}", backup.message);
+        Some((fixture, backup.taken().remove(0)))
+    }
+
+    /// Runs the mover as `user` with GID 2000.
+    pub fn run_as(&self, user: u32, operation: Operation) -> Run {
+        // A relative path, because the user may not be able to enter the binary's parent directories.
+        let program = Path::new(env!("CARGO_BIN_EXE_holdfast-mover"));
+        let mut command = Command::new("setpriv");
+        command
+            .current_dir(program.parent().unwrap())
+            .arg(format!("--reuid={user}"));
+        command.args(["--regid=2000", "--clear-groups", "./holdfast-mover"]);
+        self.finish(self.prepared(&self.spec(operation), command))
+    }
+
+    fn prepared(&self, spec: &MoverJobSpec, mut command: Command) -> Command {
+        fs::write(self.path("work.json"), serde_json::to_string(spec).unwrap()).unwrap();
+        let _ = fs::remove_file(self.path("termination"));
+        command
+            .env("HOLDFAST_WORK_PATH", self.path("work.json"))
+            .env("HOLDFAST_SECRET_DIR", self.path("secret"))
+            .env("HOLDFAST_TOKEN_PATH", self.path("token"))
+            .env("HOLDFAST_TERMINATION_PATH", self.path("termination"))
+            .env("HOLDFAST_RESULTS_PATIENCE_SECONDS", "2")
+            .env("RUST_BACKTRACE", "0");
+        command
+    }
+
+    pub fn run(&self, operation: Operation) -> Run {
+        self.run_spec(&self.spec(operation))
+    }
+
+    pub fn run_spec(&self, spec: &MoverJobSpec) -> Run {
+        self.finish(self.command(spec))
+    }
+
+    /// Runs the command and asserts that its output contains no secret.
+    pub fn finish(&self, mut command: Command) -> Run {
+        let output = command.stdin(Stdio::null()).output().unwrap();
+        let stdout = String::from_utf8(output.stdout).unwrap();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        let message = fs::read_to_string(self.path("termination")).unwrap_or_default();
+        for text in [&stdout, &stderr, &message] {
+            assert!(
+                !text.contains(PASSWORD) && !text.contains("secret-token"),
+                "a secret: {text}"
+            );
+        }
+        assert!(message.len() <= holdfast_protocol::MESSAGE_LIMIT);
+        let outcome = Outcome::decode(&message).ok();
+        Run {
+            code: output.status.code(),
+            stdout,
+            message,
+            outcome,
+        }
+    }
+
+    pub fn item(&self, uid: &str) -> BackupItem {
+        BackupItem {
+            uid: uid.to_owned(),
+            read_from: self.path("source").to_str().unwrap().to_owned(),
+            source: source(),
+            tags: BTreeMap::new(),
+            description: None,
+            options: Default::default(),
+        }
+    }
+
+    /// Takes one snapshot per number, in one run.
+    pub fn back_up(&self, numbers: std::ops::Range<usize>) -> Vec<TakenSnapshot> {
+        let items = numbers.map(|n| self.item(&format!("uid-{n}"))).collect();
+        let run = self.run(Operation::Backup { items });
+        assert_eq!(run.code, Some(0), "{}", run.message);
+        run.taken()
+    }
+
+    pub fn with_results(&self, operation: Operation, results: ResultsEndpoint) -> MoverJobSpec {
+        MoverJobSpec {
+            results: Some(results),
+            ..self.spec(operation)
+        }
+    }
+
+    /// Snapshot ids, read directly from the repository's files.
+    pub fn ids(&self) -> Vec<String> {
+        ids_in(&self.path("repository"))
+    }
+}
+
+pub fn ids_in(repository: &Path) -> Vec<String> {
+    let files = fs::read_dir(repository.join("snapshots")).unwrap();
+    let mut ids: Vec<_> = files
+        .map(|f| f.unwrap().file_name().into_string().unwrap())
+        .collect();
+    ids.sort();
+    ids
+}
+
+pub fn source() -> Source {
+    Source {
+        username: "policy".to_owned(),
+        hostname: "namespace".to_owned(),
+        path: "/pvc/data".to_owned(),
+    }
+}
+
+/// A deletion as the operator requests it, with the start time in whole seconds.
+pub fn member(taken: &TakenSnapshot) -> BatchMember {
+    BatchMember {
+        uid: taken.uid.clone(),
+        snapshot_id: taken.snapshot_id.clone(),
+        source: source(),
+        start_time: Some(jiff::Timestamp::from_second(taken.start_time.as_second()).unwrap()),
+        justified_by: None,
+        seen_here: true,
+    }
+}
+
+/// A batch without a prune.
+pub fn batch(members: Vec<BatchMember>) -> Operation {
+    Operation::DeleteBatch {
+        members,
+        kept: Vec::new(),
+        others: Vec::new(),
+    }
+}
