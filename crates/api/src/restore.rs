@@ -225,9 +225,10 @@ pub struct RestoreOptions {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overwrite_symlinks: Option<UnsupportedValue>,
-    /// Not supported yet.
+    /// Restore every readable file of a damaged snapshot. If any file is skipped, the Restore ends as Failed
+    /// and names it. Cannot be combined with `enableFileDeletion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ignore_errors: Option<UnsupportedValue>,
+    pub ignore_errors: Option<bool>,
 }
 
 /// Behaviour if no snapshot matches.

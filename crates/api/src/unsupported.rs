@@ -314,7 +314,6 @@ pub const RESTORE: &[Unsupported] = with_mover!(
         "overwriteSymlinks",
         "use spec.options.overwriteFiles, which replaces links too",
     ),
-    typed(Shape::Boolean, "spec.options", "ignoreErrors", REMOVE),
     typed(
         Shape::Integer,
         "spec.failurePolicy",

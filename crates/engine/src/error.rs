@@ -4,6 +4,11 @@
 use std::fmt;
 use std::path::Path;
 
+pub(crate) const TARGET_ADVICE: &str = "Check that the target volume has free space and is writable by the mover's user, \
+    or restore into an empty volume";
+pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: restore a different snapshot, or set \
+    spec.options.ignoreErrors to recover the readable files";
+
 /// The kind of failure. Callers branch on this, never on the message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
@@ -19,6 +24,10 @@ pub enum ErrorClass {
     Unreachable,
     /// Part of the backup source cannot be read.
     SourceUnreadable,
+    /// The restore target cannot be written or has a conflicting entry. Retrying does not help.
+    TargetUnwritable,
+    /// The backend is reachable, but snapshot data is corrupt or missing. Retrying does not help.
+    Damaged,
     /// Anything else.
     Failed,
 }
@@ -50,6 +59,11 @@ impl EngineError {
             cause,
             "Check that the volume is mounted and readable for the mover's user",
         )
+    }
+
+    pub(crate) fn target(path: &Path, cause: impl fmt::Display) -> Self {
+        let context = format!("cannot restore to {}", path.display());
+        Self::new(ErrorClass::TargetUnwritable, context, cause, TARGET_ADVICE)
     }
 
     pub(crate) fn not_restored(why: impl fmt::Display) -> Self {

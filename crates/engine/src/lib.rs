@@ -18,7 +18,7 @@ mod restore;
 
 pub use backend::{Bucket, Location, S3Credentials};
 pub use error::{EngineError, ErrorClass};
-pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored};
+pub use restore::{Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped};
 
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -304,8 +304,9 @@ pub trait Repository: Send {
     /// back.
     ///
     /// # Errors
-    /// [`ErrorClass::Failed`] if the snapshot does not exist or the target is unwritable,
-    /// [`ErrorClass::Unreachable`] on backend errors. The target may be partly written.
+    /// [`ErrorClass::Failed`] if the snapshot does not exist. Otherwise the class names the origin:
+    /// [`ErrorClass::TargetUnwritable`], [`ErrorClass::Damaged`] or [`ErrorClass::Unreachable`]. See
+    /// [`ProgressCounter::has_started_writing`] for whether the target may be partly written.
     fn restore(
         &self,
         id: &str,

@@ -1,8 +1,10 @@
 //! Options, progress and results of a restore, shared by both engines.
 
+use crate::{EngineError, ErrorClass};
 use jiff::Timestamp;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// How to treat a file that exists in both the target and the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +30,28 @@ pub struct RestoreOptions {
     pub sparse: bool,
     /// Makes Kopia stop at the first permission error. Restic always continues and reports it.
     pub strict_metadata: bool,
+    /// Skip entries that cannot be read from the repository and list them in [`Restored::skipped`].
+    pub ignore_errors: bool,
+}
+
+impl RestoreOptions {
+    /// Rejects `delete_extra` unless the restore reproduces a whole volume.
+    pub(crate) fn check_deletion(&self, is_volume: bool) -> Result<(), EngineError> {
+        if !self.delete_extra || (is_volume && !self.ignore_errors) {
+            return Ok(());
+        }
+        let why = if self.ignore_errors {
+            "with spec.options.ignoreErrors, the target may hold the only intact copy of a file"
+        } else {
+            "the snapshot holds a single file, several paths or an ambiguous relative path"
+        };
+        Err(EngineError::new(
+            ErrorClass::Failed,
+            "cannot apply spec.options.enableFileDeletion safely",
+            why,
+            "Nothing was written. Remove that option, or restore into an empty volume",
+        ))
+    }
 }
 
 impl Default for RestoreOptions {
@@ -38,6 +62,7 @@ impl Default for RestoreOptions {
             owners: true,
             sparse: false,
             strict_metadata: false,
+            ignore_errors: false,
         }
     }
 }
@@ -50,6 +75,7 @@ pub struct ProgressCounter(Arc<Counters>);
 struct Counters {
     total: AtomicU64,
     done: AtomicU64,
+    writing: AtomicBool,
 }
 
 impl ProgressCounter {
@@ -63,6 +89,16 @@ impl ProgressCounter {
     #[must_use]
     pub fn done(&self) -> u64 {
         self.0.done.load(Ordering::Relaxed)
+    }
+
+    /// Whether the restore passed its checks and may have modified the target.
+    #[must_use]
+    pub fn has_started_writing(&self) -> bool {
+        self.0.writing.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn start_writing(&self) {
+        self.0.writing.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn set_total(&self, bytes: u64) {
@@ -83,6 +119,17 @@ pub struct Restored {
     pub bytes: u64,
     /// Metadata that was not restored; `None` if unknown. May be incomplete with [`Existing::Keep`].
     pub mismatches: Option<Vec<Mismatch>>,
+    /// Entries that [`RestoreOptions::ignore_errors`] skipped. The restore is complete only if this is empty.
+    pub skipped: Vec<Skipped>,
+}
+
+/// A file or directory that was not restored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Skipped {
+    /// Path relative to the target.
+    pub path: PathBuf,
+    /// The engine's error message.
+    pub reason: String,
 }
 
 /// One attribute of a file that differs from the snapshot.

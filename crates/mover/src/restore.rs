@@ -11,7 +11,7 @@ use crate::run::{Failed, failure, log};
 use crate::settings::Settings;
 use holdfast_engine::{
     Attribute, Existing as EngineExisting, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions,
-    Restored, SYSTEM_DIRECTORIES, SnapshotInfo,
+    Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
 };
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
@@ -60,11 +60,22 @@ pub(crate) fn run(
         owners: item.options.owners,
         sparse: item.options.sparse && item.options.existing == Existing::Reject,
         strict_metadata: item.options.strict_metadata,
+        ignore_errors: item.options.ignore_errors,
     };
     log(&format!("restoring snapshot {id} into {}", to.display()));
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
     let meter = ProgressCounter::default();
-    let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter))?;
+    let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter));
+    // A later retry would overwrite the data that the application has written in the meantime.
+    let is_final = item.options.existing == Existing::Replace && meter.has_started_writing();
+    let restored = match restored {
+        Err(error) if is_final => {
+            return Err(incomplete(format!(
+                "{error}. The target may be partly overwritten, so the restore is not retried"
+            )));
+        }
+        other => other?,
+    };
     if let Some(marker) = marker
         && let Err(cause) = fs::remove_file(&marker)
         && cause.kind() != io::ErrorKind::NotFound
@@ -86,7 +97,11 @@ fn to_result(
         files,
         bytes,
         mismatches,
+        skipped,
     } = restored;
+    if !skipped.is_empty() {
+        return Err(report_skipped(files, &skipped));
+    }
     let not_set = mismatches.as_deref().map(count);
     for entry in mismatches.iter().flatten().take(MAX_LOG_LINES) {
         log(&format!(
@@ -117,6 +132,29 @@ fn to_result(
             failure,
             result: Box::new(result),
         }),
+    }
+}
+
+fn report_skipped(files: u64, skipped: &[Skipped]) -> Failed {
+    for entry in skipped {
+        log(&format!("skipped {:?}: {}", entry.path, entry.reason));
+    }
+    let examples: Vec<_> = skipped
+        .iter()
+        .take(EXAMPLES_LIMIT)
+        .map(|entry| &entry.path)
+        .collect();
+    incomplete(format!(
+        "the restore is incomplete: {files} files were restored, and spec.options.ignoreErrors skipped {} \
+         files or directories. The pod's log lists each with its error. First: {examples:?}",
+        skipped.len()
+    ))
+}
+
+fn incomplete(message: String) -> Failed {
+    Failed {
+        failure: failure(FailureClass::OperationFailed, message),
+        result: Box::new(OperationResult::Restore(RestoreResult::Incomplete)),
     }
 }
 
@@ -352,6 +390,7 @@ mod tests {
                 owners: true,
                 sparse: true,
                 strict_metadata: false,
+                ignore_errors: false,
             },
         }
     }

@@ -47,7 +47,9 @@ pub(crate) fn failure_of(error: &EngineError) -> Failure {
         ErrorClass::CredentialsRefused => FailureClass::CredentialsRefused,
         ErrorClass::Unreachable => FailureClass::BackendUnreachable,
         ErrorClass::SourceUnreadable => FailureClass::SourceUnreadable,
-        ErrorClass::Failed => FailureClass::OperationFailed,
+        ErrorClass::TargetUnwritable | ErrorClass::Damaged | ErrorClass::Failed => {
+            FailureClass::OperationFailed
+        }
     };
     failure(class, error.to_string())
 }
@@ -69,7 +71,7 @@ pub(crate) fn log(line: &str) {
 }
 
 /// Whether to exit with 0 so that the Job does not retry: the operation is confirmed, or a restore failed
-/// only on metadata, which a retry cannot fix.
+/// in a way that a retry cannot fix or could make worse.
 pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     let batch = match &outcome.result {
         OperationResult::Batch {
@@ -88,7 +90,7 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     };
     let restored = matches!(
         outcome.result,
-        OperationResult::Restore(RestoreResult::Restored { .. })
+        OperationResult::Restore(RestoreResult::Restored { .. } | RestoreResult::Incomplete)
     );
     (outcome.error.is_none() && batch) || restored
 }

@@ -90,6 +90,9 @@ pub struct WriteOptions {
     /// Fail if any metadata cannot be restored.
     #[serde(rename = "allOrFail")]
     pub strict_metadata: bool,
+    /// Restore the readable files of a damaged snapshot and report the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_errors: bool,
 }
 
 /// How to treat files that already exist in the target.
@@ -136,6 +139,9 @@ pub enum RestoreResult {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         not_set: Option<Unrestored>,
     },
+    /// The target may be partly written and the restore must not be repeated automatically. The outcome's error
+    /// says why.
+    Incomplete,
     /// Nothing was written.
     #[serde(rename = "refused")]
     Rejected {

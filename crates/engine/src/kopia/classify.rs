@@ -6,6 +6,7 @@
 //! or the repository was replaced.
 
 use super::command::Output;
+use crate::error::{DAMAGED_ADVICE, TARGET_ADVICE};
 use crate::{EngineError, ErrorClass, backend::auth};
 
 /// Maximum number of characters of kopia's output quoted in an error.
@@ -50,8 +51,35 @@ const WRITING: [&str; 2] = ["read-only file system", "no space left on device"];
 /// Messages that indicate an unreadable backup source.
 const SOURCE: [&str; 2] = ["unable to get local filesystem entry", "unsupported source"];
 
+/// Messages that place a restore error in reading the snapshot rather than in writing the target.
+const SNAPSHOT_READ: [&str; 5] = [
+    ": unable to open snapshot file",
+    ": error reading directory",
+    ": error reading link target",
+    ": unexpected content error",
+    ": error getting cached content",
+];
+
+/// Messages that indicate corrupt, truncated or missing repository data.
+const DAMAGE: [&str; 5] = [
+    ": invalid checksum at ",
+    ": BLOB not found",
+    ": content not found",
+    "not found: object not found",
+    ": invalid blob offset or length",
+];
+
 pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
     let has = |pattern: &str| stderr.contains(pattern);
+    // Checked first, because a restored file's name could match the patterns below.
+    if phase == Phase::Restoring {
+        if DAMAGE.into_iter().any(has) {
+            return ErrorClass::Damaged;
+        }
+        if WRITING.into_iter().any(has) || (has("restore error: ") && !SNAPSHOT_READ.into_iter().any(has)) {
+            return ErrorClass::TargetUnwritable;
+        }
+    }
     let replaced = match phase {
         Phase::Connecting => None,
         Phase::Working | Phase::BackingUp | Phase::Restoring => Some(ErrorClass::Replaced),
@@ -70,10 +98,6 @@ pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
         return ErrorClass::SourceUnreadable;
     }
     let unwritable = WRITING.into_iter().any(has);
-    // Checked first, because a restored file's name could match the patterns below.
-    if unwritable && phase == Phase::Restoring {
-        return ErrorClass::Failed;
-    }
     if auth::is_auth_error(stderr) {
         return ErrorClass::CredentialsRefused;
     }
@@ -141,6 +165,8 @@ fn advice(class: ErrorClass) -> &'static str {
             "No snapshot was saved. Check that the source volume is mounted and readable by the \
              mover's user"
         }
+        ErrorClass::TargetUnwritable => TARGET_ADVICE,
+        ErrorClass::Damaged => DAMAGED_ADVICE,
         ErrorClass::Failed => "See the log of the Job's pod",
     }
 }
@@ -191,12 +217,16 @@ mod tests {
         let read_only = "error restoring: restore error: finish directory: unlinkat //t.kopia-entry: read-only file \
                          system";
         let named = full.replace("/t/x", "/t/Access Denied");
-        assert_eq!(class(Phase::Restoring, &named), ErrorClass::Failed);
+        assert_eq!(class(Phase::Restoring, &named), ErrorClass::TargetUnwritable);
         for stderr in [full, read_only] {
-            assert_eq!(class(Phase::Restoring, stderr), ErrorClass::Failed);
+            assert_eq!(class(Phase::Restoring, stderr), ErrorClass::TargetUnwritable);
             assert_eq!(class(Phase::Working, stderr), ErrorClass::Unreachable);
             assert_eq!(class(Phase::BackingUp, stderr), ErrorClass::Unreachable);
         }
+        let denied = "error restoring: restore error: copy file: open /t/x: permission denied";
+        assert_eq!(class(Phase::Restoring, denied), ErrorClass::TargetUnwritable);
+        let pack = denied.replace("open /t/x", "unexpected content error: open /repository/p");
+        assert_eq!(class(Phase::Restoring, &pack), ErrorClass::Unreachable);
         let unreachable = "error restoring: unable to get snapshot: error listing blobs: no such device";
         assert_eq!(class(Phase::Restoring, unreachable), ErrorClass::Unreachable);
     }

@@ -33,7 +33,7 @@ struct Directory {
 
 /// kopia omits fields that are zero.
 #[derive(Debug, Deserialize)]
-struct Entry {
+pub(super) struct Entry {
     name: String,
     /// `d` (directory), `f` (file) or `s` (symlink).
     #[serde(rename = "type")]
@@ -43,9 +43,9 @@ struct Entry {
     mode: String,
     mtime: Option<Timestamp>,
     #[serde(default)]
-    uid: u32,
+    pub(super) uid: u32,
     #[serde(default)]
-    gid: u32,
+    pub(super) gid: u32,
     obj: String,
     summ: Option<Summary>,
 }
@@ -60,12 +60,16 @@ struct Summary {
 }
 
 impl Entry {
+    pub(super) fn mode(&self) -> u32 {
+        posix_mode(u32::from_str_radix(&self.mode, 8).unwrap_or_default())
+    }
+
     fn differences(&self, found: &Metadata, options: &RestoreOptions) -> Vec<Attribute> {
         let mut differences = Vec::new();
         if options.owners && (self.uid, self.gid) != (found.uid(), found.gid()) {
             differences.push(Attribute::Owner(self.uid, self.gid));
         }
-        let mode = posix_mode(u32::from_str_radix(&self.mode, 8).unwrap_or_default());
+        let mode = self.mode();
         if self.kind != "s" && mode != found.mode() & 0o7777 {
             differences.push(Attribute::Mode(mode));
         }
@@ -130,8 +134,27 @@ impl Connection {
         if options.existing == Existing::Keep {
             return Err("existing files were skipped, so they may differ from the snapshot".to_owned());
         }
-        let started = Instant::now();
         let mut mismatches = Vec::new();
+        self.walk(root, |path, entry| {
+            let found = fs::symlink_metadata(to.join(path))
+                .map_err(|cause| format!("{}: {cause}", path.display()))?;
+            let differences = entry.differences(&found, options).into_iter();
+            mismatches.extend(differences.map(|attribute| Mismatch {
+                path: path.display().to_string(),
+                attribute,
+            }));
+            Ok(true)
+        })?;
+        Ok(mismatches)
+    }
+
+    /// Visits a snapshot's entries breadth first, entering the directories for which `visit` returns true.
+    pub(super) fn walk(
+        &self,
+        root: Option<&str>,
+        mut visit: impl FnMut(&Path, &Entry) -> Result<bool, String>,
+    ) -> Result<(), String> {
+        let started = Instant::now();
         let mut pending = VecDeque::from([PendingDirectory {
             path: PathBuf::new(),
             id: root.ok_or("the snapshot has no root directory")?.to_owned(),
@@ -139,21 +162,11 @@ impl Connection {
         }]);
         for _ in 0..MAX_CALLS {
             let batch = next_batch(&mut pending);
-            for (directory, record) in batch
-                .iter()
-                .zip(self.records(&batch, TIMEOUT.saturating_sub(started.elapsed()))?)
-            {
+            let records = self.records(&batch, TIMEOUT.saturating_sub(started.elapsed()))?;
+            for (directory, record) in batch.iter().zip(records) {
                 for entry in record.entries.into_iter().flatten() {
                     let path = directory.path.join(&entry.name);
-                    let found = fs::symlink_metadata(to.join(&path))
-                        .map_err(|cause| format!("{}: {cause}", path.display()))?;
-                    let displayed = path.display().to_string();
-                    let differences = entry.differences(&found, options).into_iter();
-                    mismatches.extend(differences.map(|attribute| Mismatch {
-                        path: displayed.clone(),
-                        attribute,
-                    }));
-                    if entry.kind == "d" {
+                    if visit(&path, &entry)? && entry.kind == "d" {
                         pending.push_back(PendingDirectory {
                             path,
                             id: entry.obj,
@@ -163,7 +176,7 @@ impl Connection {
                 }
             }
             if pending.is_empty() {
-                return Ok(mismatches);
+                return Ok(());
             }
         }
         Err(format!(

@@ -3,14 +3,21 @@
 //! Only an id from a fresh listing is restored, because kopia treats any other string as an object id.
 
 use super::classify::Phase;
-use super::command::{Access, Call};
+use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::{Connection, output};
-use crate::{EngineError, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions, Restored};
+use crate::{
+    EngineError, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions, Restored,
+    SYSTEM_DIRECTORIES, Skipped,
+};
+use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs;
 use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
+
+const CONTEXT: &str = "cannot restore the snapshot";
 
 /// Flags of `snapshot restore`.
 fn flags(options: &RestoreOptions) -> Vec<&'static str> {
@@ -38,7 +45,12 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
         (!options.owners, "--skip-owners"),
         (options.sparse, "--write-sparse-files"),
         // Otherwise kopia writes through a symlink that has the name of a restored file.
-        (!options.sparse, "--write-files-atomically"),
+        // With `--ignore-errors` it would also leave a partly written file behind.
+        (
+            !options.sparse || options.ignore_errors,
+            "--write-files-atomically",
+        ),
+        (options.ignore_errors, "--ignore-errors"),
     ];
     flags.extend(
         optional
@@ -83,71 +95,223 @@ fn restored_files(stderr: &str) -> Option<u64> {
     line.split(' ').next()?.parse().ok()
 }
 
+/// Parses the `ignored error <reason> on <path>` messages of `--ignore-errors`.
+fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
+    let (messages, summary) = stderr.rsplit_once("\nRestored ").unwrap_or((stderr, ""));
+    let parse = |message: &str| {
+        let message = message.trim_end_matches('\n');
+        // Both parts may contain " on ". A file's path is repeated in the reason, and a directory exists.
+        let mut splits = message
+            .match_indices(" on ")
+            .map(|(at, on)| (&message[..at], &message[at + on.len()..]));
+        let (reason, path) = splits
+            .find(|(reason, path)| {
+                reason.contains(&*to.join(path).to_string_lossy()) || to.join(path).is_dir()
+            })
+            .or_else(|| message.rsplit_once(" on "))
+            .unwrap_or((message, ""));
+        Skipped {
+            path: path.into(),
+            reason: reason.to_owned(),
+        }
+    };
+    let mut skipped: Vec<Skipped> = messages.split("\nignored error ").skip(1).map(parse).collect();
+    let total = summary
+        .split_once(", ignored ")
+        .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    if let Some(total) = total.filter(|total| *total > skipped.len()) {
+        skipped.resize(
+            total,
+            Skipped {
+                path: "(unknown)".into(),
+                reason: "kopia's output was truncated".to_owned(),
+            },
+        );
+    }
+    skipped
+}
+
+fn check_symlinks(to: &Path, options: &RestoreOptions) -> Result<(), EngineError> {
+    // kopia cannot write through an inaccessible `lost+found`, but would fail on it halfway through deleting.
+    let lost_found = to.join("lost+found");
+    let is_skipped = !options.delete_extra && lost_found.join(".").try_exists().is_err();
+    let link = find_directory_symlink(to, is_skipped.then_some(&lost_found))
+        .map_err(|(path, cause)| EngineError::target(&path, cause))?;
+    let Some(link) = link else { return Ok(()) };
+    let why = format!(
+        "{} is a dangling symlink or a symlink to a directory, and kopia would write through it",
+        link.display()
+    );
+    Err(EngineError::new(
+        ErrorClass::TargetUnwritable,
+        CONTEXT,
+        why,
+        "Remove the symlink, or restore into an empty volume",
+    ))
+}
+
+/// Relative paths of the read-only directories under `to`, and with `files` also of the read-only files.
+fn read_only_entries(to: &Path, files: bool) -> HashSet<PathBuf> {
+    let mut found = HashSet::new();
+    let mut pending = vec![PathBuf::new()];
+    while let Some(directory) = pending.pop() {
+        for entry in fs::read_dir(to.join(&directory)).into_iter().flatten().flatten() {
+            let path = directory.join(entry.file_name());
+            let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if (is_dir || files) && entry.metadata().is_ok_and(|meta| meta.mode() & 0o200 == 0) {
+                found.insert(path.clone());
+            }
+            if is_dir && !SYSTEM_DIRECTORIES.iter().any(|name| path == Path::new(name)) {
+                pending.push(path);
+            }
+        }
+    }
+    found
+}
+
+fn parents<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> HashSet<&'a Path> {
+    paths.flat_map(|path| path.ancestors().skip(1)).collect()
+}
+
+/// Best effort: if the entry stays read-only, kopia reports the write error.
+fn make_writable(path: &Path) {
+    if let Ok(found) = fs::symlink_metadata(path)
+        && found.mode() & 0o200 == 0
+    {
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(found.mode() | 0o700));
+    }
+}
+
 impl Connection {
     pub(super) fn restore_to(
         &self,
         id: &str,
         to: &Path,
         options: &RestoreOptions,
-        meter: &ProgressCounter,
+        progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        const CONTEXT: &str = "cannot restore the snapshot";
         let listing = self.list()?;
-        let snapshot = output::is_manifest_id(id).then(|| listing.find(id)).flatten();
-        let Some(snapshot) = snapshot else {
+        let Some(snapshot) = listing.find(id).filter(|_| output::is_manifest_id(id)) else {
             return Err(EngineError::not_restored(format!(
                 "there is no readable snapshot `{id}`"
             )));
         };
         let bytes = snapshot.sizes.map_or(0, |sizes| sizes.size_bytes);
-        meter.set_total(bytes);
-        let to = std::path::absolute(to).map_err(|cause| EngineError::not_restored(cause.to_string()))?;
-        let links = if options.sparse {
-            Ok(None)
-        } else {
-            // kopia cannot write through an inaccessible `lost+found`, but would fail on it halfway through
-            // deleting.
-            let lost_found = to.join("lost+found");
-            let is_skipped = !options.delete_extra && lost_found.join(".").try_exists().is_err();
-            find_directory_symlink(&to, is_skipped.then_some(&lost_found))
-        };
-        let link = links.map_err(|(path, cause)| {
-            EngineError::new(
-                ErrorClass::Failed,
-                CONTEXT,
-                format!("cannot check {} for symlinks: {cause}", path.display()),
-                "Let the mover's user read the target, or restore into an empty volume",
-            )
-        })?;
-        if let Some(link) = link {
-            return Err(EngineError::new(
-                ErrorClass::Failed,
-                CONTEXT,
-                format!(
-                    "{} is a dangling symlink or a symlink to a directory, and kopia would write \
-                     through it",
-                    link.display()
-                ),
-                "Remove the symlink, or restore into an empty volume",
-            ));
+        progress.set_total(bytes);
+        let mut to = std::path::absolute(to).map_err(|cause| EngineError::target(to, cause))?;
+        // Directory object ids start with `k`, after the markers for indirection and compression.
+        let root = snapshot
+            .root
+            .as_deref()
+            .filter(|id| id.trim_start_matches(['I', 'Z']).starts_with('k'));
+        options.check_deletion(root.is_some())?;
+        if !options.sparse {
+            check_symlinks(&to, options)?;
         }
-        let mut arguments: Vec<OsString> = vec!["snapshot".into(), "restore".into(), id.into()];
-        arguments.push(to.clone().into());
+        progress.start_writing();
+        if root.is_none() {
+            // For a snapshot of a single file, kopia expects the path of the file.
+            fs::create_dir_all(&to).map_err(|cause| EngineError::target(&to, cause))?;
+            to.extend(Path::new(&snapshot.source.path).file_name());
+        } else if options.existing == Existing::Replace {
+            self.unlock_target(root, &to, options);
+        }
+        let stderr = self.run_restore(id, &to, options, progress)?;
+        let skipped = skipped_entries(&stderr, &to);
+        if !skipped.is_empty() {
+            // An outage must not be reported as lost files.
+            self.check_reachable()?;
+            self.finish_directories(root, &to, &skipped, options);
+        }
+        Ok(Restored {
+            files: restored_files(&stderr).unwrap_or_default(),
+            bytes,
+            mismatches: self.verify_metadata(root, &to, options),
+            skipped,
+        })
+    }
+
+    /// Runs kopia and returns its stderr.
+    fn run_restore(
+        &self,
+        id: &str,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<String, EngineError> {
+        // Without `--mode`, a target named `*.tar` or `*.zip` makes kopia write an archive.
+        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", id].map(Into::into).into();
+        arguments.push(to.into());
         arguments.extend(flags(options).into_iter().map(OsString::from));
         let reported = AtomicU64::new(0);
         let on_progress = |done: u64| {
             // kopia rounds the byte counts.
-            let before = reported.fetch_max(done.min(bytes), Ordering::Relaxed);
-            meter.add(done.min(bytes).saturating_sub(before));
+            let done = done.min(progress.total());
+            progress.add(done.saturating_sub(reported.fetch_max(done, Ordering::Relaxed)));
         };
-        let call = Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout();
-        let result = self.run_checked_in(Phase::Restoring, &call.with_progress(&on_progress))?;
-        on_progress(bytes);
-        Ok(Restored {
-            files: restored_files(&result.stderr).unwrap_or_default(),
-            bytes,
-            mismatches: self.verify_metadata(snapshot.root.as_deref(), &to, options),
-        })
+        let mut call = Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout();
+        call.stderr_limit = FULL_STDERR_LIMIT;
+        let result = self.run_checked_in(Phase::Restoring, &call.with_progress(&on_progress));
+        if result
+            .as_ref()
+            .is_err_and(|error| error.class() == ErrorClass::Damaged)
+        {
+            // Blobs also appear to be missing when the whole repository is unmounted.
+            self.check_reachable()?;
+        }
+        let stderr = result?.stderr;
+        on_progress(progress.total());
+        Ok(stderr)
+    }
+
+    fn check_reachable(&self) -> Result<(), EngineError> {
+        self.require_repository()?;
+        self.verify_identity(CONTEXT)
+    }
+
+    /// Makes read-only entries writable if they are in the snapshot, from which kopia then restores their modes.
+    fn unlock_target(&self, root: Option<&str>, to: &Path, options: &RestoreOptions) {
+        make_writable(to);
+        // Only sparse files are written in place; other files are replaced by renaming.
+        let read_only = read_only_entries(to, options.sparse);
+        if read_only.is_empty() {
+            return;
+        }
+        let parents = parents(read_only.iter());
+        let walked = self.walk(root, |path, _| {
+            if read_only.contains(path) {
+                make_writable(&to.join(path));
+            }
+            Ok(parents.contains(path))
+        });
+        if let Err(why) = walked {
+            eprintln!("cannot make the target's read-only directories writable: {why}");
+        }
+    }
+
+    /// Sets the owner and mode of the directories above skipped entries, which kopia leaves at mode 0700.
+    fn finish_directories(
+        &self,
+        root: Option<&str>,
+        to: &Path,
+        skipped: &[Skipped],
+        options: &RestoreOptions,
+    ) {
+        let parents = parents(skipped.iter().map(|entry| &entry.path));
+        let walked = self.walk(root, |path, entry| {
+            let directory = to.join(path);
+            let is_parent = parents.contains(path) && !directory.is_symlink();
+            if is_parent {
+                let _ = fs::set_permissions(&directory, fs::Permissions::from_mode(entry.mode()));
+                if options.owners {
+                    let _ = lchown(&directory, Some(entry.uid), Some(entry.gid));
+                }
+            }
+            Ok(is_parent)
+        });
+        if let Err(why) = walked {
+            eprintln!("cannot set the modes of partly restored directories: {why}");
+        }
     }
 }
 
@@ -155,6 +319,13 @@ impl Connection {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn errors_lost_to_truncation_still_count() {
+        let stderr = "\nignored error bad on a\nRestored 1 files, 1 directories (1 B), ignored 3 errors.\n";
+        let skipped = skipped_entries(stderr, Path::new("/absent"));
+        assert_eq!((skipped.len(), skipped[0].path.as_path()), (3, Path::new("a")));
+    }
 
     #[test]
     fn parses_restored_file_count_and_maps_options_to_flags() {
@@ -169,6 +340,7 @@ mod tests {
             owners: false,
             sparse: true,
             strict_metadata: false,
+            ignore_errors: false,
         };
         assert_eq!(
             flags(&options),

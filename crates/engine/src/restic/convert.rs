@@ -43,6 +43,21 @@ pub(super) fn classify(error: &RusticError) -> ErrorClass {
     ErrorClass::Failed
 }
 
+/// Whether a read failed because stored data is corrupt, truncated or missing.
+pub(super) fn is_damage(error: &RusticError) -> bool {
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    classify(error) == ErrorClass::Failed
+        || causes.any(|cause| {
+            let kind = cause.downcast_ref::<io::Error>().map(io::Error::kind);
+            // Only a local read ends early because of truncation; over HTTP it is a dropped connection.
+            let is_local = error
+                .source()
+                .is_some_and(|first| !first.is::<object_store::Error>());
+            matches!(cause.downcast_ref(), Some(object_store::Error::NotFound { .. }))
+                || (is_local && matches!(kind, Some(io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof)))
+        })
+}
+
 /// Wraps a failed call to rustic.
 pub(super) fn failed(context: &str, error: &RusticError) -> EngineError {
     let class = classify(error);

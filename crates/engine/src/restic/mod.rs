@@ -14,6 +14,7 @@ mod root_dir;
 mod s3;
 mod source_errors;
 mod storage;
+mod tree;
 
 use crate::{
     BackupOptions, BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location,
@@ -214,6 +215,8 @@ impl Connection {
                 | ErrorClass::NotInitialized
                 | ErrorClass::Replaced
                 | ErrorClass::SourceUnreadable
+                | ErrorClass::TargetUnwritable
+                | ErrorClass::Damaged
                 | ErrorClass::Failed => replaced(format!(
                     "the repository config can no longer be decrypted ({})",
                     convert::reason(&e)

@@ -6,16 +6,20 @@
 
 use super::convert::{self, failed};
 use super::memory_limit::{MemoryBudget, Throttled};
+use super::tree::{Indexed, Root, Walk};
 use super::{Connection, panic_text, root_dir};
+use crate::error::DAMAGED_ADVICE;
 use crate::restore::{
-    Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, posix_mode, whole_seconds,
+    Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped, posix_mode,
+    whole_seconds,
 };
 use crate::{EngineError, ErrorClass, Repository, SYSTEM_DIRECTORIES};
-use rustic_core::repofile::{Node, NodeType, SnapshotFile, SnapshotId};
+use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
-    Credentials, LocalDestination, LsOptions, Progress, ProgressBars, ProgressType, RepositoryBackends,
-    RepositoryOptions, RusticProgress, RusticResult,
+    Credentials, LocalDestination, Progress, ProgressBars, ProgressType, RepositoryBackends,
+    RepositoryOptions, RusticError, RusticProgress, RusticResult,
 };
+use std::cell::Cell;
 use std::collections::HashSet;
 use std::fs::{self, Metadata};
 use std::io;
@@ -59,19 +63,10 @@ impl RusticProgress for Bytes {
 
 fn conflict(path: &Path, why: &str) -> EngineError {
     EngineError::new(
-        ErrorClass::Failed,
+        ErrorClass::TargetUnwritable,
         CONTEXT,
         format!("{} {why}", path.display()),
         "Remove it, or restore into an empty volume",
-    )
-}
-
-fn not_writable(path: &Path, cause: &io::Error) -> EngineError {
-    EngineError::new(
-        ErrorClass::Failed,
-        CONTEXT,
-        format!("{}: {cause}", path.display()),
-        "Check that the target is writable for the mover's user",
     )
 }
 
@@ -79,7 +74,7 @@ fn existing(path: &Path) -> Result<Option<Metadata>, EngineError> {
     match fs::symlink_metadata(path) {
         Ok(metadata) => Ok(Some(metadata)),
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(cause) => Err(not_writable(path, &cause)),
+        Err(cause) => Err(EngineError::target(path, cause)),
     }
 }
 
@@ -91,13 +86,8 @@ impl Connection {
         id: SnapshotId,
         to: &Path,
         options: &RestoreOptions,
-        meter: &ProgressCounter,
+        progress: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        let Some(target) = to.to_str() else {
-            return Err(EngineError::not_restored(
-                "the target's path is not valid UTF-8".to_owned(),
-            ));
-        };
         let name = super::hex(id);
         if self.list()?.find(&name).is_none() {
             return Err(EngineError::not_restored(format!(
@@ -105,43 +95,119 @@ impl Connection {
             )));
         }
         let file: SnapshotFile = self.opened.get_file(&id).map_err(|e| failed(CONTEXT, &e))?;
-        let source = convert::info(name, &file).source.path;
-        let open = || {
-            let mut options = RepositoryOptions::default();
-            options.no_cache = true;
-            let budget = Arc::new(MemoryBudget::default());
-            let storage = Throttled {
-                inner: self.storage.backend(&self.source_errors)?,
-                budget: Arc::clone(&budget),
-            };
-            let backends = RepositoryBackends::new(Arc::new(storage), None);
-            let bars = Bars(meter.clone(), budget);
-            rustic_core::Repository::new_with_progress(&options, &backends, bars)?
-                .open(&Credentials::Masterkey(self.opened.key()))?
-                .to_indexed()
+        let reader = Reader::open(self, progress).map_err(|e| failed(CONTEXT, &e))?;
+        let root = Root::find(&reader.indexed, &file, to).map_err(|e| reader.error(Path::new("/"), &e))?;
+        options.check_deletion(root.is_volume)?;
+        let skipped = reader.find_unreadable(&root, options.ignore_errors)?;
+        let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
+        let nodes = entries(Walk::new(&reader.indexed, &root, &unreadable));
+        let mut untouched = unreadable.clone();
+        match options.existing {
+            Existing::Replace => {
+                progress.start_writing();
+                remove_conflicts(nodes.clone(), to, options.delete_extra)?;
+            }
+            Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
+            Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
+        }
+        progress.start_writing();
+        reader.write(Walk::new(&reader.indexed, &root, &untouched), to, options)?;
+        if options.delete_extra {
+            verify_extra_deleted(nodes.clone(), to)?;
+        }
+        if let Some(directory) = &root.directory {
+            root_dir::set(directory, to, options);
+        }
+        Ok(Restored {
+            skipped,
+            ..compare(nodes, to, options)?
+        })
+    }
+}
+
+fn entries(walk: Walk<'_>) -> impl Iterator<Item = Entry> + Clone {
+    walk.map(|(path, node)| Ok((path, node?)))
+}
+
+/// A repository opened for restoring, with its full index and a memory limit.
+struct Reader<'a> {
+    connection: &'a Connection,
+    indexed: Indexed,
+    budget: Arc<MemoryBudget>,
+}
+
+impl<'a> Reader<'a> {
+    fn open(connection: &'a Connection, progress: &ProgressCounter) -> RusticResult<Self> {
+        let budget = Arc::new(MemoryBudget::default());
+        let storage = Throttled {
+            inner: connection.storage.backend(&connection.source_errors)?,
+            budget: Arc::clone(&budget),
         };
-        let indexed = open().map_err(|e| failed(CONTEXT, &e))?;
-        let node = indexed
-            .node_from_snapshot_and_path(&file, &source)
-            .map_err(|e| failed(CONTEXT, &e))?;
-        let nodes = indexed
-            .ls(&node, &LsOptions::default())
-            .map_err(|e| failed(CONTEXT, &e))?;
-        let single = !node.is_dir();
-        if options.existing == Existing::Replace && !single {
-            remove_conflicts(nodes.clone(), to, options.delete_extra)?;
+        let backends = RepositoryBackends::new(Arc::new(storage), None);
+        let bars = Bars(progress.clone(), Arc::clone(&budget));
+        let options = RepositoryOptions::default().no_cache(true);
+        let indexed = rustic_core::Repository::new_with_progress(&options, &backends, bars)?
+            .open(&Credentials::Masterkey(connection.opened.key()))?
+            .to_indexed()?;
+        Ok(Self {
+            connection,
+            indexed,
+            budget,
+        })
+    }
+
+    /// Checks the tree before anything is written. With `ignore_errors` it also reads all contents, because
+    /// rustic cannot continue after a bad blob, and lists the failures instead of returning the first.
+    fn find_unreadable(&self, root: &Root, ignore_errors: bool) -> Result<Vec<Skipped>, EngineError> {
+        let mut skipped = Vec::new();
+        for (path, node) in Walk::new(&self.indexed, root, &HashSet::new()) {
+            if !ignore_errors {
+                node.map_err(|error| self.error(&path, &error))?;
+            } else if let Err(error) = node.and_then(|node| self.read_contents(&node)) {
+                // An outage must not be reported as lost files.
+                self.connection.verify_identity(CONTEXT)?;
+                skipped.push(Skipped {
+                    path,
+                    reason: convert::reason(&error),
+                });
+            }
         }
-        if options.existing == Existing::Reject && !single {
-            check_no_conflicts(nodes.clone(), to)?;
+        Ok(skipped)
+    }
+
+    fn read_contents(&self, node: &Node) -> RusticResult<()> {
+        node.content.iter().flatten().try_for_each(|id| {
+            let blob = self.indexed.cat_blob(BlobType::Data, id.to_hex().as_str());
+            // The blob is discarded, so none of it is waiting to be written.
+            self.budget.written(u64::MAX);
+            blob.map(drop)
+        })
+    }
+
+    /// Classifies a failure to read `path` from the snapshot as damage or a backend error.
+    fn error(&self, path: &Path, error: &RusticError) -> EngineError {
+        let context = format!("cannot read {} from the snapshot", path.display());
+        if !convert::is_damage(error) {
+            return failed(&context, error);
         }
-        let keep = options.existing == Existing::Keep && !single;
-        if keep {
-            check_directories(nodes.clone(), to)?;
-        }
-        let wanted = nodes
-            .clone()
-            .filter(|entry| !keep || is_missing_or_directory(entry, to));
-        let destination = LocalDestination::new(target, true, single).map_err(|e| failed(CONTEXT, &e))?;
+        // Packs also appear to be missing when the whole repository is unmounted.
+        self.connection
+            .verify_identity(&context)
+            .err()
+            .unwrap_or_else(|| {
+                EngineError::new(
+                    ErrorClass::Damaged,
+                    &context,
+                    convert::reason(error),
+                    DAMAGED_ADVICE,
+                )
+            })
+    }
+
+    fn write(&self, walk: Walk<'_>, to: &Path, options: &RestoreOptions) -> Result<(), EngineError> {
+        let target = to
+            .to_str()
+            .ok_or_else(|| EngineError::target(to, "the path is not UTF-8"))?;
         let mut settings = rustic_core::RestoreOptions::default()
             .verify_existing(true)
             .numeric_id(options.owners)
@@ -151,50 +217,68 @@ impl Connection {
             // rustic does not export this option's type, but it can be deserialized.
             settings.sparse = serde_json::from_value(serde_json::json!("ByContent")).ok();
         }
+        let tree_failed = Cell::new(false);
+        let nodes = entries(walk.clone()).inspect(|entry| tree_failed.set(entry.is_err()));
         let write = || {
-            let plan = indexed.prepare_restore(&settings, wanted.clone(), &destination, false)?;
-            indexed.restore(plan, &settings, wanted.clone(), &destination)
+            let destination = LocalDestination::new(target, true, false)?;
+            let plan = self
+                .indexed
+                .prepare_restore(&settings, nodes.clone(), &destination, false)?;
+            self.indexed.restore(plan, &settings, nodes.clone(), &destination)
         };
-        // rustic panics on errors while it copies contents.
-        catch_unwind(AssertUnwindSafe(write))
-            .map_err(|payload| {
-                EngineError::new(
-                    ErrorClass::Failed,
-                    CONTEXT,
-                    panic_text(payload.as_ref()),
-                    "Check that the target is large enough and writable, and the repository readable",
-                )
-            })?
-            .map_err(|e| failed(CONTEXT, &e))?;
-        if options.delete_extra && !single {
-            verify_extra_deleted(nodes.clone(), to)?;
+        match catch_unwind(AssertUnwindSafe(write)) {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(error)) if tree_failed.get() => Err(failed(CONTEXT, &error)),
+            Ok(Err(error)) => Err(EngineError::target(to, convert::reason(&error))),
+            Err(payload) => Err(self.diagnose(&panic_text(payload.as_ref()), walk, to)),
         }
-        root_dir::set(&node, to, options);
-        compare(nodes, to, options, single)
+    }
+
+    /// rustic unwraps errors while it copies contents, without naming the file. Repository errors have the
+    /// type `RusticError`; target errors wrap a bare OS error.
+    fn diagnose(&self, panic: &str, walk: Walk<'_>, to: &Path) -> EngineError {
+        if !panic.contains("RusticError") {
+            let code = panic
+                .split_once("Os { code: ")
+                .and_then(|(_, rest)| rest.split(',').next()?.parse().ok());
+            return match code {
+                Some(code) => EngineError::target(to, io::Error::from_raw_os_error(code)),
+                None => EngineError::not_restored(panic),
+            };
+        }
+        for (path, node) in walk {
+            if let Err(error) = node.and_then(|node| self.read_contents(&node)) {
+                return self.error(&path, &error);
+            }
+        }
+        EngineError::new(
+            ErrorClass::Unreachable,
+            CONTEXT,
+            "a read from the repository failed temporarily",
+            "Check the storage backend and the network path to it",
+        )
     }
 }
 
-/// Whether to restore an entry when existing files are kept.
-fn is_missing_or_directory(entry: &Entry, to: &Path) -> bool {
-    match entry {
-        Ok((path, node)) => node.is_dir() || fs::symlink_metadata(to.join(path)).is_err(),
-        Err(_) => true,
-    }
-}
-
-/// A kept symlink in place of a directory would redirect the directory's contents.
-fn check_directories(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
+/// The snapshot's files that already exist in the target. Fails if a directory's name is taken by something
+/// else, because a symlink there would redirect the directory's contents.
+fn existing_files(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<Vec<PathBuf>, EngineError> {
+    let mut files = Vec::new();
     for entry in nodes {
-        let (path, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
-        let path = to.join(path);
-        if node.is_dir() && existing(&path)?.is_some_and(|found| !found.is_dir()) {
-            return Err(conflict(
-                &path,
-                "is a directory in the snapshot but not in the target",
-            ));
+        let (name, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
+        let path = to.join(&name);
+        match existing(&path)? {
+            Some(_) if !node.is_dir() => files.push(name),
+            Some(found) if !found.is_dir() => {
+                return Err(conflict(
+                    &path,
+                    "is a directory in the snapshot but not in the target",
+                ));
+            }
+            Some(_) | None => {}
         }
     }
-    Ok(())
+    Ok(files)
 }
 
 fn check_no_conflicts(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result<(), EngineError> {
@@ -255,7 +339,7 @@ fn for_each_conflict(
             && found.nlink() == 1
             && found.mode() & 0o200 != 0;
         if !can_overwrite {
-            remove(&path).map_err(|cause| not_writable(&path, &cause))?;
+            remove(&path).map_err(|cause| EngineError::target(&path, cause))?;
         }
     }
     Ok(())
@@ -272,8 +356,8 @@ fn verify_extra_deleted(nodes: impl Iterator<Item = Entry>, to: &Path) -> Result
     }
     for directory in directories {
         let path = to.join(&directory);
-        for found in fs::read_dir(&path).map_err(|cause| not_writable(&path, &cause))? {
-            let found = found.map_err(|cause| not_writable(&path, &cause))?;
+        for found in fs::read_dir(&path).map_err(|cause| EngineError::target(&path, cause))? {
+            let found = found.map_err(|cause| EngineError::target(&path, cause))?;
             if !known.contains(&directory.join(found.file_name())) {
                 return Err(conflict(
                     &found.path(),
@@ -290,13 +374,13 @@ fn compare(
     nodes: impl Iterator<Item = Entry>,
     to: &Path,
     options: &RestoreOptions,
-    single: bool,
 ) -> Result<Restored, EngineError> {
     let mut restored = Restored::default();
+    let mut inodes = HashSet::new();
     let mut mismatches = Vec::new();
     for entry in nodes {
         let (name, node) = entry.map_err(|e| failed(CONTEXT, &e))?;
-        let path = if single { to.to_owned() } else { to.join(&name) };
+        let path = to.join(&name);
         let displayed = name.display().to_string();
         let mut report = |attribute: Attribute| {
             mismatches.push(Mismatch {
@@ -325,6 +409,8 @@ fn compare(
         }
         let matches = match &node.node_type {
             NodeType::Dir => found.is_dir(),
+            // Each name of a changing file is read at a different time, and the first name's contents win.
+            NodeType::File if found.nlink() > 1 && !inodes.insert(found.ino()) => found.is_file(),
             NodeType::File => found.is_file() && found.len() == node.meta.size,
             NodeType::Symlink { .. } => {
                 fs::read_link(&path).is_ok_and(|link| link == node.node_type.to_link())

@@ -4,6 +4,7 @@
 mod cli;
 mod conformance;
 mod fake;
+mod fidelity;
 mod kopia;
 mod kopia_fake;
 mod kopia_race;

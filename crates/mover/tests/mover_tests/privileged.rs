@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 const USER: u32 = 65_532;
 
-fn walk(directory: &Path) -> Vec<PathBuf> {
+pub fn walk(directory: &Path) -> Vec<PathBuf> {
     let mut found = vec![directory.to_owned()];
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();

@@ -11,7 +11,7 @@ use holdfast_protocol::work::Operation;
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
 
-fn result(run: &Run) -> &RestoreResult {
+pub fn result(run: &Run) -> &RestoreResult {
     match &run.outcome().result {
         OperationResult::Restore(result) => result,
         other => panic!("not a restore result: {other:?} {}", run.message),
@@ -55,6 +55,7 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
             owners: true,
             sparse: true,
             strict_metadata: false,
+            ignore_errors: false,
         },
     }
 }
@@ -88,7 +89,7 @@ fn resolves_and_restores_from_read_only_repository() {
         return;
     };
     let run = fixture.finish(command);
-    assert_eq!(run.code, Some(0), "{}", run.message);
+    assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
     let expected = RestoreResult::Restored {
         snapshot_id: taken.snapshot_id.clone(),
         files: 2,
@@ -148,7 +149,7 @@ fn applies_as_of_and_file_deletion() {
         let mut item = restore_item(&fixture, &older, Existing::Replace);
         item.options.delete_extra = delete_extra;
         let run = fixture.run(Operation::Restore { item });
-        assert_eq!(run.code, Some(0), "{}", run.message);
+        assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
         assert_eq!(more.exists(), !delete_extra);
     }
 }
@@ -166,7 +167,7 @@ fn restores_owners_unless_disabled() {
         let mut item = restore_item(&fixture, &taken, Existing::Replace);
         item.options.owners = owners;
         let run = fixture.run(Operation::Restore { item });
-        assert_eq!(run.code, Some(0), "{}", run.message);
+        assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
         assert_eq!(fs::metadata(fixture.path("target/a")).unwrap().uid(), owner);
     }
 }
@@ -238,4 +239,24 @@ fn absent_snapshot_or_wrong_source_is_rejected() {
         "{}",
         absent.message
     );
+}
+
+#[test]
+fn ignore_errors_is_never_a_plain_success() {
+    let fixture = Fixture::new();
+    fixture.back_up(0..1);
+    let packs = crate::privileged::walk(&fixture.path("repository/data"));
+    fs::write(fixture.path("source/sub/new"), "new").unwrap();
+    let taken = fixture.back_up(1..2).remove(0);
+    for pack in packs.iter().filter(|path| path.is_file()) {
+        fs::remove_file(pack).unwrap();
+    }
+    fs::create_dir(fixture.path("target")).unwrap();
+    let mut item = restore_item(&fixture, &taken, Existing::Reject);
+    item.options.ignore_errors = true;
+    let run = fixture.run(Operation::Restore { item });
+    assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Incomplete));
+    let message = &run.outcome().error.as_ref().unwrap().message;
+    assert!(message.contains(r#"["a", "sub/b"]"#), "{message}");
+    assert_eq!(fs::read(fixture.path("target/sub/new")).unwrap(), b"new");
 }

@@ -1,9 +1,9 @@
 //! Tests non-root movers on volumes with root-owned directories, on both engines.
 
-use crate::restores::restore_item;
+use crate::restores::{restore_item, result};
 use crate::support::{Fixture, batch, member};
-use holdfast_protocol::outcome::TakenSnapshot;
-use holdfast_protocol::restore::Existing;
+use holdfast_protocol::outcome::{FailureClass, TakenSnapshot};
+use holdfast_protocol::restore::{Existing, RestoreResult};
 use holdfast_protocol::work::{Effort, EngineKind, Operation, Ownership};
 use std::fs;
 use std::os::unix::fs::{MetadataExt as _, chown};
@@ -32,6 +32,8 @@ on_both_engines!(
     group_member_can_delete_snapshot,
     inaccessible_lost_and_found_is_tolerated,
     restores_root_owner_and_mode,
+    overwrites_read_only_directories,
+    unwritable_target_is_not_a_backend_error,
     undeletable_extra_file_fails_restore,
     file_server_snapshots_are_never_deleted,
 );
@@ -67,7 +69,7 @@ fn inaccessible_lost_and_found_is_tolerated(fixture: &Fixture, taken: &TakenSnap
         replacing(fixture, taken, false),
     ] {
         let run = fixture.run_as(1000, operation);
-        assert_eq!(run.code, Some(0), "{}", run.message);
+        assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
     }
     assert!(fixture.path("target/sub/b").exists());
 }
@@ -76,7 +78,7 @@ fn restores_root_owner_and_mode(fixture: &Fixture, _: &TakenSnapshot) {
     chown(fixture.path("source"), Some(1000), Some(2000)).unwrap();
     fixture.directory("source", 0o2750);
     let run = fixture.run(replacing(fixture, &fixture.back_up(0..1)[0], false));
-    assert_eq!(run.code, Some(0), "{}", run.message);
+    assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
     let root = fs::metadata(fixture.path("target")).unwrap();
     assert_eq!(
         (root.uid(), root.gid(), root.mode() & 0o7777),
@@ -88,8 +90,10 @@ fn undeletable_extra_file_fails_restore(fixture: &Fixture, taken: &TakenSnapshot
     fixture.directory("target/wal", 0o755);
     fs::write(fixture.path("target/wal/newer"), "").unwrap();
     let run = fixture.run_as(1000, replacing(fixture, taken, true));
+    // Exit code 0 stops the Job from overwriting the target again.
+    assert_eq!((run.code, result(&run)), (Some(0), &RestoreResult::Incomplete));
     assert!(
-        run.code == Some(1) && run.message.contains("target/wal"),
+        run.class() == Some(FailureClass::OperationFailed) && run.message.contains("target/wal"),
         "{}",
         run.message
     );
@@ -104,4 +108,45 @@ fn file_server_snapshots_are_never_deleted(fixture: &Fixture, taken: &TakenSnaps
         run.message
     );
     assert!(fixture.path("target/.zfs/snapshot/hourly").exists());
+}
+
+fn overwrites_read_only_directories(fixture: &Fixture, _: &TakenSnapshot) {
+    fixture.directory("source/sub", 0o555);
+    fixture.directory("target/unrelated", 0o555);
+    chown(fixture.path("target/unrelated"), Some(1000), None).unwrap();
+    let items = vec![fixture.item("read-only")];
+    let taken = fixture
+        .run_as(1000, Operation::Backup { items })
+        .taken()
+        .remove(0);
+    for _ in 0..2 {
+        let run = fixture.run_as(1000, replacing(fixture, &taken, false));
+        assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
+        assert_eq!(fs::read(fixture.path("target/sub/b")).unwrap().len(), 500);
+        fs::write(fixture.path("target/sub/b"), "changed").unwrap();
+    }
+    for name in ["target/sub", "target/unrelated"] {
+        assert_eq!(fs::metadata(fixture.path(name)).unwrap().mode() & 0o777, 0o555);
+    }
+}
+
+fn unwritable_target_is_not_a_backend_error(fixture: &Fixture, taken: &TakenSnapshot) {
+    fixture.directory("target/sub", 0o755);
+    let item = restore_item(fixture, taken, Existing::Keep);
+    let run = fixture.run_as(1000, Operation::Restore { item });
+    assert_eq!(
+        run.class(),
+        Some(FailureClass::OperationFailed),
+        "{}",
+        run.message
+    );
+    assert!(
+        run.message
+            .contains("ermission denied. Check that the target volume")
+            || run
+                .message
+                .contains("(os error 13). Check that the target volume"),
+        "{}",
+        run.message
+    );
 }

@@ -372,6 +372,7 @@ async fn each_option_of_a_restore_is_told_to_the_mover() {
         (json!({ "skipExisting": true }), "existing", json!("keep")),
         (json!({ "enableFileDeletion": true }), "deleteOthers", json!(true)),
         (json!({ "skipOwners": true }), "owners", json!(false)),
+        (json!({ "ignoreErrors": true }), "ignoreErrors", json!(true)),
         (json!({ "writeSparseFiles": false }), "sparse", json!(false)),
         (
             json!({ "ignorePermissionErrors": false }),

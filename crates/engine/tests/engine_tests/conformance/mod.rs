@@ -450,7 +450,7 @@ pub fn replaced_repository_is_detected(engine: &dyn Engine) {
 }
 
 /// Mode and content (or symlink target) of every entry under `root`.
-fn tree(root: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
+pub fn tree(root: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
     let mut found = BTreeMap::new();
     let mut todo = vec![root.to_owned()];
     while let Some(directory) = todo.pop() {
@@ -606,14 +606,14 @@ pub fn restore_applies_existing_file_options(engine: &dyn Engine) {
     fs::write(target.join("more"), "mine too").unwrap();
     // Kopia fails instead of skipping a file that differs.
     let kept = repository.restore(&taken[0].id, &target, &keep, &ProgressCounter::default());
-    assert!(kept.is_ok() || class(kept) == ErrorClass::Failed);
+    assert!(kept.is_ok() || class(kept) == ErrorClass::TargetUnwritable);
     assert_eq!(fs::read(target.join("a")).unwrap(), b"mine");
     let reject = RestoreOptions {
         existing: Existing::Reject,
         ..RestoreOptions::default()
     };
     let rejected = repository.restore(&taken[0].id, &target, &reject, &ProgressCounter::default());
-    assert_eq!(class(rejected), ErrorClass::Failed);
+    assert_eq!(class(rejected), ErrorClass::TargetUnwritable);
     assert_eq!(fs::read(target.join("a")).unwrap(), b"mine");
     let restored = restore(&exact);
     assert_eq!(tree(&target), original);

@@ -267,6 +267,7 @@ pub fn how(options: Option<&RestoreOptions>) -> WriteOptions {
             owners: true,
             sparse: true,
             strict_metadata: false,
+            ignore_errors: false,
         };
     };
     let existing = if options.skip_existing == Some(true) {
@@ -282,6 +283,7 @@ pub fn how(options: Option<&RestoreOptions>) -> WriteOptions {
         owners: options.skip_owners != Some(true),
         sparse: options.write_sparse_files.unwrap_or(true),
         strict_metadata: !options.ignore_permission_errors,
+        ignore_errors: options.ignore_errors == Some(true),
     }
 }
 
@@ -372,6 +374,10 @@ pub fn answer(job: &JobFact) -> Answer {
             not_set: not_set.clone(),
             failed: outcome.error.as_ref().map(|f| f.message.clone()),
         }),
+        RestoreResult::Incomplete => {
+            let message = outcome.error.as_ref().map(|f| f.message.clone());
+            Answer::Failed(Reason::RestoreFailed, message.unwrap_or_default())
+        }
         RestoreResult::Rejected { why } => {
             let message = outcome
                 .error

@@ -1,0 +1,331 @@
+//! Tests that a successful backup or restore has the right data: live files, damaged repositories and
+//! snapshots written by the kopia and restic CLIs.
+
+use crate::cli::{KopiaCli, binary};
+use crate::conformance::{Fixture, PASSWORD, password, tree};
+use holdfast_engine::kopia::Kopia;
+use holdfast_engine::restic::Restic;
+use holdfast_engine::{
+    BackupOptions, Engine, EngineError, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions,
+    Restored, SnapshotInfo,
+};
+use std::fs;
+use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::mpsc::{TryRecvError, channel};
+
+/// A repository with a source, a target and the engine's own CLI.
+pub struct Setup {
+    pub fixture: Fixture,
+    repository: Box<dyn Repository>,
+    /// The kopia binary; `None` for Restic.
+    pub kopia: Option<PathBuf>,
+}
+
+impl Setup {
+    pub fn restic() -> Option<Self> {
+        if Command::new("restic").arg("version").output().is_err() {
+            println!("skipped: no restic");
+            return None;
+        }
+        Some(Self::new(&Restic, None))
+    }
+
+    pub fn kopia() -> Option<Self> {
+        Some(Self::new(&Kopia::default(), Some(binary()?)))
+    }
+
+    fn new(engine: &dyn Engine, kopia: Option<PathBuf>) -> Self {
+        let fixture = Fixture::new();
+        let repository = engine.create(&fixture.repository(), &password()).unwrap();
+        Self {
+            fixture,
+            repository,
+            kopia,
+        }
+    }
+
+    pub fn target(&self) -> PathBuf {
+        self.fixture.source().with_file_name("target")
+    }
+
+    pub fn write(&self, name: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> PathBuf {
+        let path = self.fixture.source().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, contents).unwrap();
+        path
+    }
+
+    pub fn back_up(&mut self, options: BackupOptions) -> Result<SnapshotInfo, EngineError> {
+        let mut request = self.fixture.request("uid");
+        request.options = options;
+        let mut taken = None;
+        self.repository
+            .back_up(&[request], &mut |_, info| taken = Some(info.clone()))?;
+        Ok(taken.unwrap())
+    }
+
+    pub fn snapshot(&mut self) -> String {
+        self.back_up(BackupOptions::default()).unwrap().id
+    }
+
+    fn restore(&self, id: &str, configure: fn(&mut RestoreOptions)) -> Result<Restored, EngineError> {
+        let mut options = RestoreOptions::default();
+        configure(&mut options);
+        self.repository
+            .restore(id, &self.target(), &options, &ProgressCounter::default())
+    }
+
+    /// Restores into an empty target with the default options of a Restore.
+    pub fn restore_fresh(&self, id: &str) -> PathBuf {
+        let _ = fs::remove_dir_all(self.target());
+        let restored = self.restore(id, |o| (o.existing, o.sparse) = (Existing::Reject, true));
+        assert_eq!(restored.unwrap().skipped, []);
+        self.target()
+    }
+
+    /// Runs the engine's CLI. restic runs in the source directory, with the file `a` as standard input.
+    fn cli(&self, arguments: &[&str]) {
+        if let Some(kopia) = &self.kopia {
+            KopiaCli::at(kopia, &self.fixture.repository()).ok(arguments);
+            return;
+        }
+        let mut command = Command::new("restic");
+        if let Ok(file) = fs::File::open(self.fixture.source().join("a")) {
+            command.stdin(file);
+        }
+        let output = command
+            .current_dir(self.fixture.source())
+            .env("RESTIC_PASSWORD", PASSWORD)
+            .env("RESTIC_REPOSITORY", self.fixture.repository())
+            .arg("--no-cache")
+            .args(arguments)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+
+    pub fn cli_snapshot(&self, arguments: &[&str]) -> String {
+        let command: &[&str] = if self.kopia.is_some() {
+            &["snapshot", "create"]
+        } else {
+            &["backup"]
+        };
+        self.cli(&[command, arguments].concat());
+        let snapshots = self.repository.list().unwrap().snapshots;
+        snapshots.into_iter().max_by_key(|s| s.start).unwrap().id
+    }
+
+    /// Restores one of Holdfast's snapshots with the CLI and returns the directory with the files.
+    pub fn cli_restore(&self, id: &str) -> PathBuf {
+        let to = self.target().with_file_name(id);
+        if self.kopia.is_some() {
+            self.cli(&["snapshot", "restore", id, to.to_str().unwrap()]);
+            return to;
+        }
+        self.cli(&["restore", id, "--target", to.to_str().unwrap()]);
+        to.join("pvc/data")
+    }
+
+    fn assert_deletion_is_rejected(&self, id: &str) {
+        let before = tree(&self.target());
+        let error = self.restore(id, |o| o.delete_extra = true).unwrap_err();
+        assert!(error.to_string().contains("enableFileDeletion"), "{error}");
+        assert_eq!(tree(&self.target()), before);
+    }
+
+    fn largest_pack(&self) -> PathBuf {
+        let files = tree(&self.fixture.repository()).into_iter();
+        let (path, _) = files.max_by_key(|(_, (_, contents))| contents.len()).unwrap();
+        self.fixture.repository().join(path)
+    }
+}
+
+macro_rules! on_both_engines {
+    ($($case:ident),* $(,)?) => {$(
+        mod $case {
+            #[test]
+            fn restic() {
+                if let Some(setup) = super::Setup::restic() {
+                    super::$case(setup);
+                }
+            }
+
+            #[test]
+            fn kopia() {
+                if let Some(setup) = super::Setup::kopia() {
+                    super::$case(setup);
+                }
+            }
+        }
+    )*};
+}
+
+on_both_engines!(
+    growing_file_restores_as_stored,
+    vanishing_files_do_not_affect_others,
+    single_file_snapshot_restores_into_target,
+    corrupt_blob_loses_only_its_file,
+    missing_pack_is_damage,
+    skip_existing_restores_modes_of_new_files,
+);
+
+/// Incompressible bytes.
+pub fn noise(mut state: u32, length: usize) -> Vec<u8> {
+    let next = || {
+        state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        (state >> 24) as u8
+    };
+    std::iter::repeat_with(next).take(length).collect()
+}
+
+/// Calls `change` repeatedly on another thread until `work` returns.
+fn while_changing<T>(mut change: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
+    std::thread::scope(|scope| {
+        let (_running, finished) = channel::<()>();
+        scope.spawn(move || {
+            while finished.try_recv() == Err(TryRecvError::Empty) {
+                change();
+                std::thread::sleep(std::time::Duration::from_micros(200));
+            }
+        });
+        work()
+    })
+}
+
+fn growing_file_restores_as_stored(mut setup: Setup) {
+    let path = setup.write("log", noise(1, 8 << 20));
+    fs::hard_link(&path, path.with_extension("link")).unwrap();
+    let mut log = fs::File::options().append(true).open(&path).unwrap();
+    let id = while_changing(|| log.write_all(b"append\n").unwrap(), || setup.snapshot());
+    let restored = fs::read(setup.restore_fresh(&id).join("log")).unwrap();
+    assert!(restored.len() >= 8 << 20 && fs::read(path).unwrap().starts_with(&restored));
+    assert!(restored == fs::read(setup.cli_restore(&id).join("log")).unwrap());
+}
+
+fn vanishing_files_do_not_affect_others(mut setup: Setup) {
+    let source = setup.fixture.source();
+    let stable = tree(&source);
+    let mut count = 0;
+    let churn = || {
+        count += 1;
+        fs::write(source.join(format!("tmp{count}")), "").unwrap();
+        let _ = fs::remove_file(source.join(format!("tmp{}", count - 20)));
+    };
+    // kopia treats a file that vanishes between `lstat` and `open` as unreadable.
+    let options = BackupOptions {
+        ignore_file_errors: setup.kopia.is_some(),
+        ..BackupOptions::default()
+    };
+    let id = while_changing(churn, || setup.back_up(options)).unwrap().id;
+    let mut restored = tree(&setup.restore_fresh(&id));
+    assert_eq!(restored, tree(&setup.cli_restore(&id)));
+    restored.retain(|path, _| !path.to_string_lossy().starts_with("tmp"));
+    assert_eq!(restored, stable);
+}
+
+fn single_file_snapshot_restores_into_target(setup: Setup) {
+    let id = setup.cli_snapshot(&[setup.write("dump.tar", "dump").to_str().unwrap()]);
+    assert_eq!(
+        fs::read(setup.restore_fresh(&id).join("dump.tar")).unwrap(),
+        b"dump"
+    );
+    setup.assert_deletion_is_rejected(&id);
+}
+
+fn corrupt_blob_loses_only_its_file(mut setup: Setup) {
+    for n in 0..40 {
+        setup.write(format!("sub/notes on {n:02}"), noise(n, 100_000));
+    }
+    let id = setup.snapshot();
+    let pack = setup.largest_pack();
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes[350_000] ^= 0xff;
+    fs::write(pack, bytes).unwrap();
+
+    let error = setup.restore(&id, |_| {}).unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Damaged, "{error}");
+    fs::remove_dir_all(setup.target()).unwrap();
+    let restored = setup
+        .restore(&id, |o| (o.ignore_errors, o.sparse) = (true, true))
+        .unwrap();
+    assert_eq!((restored.files, restored.skipped.len()), (41, 1));
+    let lost = &restored.skipped[0].path;
+    assert!(error.to_string().contains(lost.to_str().unwrap()), "{error}");
+    let mut expected = tree(&setup.fixture.source());
+    expected.remove(lost).unwrap();
+    assert!(tree(&setup.target()) == expected);
+
+    fs::write(setup.target().join(lost), "intact").unwrap();
+    setup.restore(&id, |o| o.ignore_errors = true).unwrap();
+    setup
+        .restore(&id, |o| (o.ignore_errors, o.delete_extra) = (true, true))
+        .unwrap_err();
+    assert_eq!(fs::read(setup.target().join(lost)).unwrap(), b"intact");
+}
+
+fn missing_pack_is_damage(mut setup: Setup) {
+    setup.snapshot();
+    setup.write("large", noise(1, 200_000));
+    let id = setup.snapshot();
+    fs::remove_file(setup.largest_pack()).unwrap();
+    let error = setup.restore(&id, |_| {}).unwrap_err();
+    assert_eq!(error.class(), ErrorClass::Damaged, "{error}");
+    let restored = setup.restore(&id, |o| o.ignore_errors = true).unwrap();
+    assert_eq!(
+        (restored.files, restored.skipped[0].path.to_str()),
+        (2, Some("large"))
+    );
+}
+
+fn skip_existing_restores_modes_of_new_files(mut setup: Setup) {
+    fs::set_permissions(setup.write("key", "secret"), fs::Permissions::from_mode(0o600)).unwrap();
+    let id = setup.snapshot();
+    setup.restore(&id, |o| o.existing = Existing::Keep).unwrap();
+    assert_eq!(tree(&setup.target()), tree(&setup.fixture.source()));
+}
+
+#[test]
+fn restic_relative_and_absolute_snapshots_restore_identically() {
+    let Some(setup) = Setup::restic() else { return };
+    let source = setup.fixture.source();
+    // The recorded path also exists inside the volume, like `/data/data`.
+    setup.write(source.strip_prefix("/").unwrap().join("inner"), "inner");
+    for path in [".", source.to_str().unwrap()] {
+        let id = setup.cli_snapshot(&[path]);
+        assert_eq!(tree(&setup.restore_fresh(&id)), tree(&source), "{path}");
+        setup.restore(&id, |o| o.delete_extra = true).unwrap();
+        assert_eq!(tree(&setup.target()), tree(&source), "{path}");
+    }
+}
+
+#[test]
+fn restic_volume_containing_only_its_own_path_is_never_deleted() {
+    let Some(setup) = Setup::restic() else { return };
+    let source = setup.fixture.source();
+    fs::remove_dir_all(&source).unwrap();
+    setup.write(source.strip_prefix("/").unwrap().join("inner"), "inner");
+    let volsync = setup.cli_snapshot(&["--host=volsync", "."]);
+    assert_eq!(tree(&setup.restore_fresh(&volsync)), tree(&source));
+    setup.assert_deletion_is_rejected(&setup.cli_snapshot(&["."]));
+}
+
+#[test]
+fn restic_stdin_and_multi_path_snapshots_restore_as_stored() {
+    let Some(setup) = Setup::restic() else { return };
+    for (arguments, file, size) in [
+        (
+            &["--stdin", "--stdin-filename=/shop-db.sql"][..],
+            "shop-db.sql",
+            1000,
+        ),
+        (&["a", "sub"], "sub/b", 500),
+        (&["sub"], "sub/b", 500),
+    ] {
+        let id = setup.cli_snapshot(arguments);
+        assert_eq!(fs::read(setup.restore_fresh(&id).join(file)).unwrap().len(), size);
+        setup.assert_deletion_is_rejected(&id);
+    }
+}
