@@ -2,7 +2,7 @@
 
 use crate::mover::MoverSpec;
 use crate::shared::{AdoptionMode, DeletionPolicy, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
-use crate::source_options::{Compression, ErrorHandling, Files};
+use crate::source_options::{Compression, ErrorHandling, Files, Upload};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -80,9 +80,9 @@ pub struct SnapshotPolicySpec {
     /// Read errors to tolerate. By default, any unreadable file fails the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_handling: Option<ErrorHandling>,
-    /// Not supported yet.
+    /// How changed files are detected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub upload: Option<UnsupportedValue>,
+    pub upload: Option<Upload>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub verification: Option<UnsupportedValue>,

@@ -70,6 +70,26 @@ pub struct ErrorHandling {
     pub fail_fast: Option<UnsupportedValue>,
 }
 
+/// How changed files are detected.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Upload {
+    /// Chance, in percent, that a backup reads a file again although its size and modification time are
+    /// unchanged. 100 reads every file. Defaults to 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 100))]
+    pub force_hash_percent: Option<u8>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_parallel_snapshots: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_parallel_file_reads: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit_mb: Option<UnsupportedValue>,
+}
+
 impl SnapshotPolicySpec {
     /// The configured ignore rules, or the defaults.
     #[must_use]

@@ -1,9 +1,7 @@
-//! The part of a cluster that a decision reads, as plain data that can be changed and asked what would be.
+//! An in-memory copy of the cluster's backup objects, used to preview deletions with the operator's own
+//! decision code.
 //!
-//! **Promises.** The questions are answered by the operator's own code: its world, its translation of objects into
-//! facts, and `core::deletion::wave`.
-//!
-//! **Assumes.** What could not be read is listed in [`Cluster::unread`], or a note says so.
+//! Objects that the user cannot read are listed in [`Cluster::unread`] or mentioned in a note.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +15,7 @@ use holdfast_operator::cache::{Cache, Change, Kind, NamespaceView, Observed};
 use holdfast_operator::controllers::deletion::foresee::{self, Unread};
 use jiff::{SignedDuration, Timestamp};
 
-/// See the module.
+/// The objects that deletion and retention decisions depend on.
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
     /// Repository objects of both kinds.
@@ -28,34 +26,34 @@ pub struct Cluster {
     pub schedules: Vec<SnapshotSchedule>,
     /// Snapshots.
     pub snapshots: Vec<Snapshot>,
-    /// Jobs of ours.
+    /// Jobs managed by Holdfast.
     pub jobs: Vec<JobView>,
     /// Namespaces, and whether each is being deleted.
     pub namespaces: BTreeMap<String, bool>,
-    /// What could not be read.
+    /// Objects that could not be read.
     pub unread: Unread,
-    /// The only namespaces whose Snapshots were read; none: all.
+    /// The namespaces whose Snapshots were read; `None` means all.
     pub only: Option<BTreeSet<String>>,
     /// The operator's namespace.
-    pub home: String,
-    /// That namespace could not be read and is taken to be fine.
-    pub home_assumed: bool,
-    /// `deletions.paused`; none: it could not be read.
+    pub operator_namespace: String,
+    /// The operator's namespace could not be read and is assumed to be active.
+    pub operator_namespace_assumed: bool,
+    /// `deletions.paused`; `None` if unreadable.
     pub paused: Option<bool>,
-    /// What could not be read, in sentences.
+    /// Warnings about incomplete data.
     pub notes: Vec<String>,
 }
 
-/// A lane with what would be decided about it.
-pub struct Foreseen {
-    /// The facts.
+/// A deletion queue and its predicted plan.
+pub struct Prediction {
+    /// The decision's inputs.
     pub queue: DeletionQueue,
     /// The decision.
     pub plan: Plan,
 }
 
-impl Foreseen {
-    /// The plan of the repository object that a member belongs to.
+impl Prediction {
+    /// The plan of the repository object that `decision` belongs to.
     pub fn plan_of(&self, decision: &Decision) -> Option<&RepositoryPlan> {
         let mut plans = self.plan.repositories.iter();
         plans.find(|plan| Some(&plan.key) == decision.repository.as_ref())
@@ -63,14 +61,14 @@ impl Foreseen {
 }
 
 impl Cluster {
-    /// What the operator would decide about every lane once the quiet window is over, if nothing else happened.
-    pub fn foresee(&self, now: Timestamp) -> Result<Vec<Foreseen>> {
+    /// Predicts the plan of every deletion queue after the quiet window, assuming no other changes.
+    pub fn predict(&self, now: Timestamp) -> Result<Vec<Prediction>> {
         let window = Settings::default().quiet_window + SignedDuration::from_secs(1);
         self.decide(now, now.checked_add(window).unwrap_or(now))
     }
 
-    /// What it would decide `at` a moment, having seen all that is deleted at `now`.
-    fn decide(&self, now: Timestamp, at: Timestamp) -> Result<Vec<Foreseen>> {
+    /// Plans at time `at`, with all pending deletions first seen at `now`.
+    fn decide(&self, now: Timestamp, at: Timestamp) -> Result<Vec<Prediction>> {
         let cache = self.cache(now)?;
         let settings = Settings {
             paused: self.paused.unwrap_or(false),
@@ -86,18 +84,18 @@ impl Cluster {
         Ok(keys
             .into_iter()
             .map(|key| {
-                let queue = foresee::queue(&cache, &self.home, &key, &self.unread);
+                let queue = foresee::queue(&cache, &self.operator_namespace, &key, &self.unread);
                 let plan = wave(&queue, &settings, at);
-                Foreseen { queue, plan }
+                Prediction { queue, plan }
             })
             .collect())
     }
 
-    /// Writes down what the operator had recorded by `now`: acknowledgements first of all, which cover nothing that
-    /// is deleted after they were seen.
+    /// Applies the status updates that the operator would have made by `now`, so that existing
+    /// acknowledgements do not cover later deletions.
     pub fn record(&mut self, now: Timestamp) -> Result<()> {
-        for foreseen in self.decide(now, now)? {
-            for plan in &foreseen.plan.repositories {
+        for prediction in self.decide(now, now)? {
+            for plan in &prediction.plan.repositories {
                 for view in self.repositories.iter_mut().filter(|view| view.key == plan.key) {
                     foresee::record(view, plan);
                 }
@@ -106,7 +104,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The operator's picture of this cluster, complete.
+    /// Builds a synced operator cache from these objects.
     pub fn cache(&self, now: Timestamp) -> Result<Arc<Cache>> {
         let cache = Cache::new();
         let set = |observed| {
@@ -143,17 +141,17 @@ impl Cluster {
         Ok(cache)
     }
 
-    /// Whether Snapshots that could not be read may belong to a lane. A namespaced Repository serves its own
-    /// namespace; one wave counts for all objects of a lane, so not seeing all of one is not seeing all of any.
-    pub fn sees_part_of_any(&self, foreseen: &Foreseen) -> bool {
-        let mut repositories = foreseen.plan.repositories.iter();
+    /// Whether unreadable Snapshots may count toward this queue's threshold: only some namespaces were read
+    /// and the queue includes a ClusterRepository.
+    pub fn has_partial_view(&self, prediction: &Prediction) -> bool {
+        let mut repositories = prediction.plan.repositories.iter();
         self.only.is_some() && repositories.any(|plan| plan.key.namespace().is_none())
     }
 }
 
-/// A Snapshot as the operator sees it.
+/// Converts a Snapshot to the operator's cached representation.
 pub fn view_of(snapshot: &Snapshot) -> Result<SnapshotView> {
     serde_json::to_value(snapshot)
         .and_then(serde_json::from_value)
-        .context("a Snapshot cannot be read; the plugin and the cluster's Holdfast are of different releases")
+        .context("cannot decode a Snapshot; check that the plugin and the operator have the same version")
 }

@@ -1,27 +1,25 @@
-//! How a command ends when it does not end well.
-//!
-//! **Promises.** Each kind of end has an exit code of its own, and `--help` lists them.
+//! Errors that map to the CLI's exit codes, which `--help` lists.
 
 use std::fmt;
 
 /// Shown at the end of `--help`.
 pub const CODES: &str = "Exit codes:
-  0  done; for a forecast: it could be made, whatever it says
-  1  it could not be done; the message says why and what to do next
-  2  the command line is wrong
-  3  you lack a right; the message names the verb and the resource
-  4  not confirmed: the answer was no, or there was no terminal to ask and no --yes
-  5  done in part; the message lists what is left";
+  0  success, including a forecast with any outcome
+  1  error; the message gives the cause and the next step
+  2  invalid arguments
+  3  missing RBAC permission; the message names the verb and the resource
+  4  not confirmed: the prompt was declined, or there is no terminal and no --yes
+  5  partial failure; the output lists the failed objects";
 
-/// A kind of end.
+/// A failure with its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Code {
-    /// The caller lacks a right.
+    /// The user lacks an RBAC permission.
     Forbidden,
-    /// Nobody said yes.
+    /// The user did not confirm.
     NotConfirmed,
-    /// Some of it failed.
-    Partly,
+    /// The command partially failed.
+    Partial,
 }
 
 impl Code {
@@ -30,12 +28,12 @@ impl Code {
         match self {
             Self::Forbidden => 3,
             Self::NotConfirmed => 4,
-            Self::Partly => 5,
+            Self::Partial => 5,
         }
     }
 }
 
-/// A message with a code.
+/// An error message with an exit code.
 #[derive(Debug)]
 pub struct Failure {
     code: Code,
@@ -50,12 +48,12 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// An error with a code of its own.
+/// Creates an error that exits with `code`.
 pub fn failure(code: Code, message: String) -> anyhow::Error {
     Failure { code, message }.into()
 }
 
-/// Whether an error only says that the caller lacks a right.
+/// Whether the error is a missing RBAC permission.
 pub fn is_forbidden(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<Failure>()
@@ -75,11 +73,11 @@ mod tests {
     use anyhow::Context as _;
 
     #[test]
-    fn each_end_has_its_code() {
+    fn failures_map_to_documented_exit_codes() {
         assert_eq!(code_of(&anyhow::anyhow!("x")), 1);
-        let refused: anyhow::Result<()> = Err(failure(Code::Forbidden, "no".into()));
-        assert_eq!(code_of(&refused.context("while asking").unwrap_err()), 3);
-        for code in [Code::Forbidden, Code::NotConfirmed, Code::Partly] {
+        let denied: anyhow::Result<()> = Err(failure(Code::Forbidden, "no".into()));
+        assert_eq!(code_of(&denied.context("while asking").unwrap_err()), 3);
+        for code in [Code::Forbidden, Code::NotConfirmed, Code::Partial] {
             assert!(CODES.contains(&format!("\n  {}  ", code.number())));
         }
     }

@@ -1,20 +1,19 @@
-//! `kubectl holdfast`: what Holdfast holds back, why, and what ends it.
+//! The `kubectl holdfast` plugin: inspects, previews, approves or rejects snapshot deletions, and reports
+//! backup quota.
 //!
-//! **Promises.** It uses the rights of the caller's kubeconfig and no others, changes nothing before somebody said yes
-//! to it (`release`, `reject`, `quota write-off`, `quota approve`), and colours its output only on a terminal. An error says what could not be done, why,
-//! and what to do next.
+//! The plugin uses only the user's kubeconfig credentials, and asks for confirmation before every write.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod ask;
-mod chosen;
 mod cluster;
 mod connect;
 mod failure;
 mod forecast;
+mod prompt;
 mod quota;
 mod read;
 mod reject;
 mod release;
+mod select;
 mod style;
 mod target;
 mod waves;
@@ -28,10 +27,10 @@ use clap::{Parser, Subcommand};
 
 use crate::style::Style;
 
-/// Field manager of what is written here.
+/// Field manager for the plugin's writes.
 const MANAGER: &str = "kubectl-holdfast";
 
-/// What Holdfast holds back, why, what would be, and what ends it.
+/// Inspect, preview, approve or reject snapshot deletions, and report backup storage quota.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl holdfast", bin_name = "kubectl holdfast", version, after_help = failure::CODES)]
 struct Cli {
@@ -43,17 +42,17 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Lists the repositories that hold deletions back, with the command that releases each wave.
+    /// List mass deletions (waves) that are held for approval, with the commands to approve or reject them.
     Waves(waves::Args),
-    /// Tells how the deletion of a Snapshot goes, or would go: the facts, the rule that decides, what happens next.
+    /// Explain the state of a Snapshot's deletion, or what would happen if it were deleted.
     Why(why::Args),
-    /// Tells what would be deleted, held and kept, before anyone deletes anything. Changes nothing.
+    /// Preview the effect of a deletion or of retention without changing anything.
     Forecast(forecast::Args),
-    /// Releases a wave: the data of what is held is deleted. Needs the verb acknowledge.
+    /// Approve held deletions and permanently delete their backup data. Requires the RBAC verb acknowledge.
     Release(release::Args),
-    /// Rejects a wave: the data of what is held is kept, and the objects go.
+    /// Reject held deletions: remove the Snapshot objects but keep their backup data.
     Reject(reject::Args),
-    /// Tells what backups occupy in storage, what limits it, and what would free space.
+    /// Show backup storage usage, quota limits and ways to free space.
     Quota(quota::Args),
 }
 
@@ -70,12 +69,12 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: &Cli) -> Result<()> {
-    // Fails only when a provider is there already, which is as good.
+    // Fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("this process cannot do network input and output")?;
+        .context("cannot start the async runtime")?;
     let style = Style::of(&std::io::stdout());
     let text = runtime.block_on(async {
         let connection = cli.connection.connect().await?;
@@ -94,9 +93,9 @@ fn run(cli: &Cli) -> Result<()> {
 /// Writes to standard output.
 fn print(text: &str) -> Result<()> {
     match std::io::stdout().write_all(text.as_bytes()) {
-        // Piped into `head`: who closed the pipe has read enough.
+        // A closed pipe, as with `head`, is not an error.
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        other => other.context("the output cannot be written"),
+        other => other.context("cannot write to stdout"),
     }
 }
 
@@ -106,12 +105,12 @@ mod tests {
     use clap::CommandFactory as _;
 
     #[test]
-    fn the_command_line_is_well_formed() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 
     #[test]
-    fn common_flags_stand_before_or_after_the_verb() {
+    fn global_flags_work_before_and_after_subcommand() {
         for line in [
             ["kubectl-holdfast", "-n", "a", "waves"],
             ["kubectl-holdfast", "waves", "-n", "a"],

@@ -1,10 +1,8 @@
-//! Reading what a decision rests on, with the caller's rights.
+//! Loads the objects needed to preview deletions, within the user's RBAC permissions.
 //!
-//! **Promises.** The whole cluster is asked first, then what the caller may see of it. What cannot be read is noted
-//! with the right that is missing, and is unknown afterwards, never absent.
-//!
-//! **Assumes.** Not being allowed to read the Snapshots of the namespace in question is an error: there is nothing
-//! to say then.
+//! Each list is tried cluster-wide, then in the selected namespace. Forbidden objects are treated as unknown,
+//! never as absent, and a note names the missing permission. Listing Snapshots in the selected namespace is
+//! required.
 
 use std::collections::BTreeSet;
 
@@ -21,27 +19,27 @@ use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, view_of};
-use crate::connect::{Asked, Connection, list, scoped};
+use crate::connect::{Connection, RequestInfo, list, scoped};
 
 /// Name of the operator's Deployment as the chart installs it.
 const DEPLOYMENT: &str = "holdfast-operator";
 
-/// Reads the cluster; where the whole is not to be seen, `namespace`.
-pub async fn cluster(connection: &Connection, namespace: &str, home: &str) -> Result<Cluster> {
+/// Reads all namespaces, falling back to `namespace` if that is forbidden.
+pub async fn cluster(connection: &Connection, namespace: &str, operator_namespace: &str) -> Result<Cluster> {
     let mut read = Reader {
         connection,
         namespace,
-        seen: Cluster {
-            home: home.to_owned(),
+        state: Cluster {
+            operator_namespace: operator_namespace.to_owned(),
             ..Cluster::default()
         },
     };
-    let snapshots = read.widest::<Snapshot>("snapshots").await?;
-    read.seen.snapshots = snapshots.found.unwrap_or_default();
-    read.seen.only = (!snapshots.whole).then(|| BTreeSet::from([namespace.to_owned()]));
+    let snapshots = read.list_visible::<Snapshot>("snapshots").await?;
+    read.state.snapshots = snapshots.found.unwrap_or_default();
+    read.state.only = (!snapshots.cluster_wide).then(|| BTreeSet::from([namespace.to_owned()]));
     if let Some(note) = snapshots.note {
-        read.seen.notes.push(format!(
-            "Only the Snapshots of namespace {namespace} are looked at: {note}."
+        read.state.notes.push(format!(
+            "Only Snapshots in namespace {namespace} are included: {note}."
         ));
     }
     read.policies_and_schedules().await?;
@@ -49,82 +47,83 @@ pub async fn cluster(connection: &Connection, namespace: &str, home: &str) -> Re
     read.namespaces().await?;
     read.jobs().await?;
     read.operator().await?;
-    Ok(read.seen)
+    Ok(read.state)
 }
 
 struct Reader<'a> {
     connection: &'a Connection,
     namespace: &'a str,
-    seen: Cluster,
+    state: Cluster,
 }
 
-/// What a list brought.
-struct Widest<K> {
-    /// None: it could not be read.
+/// The result of a list with fallback.
+struct Listing<K> {
+    /// `None` if listing is forbidden.
     found: Option<Vec<K>>,
-    /// Of the whole cluster.
-    whole: bool,
-    /// Which right is missing for more.
+    /// The list covers all namespaces.
+    cluster_wide: bool,
+    /// The permission that is missing for a complete list.
     note: Option<String>,
 }
 
 impl Reader<'_> {
-    /// The whole cluster's objects, else the namespace's. Snapshots that cannot be read at all are an error.
-    async fn widest<K>(&self, plural: &'static str) -> Result<Widest<K>>
+    /// Lists cluster-wide, or else in the namespace. Fails if Snapshots cannot be listed at all.
+    async fn list_visible<K>(&self, plural: &'static str) -> Result<Listing<K>>
     where
         K: Resource<Scope = NamespaceResourceScope> + Clone + DeserializeOwned + std::fmt::Debug,
         K::DynamicType: Default,
     {
-        let asked = |namespace| Asked {
+        let request = |namespace| RequestInfo {
             verb: "list",
             plural,
             name: None,
             namespace,
         };
-        let whole = match list::<K>(&scoped(self.connection, None)).await {
+        let cluster_wide = match list::<K>(&scoped(self.connection, None)).await {
             Ok(found) => {
-                return Ok(Widest {
+                return Ok(Listing {
                     found: Some(found),
-                    whole: true,
+                    cluster_wide: true,
                     note: None,
                 });
             }
-            Err(error) if Asked::forbidden(&error) => asked(None).failed(error),
-            Err(error) => return Err(asked(None).failed(error)),
+            Err(error) if RequestInfo::forbidden(&error) => request(None).failed(error),
+            Err(error) => return Err(request(None).failed(error)),
         };
         let here = Some(self.namespace);
         match list::<K>(&scoped(self.connection, here)).await {
-            Ok(found) => Ok(Widest {
+            Ok(found) => Ok(Listing {
                 found: Some(found),
-                whole: false,
-                note: Some(whole.to_string()),
+                cluster_wide: false,
+                note: Some(cluster_wide.to_string()),
             }),
-            Err(error) if Asked::forbidden(&error) && plural != "snapshots" => Ok(Widest {
+            Err(error) if RequestInfo::forbidden(&error) && plural != "snapshots" => Ok(Listing {
                 found: None,
-                whole: false,
-                note: Some(asked(here).failed(error).to_string()),
+                cluster_wide: false,
+                note: Some(request(here).failed(error).to_string()),
             }),
-            Err(error) => Err(asked(here).failed(error)),
+            Err(error) => Err(request(here).failed(error)),
         }
     }
 
     async fn policies_and_schedules(&mut self) -> Result<()> {
-        let policies = self.widest::<SnapshotPolicy>("snapshotpolicies").await?;
-        let schedules = self.widest::<SnapshotSchedule>("snapshotschedules").await?;
-        for snapshot in &self.seen.snapshots {
+        let policies = self.list_visible::<SnapshotPolicy>("snapshotpolicies").await?;
+        let schedules = self.list_visible::<SnapshotSchedule>("snapshotschedules").await?;
+        for snapshot in &self.state.snapshots {
             let view = view_of(snapshot)?;
             let here = view.key().namespace;
-            let unread = |whole: bool, found: bool| !whole && (!found || here != self.namespace);
+            let unread =
+                |cluster_wide: bool, found: bool| !cluster_wide && (!found || here != self.namespace);
             if let Some(policy) = view.policy()
-                && unread(policies.whole, policies.found.is_some())
+                && unread(policies.cluster_wide, policies.found.is_some())
             {
-                self.seen.unread.policies.insert(policy);
+                self.state.unread.policies.insert(policy);
             }
             if let Some((_, name)) = view.schedule_owner()
-                && unread(schedules.whole, schedules.found.is_some())
+                && unread(schedules.cluster_wide, schedules.found.is_some())
             {
                 let key = ObjectKey::new(&here, name);
-                self.seen.unread.schedules.insert(key);
+                self.state.unread.schedules.insert(key);
             }
         }
         let missing = [
@@ -133,22 +132,22 @@ impl Reader<'_> {
         ];
         for (note, unread, kind) in missing {
             if let (Some(note), true) = (note, unread) {
-                self.seen.notes.push(format!("{kind} are not known: {note}."));
+                self.state.notes.push(format!("Cannot read {kind}: {note}."));
             }
         }
-        self.seen.policies = policies.found.unwrap_or_default();
-        self.seen.schedules = schedules.found.unwrap_or_default();
+        self.state.policies = policies.found.unwrap_or_default();
+        self.state.schedules = schedules.found.unwrap_or_default();
         Ok(())
     }
 
-    /// Lists what may be listed, then gets each one that is referred to and was not listed.
+    /// Lists repositories where permitted, then gets the remaining referenced ones by name.
     async fn repositories(&mut self) -> Result<()> {
-        let own = self.widest::<Repository>("repositories").await?;
+        let own = self.list_visible::<Repository>("repositories").await?;
         let views = own.found.unwrap_or_default();
-        self.seen
+        self.state
             .repositories
             .extend(views.into_iter().map(RepositoryView::namespaced));
-        let cluster = Asked {
+        let cluster = RequestInfo {
             verb: "list",
             plural: "clusterrepositories",
             name: None,
@@ -158,40 +157,40 @@ impl Reader<'_> {
         let all = match list(&api).await {
             Ok(found) => {
                 let views = found.into_iter().map(RepositoryView::cluster);
-                self.seen.repositories.extend(views);
+                self.state.repositories.extend(views);
                 true
             }
-            Err(error) if Asked::forbidden(&error) => false,
+            Err(error) if RequestInfo::forbidden(&error) => false,
             Err(error) => return Err(cluster.failed(error)),
         };
-        for key in self.referred()? {
+        for key in self.referenced_repositories()? {
             let listed = match &key {
-                RepositoryKey::Repository { .. } => own.whole,
+                RepositoryKey::Repository { .. } => own.cluster_wide,
                 RepositoryKey::ClusterRepository { .. } => all,
             };
-            if listed || self.seen.repositories.iter().any(|view| view.key == key) {
+            if listed || self.state.repositories.iter().any(|view| view.key == key) {
                 continue;
             }
             match self.repository(&key).await {
-                Ok(Some(view)) => self.seen.repositories.push(view),
+                Ok(Some(view)) => self.state.repositories.push(view),
                 Ok(None) => {}
-                Err((error, asked)) if Asked::forbidden(&error) => {
-                    let why = asked.failed(error);
-                    self.seen.notes.push(format!("The {key} is not known: {why}."));
-                    self.seen.unread.repositories.insert(key);
+                Err((error, request)) if RequestInfo::forbidden(&error) => {
+                    let cause = request.failed(error);
+                    self.state.notes.push(format!("Cannot read {key}: {cause}."));
+                    self.state.unread.repositories.insert(key);
                 }
-                Err((error, asked)) => return Err(asked.failed(error)),
+                Err((error, request)) => return Err(request.failed(error)),
             }
         }
         Ok(())
     }
 
-    fn referred(&self) -> Result<BTreeSet<RepositoryKey>> {
+    fn referenced_repositories(&self) -> Result<BTreeSet<RepositoryKey>> {
         let mut keys = BTreeSet::new();
-        for snapshot in &self.seen.snapshots {
+        for snapshot in &self.state.snapshots {
             keys.extend(view_of(snapshot)?.pin());
         }
-        for policy in &self.seen.policies {
+        for policy in &self.state.policies {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
             let named = policy.spec.repository.as_ref();
             keys.extend(named.and_then(|reference| resolve(reference, namespace)));
@@ -202,9 +201,9 @@ impl Reader<'_> {
     async fn repository<'k>(
         &self,
         key: &'k RepositoryKey,
-    ) -> Result<Option<RepositoryView>, (kube::Error, Asked<'k>)> {
+    ) -> Result<Option<RepositoryView>, (kube::Error, RequestInfo<'k>)> {
         let client = self.connection.client.clone();
-        let asked = Asked {
+        let request = RequestInfo {
             verb: "get",
             plural: match key {
                 RepositoryKey::Repository { .. } => "repositories",
@@ -225,13 +224,13 @@ impl Reader<'_> {
                 found.map(|found| found.map(RepositoryView::cluster))
             }
         };
-        found.map_err(|error| (error, asked))
+        found.map_err(|error| (error, request))
     }
 
     async fn namespaces(&mut self) -> Result<()> {
         let api: Api<PartialObjectMeta<Namespace>> = Api::all(self.connection.client.clone());
         let terminating = |found: &PartialObjectMeta<Namespace>| found.metadata.deletion_timestamp.is_some();
-        let asked = Asked {
+        let request = RequestInfo {
             verb: "list",
             plural: "namespaces",
             name: None,
@@ -243,94 +242,98 @@ impl Reader<'_> {
                     let name = found.metadata.name.clone()?;
                     Some((name, terminating(found)))
                 });
-                self.seen.namespaces.extend(named);
+                self.state.namespaces.extend(named);
                 return Ok(());
             }
-            Err(error) if Asked::forbidden(&error) => {}
-            Err(error) => return Err(asked.failed(error)),
+            Err(error) if RequestInfo::forbidden(&error) => {}
+            Err(error) => return Err(request.failed(error)),
         }
-        let places = self.seen.repositories.iter().filter_map(|r| r.key.namespace());
+        let job_namespaces = self.state.repositories.iter().filter_map(|r| r.key.namespace());
         let own = self
-            .seen
+            .state
             .snapshots
             .iter()
             .filter_map(|s| s.metadata.namespace.as_deref());
-        let wanted: BTreeSet<String> = places
+        let wanted: BTreeSet<String> = job_namespaces
             .chain(own)
-            .chain([self.namespace, self.seen.home.as_str()])
+            .chain([self.namespace, self.state.operator_namespace.as_str()])
             .map(str::to_owned)
             .collect();
         for name in wanted {
             match api.get_opt(&name).await {
                 Ok(Some(found)) => {
-                    self.seen.namespaces.insert(name, terminating(&found));
+                    self.state.namespaces.insert(name, terminating(&found));
                 }
                 Ok(None) => {}
-                // Almost nobody may look into the operator's namespace, and it is there as long as Holdfast is.
-                Err(error) if Asked::forbidden(&error) && name == self.seen.home => {
-                    self.seen.namespaces.insert(name, false);
-                    self.seen.home_assumed = true;
+                // Few users can read the operator's namespace, and it exists as long as Holdfast is
+                // installed.
+                Err(error) if RequestInfo::forbidden(&error) && name == self.state.operator_namespace => {
+                    self.state.namespaces.insert(name, false);
+                    self.state.operator_namespace_assumed = true;
                 }
-                Err(error) if Asked::forbidden(&error) => self.seen.notes.push(format!(
-                    "Whether namespace {name} is being deleted is not known: you may not get namespaces {name}."
+                Err(error) if RequestInfo::forbidden(&error) => self.state.notes.push(format!(
+                    "Cannot determine whether namespace {name} is terminating: you may not get \
+                     namespaces {name}."
                 )),
-                Err(error) => return Err(asked.failed(error)),
+                Err(error) => return Err(request.failed(error)),
             }
         }
         Ok(())
     }
 
-    /// Jobs matter only to Snapshots without a recorded id: their backup may run.
+    /// Jobs are needed only for Snapshots without a snapshot ID, whose backup may be running.
     async fn jobs(&mut self) -> Result<()> {
         let unfinished = |snapshot: &Snapshot| {
             let status = snapshot.status.as_ref();
             status.is_some_and(|s| s.snapshot.is_none() && s.job.is_some())
         };
-        if !self.seen.snapshots.iter().any(unfinished) {
+        if !self.state.snapshots.iter().any(unfinished) {
             return Ok(());
         }
-        let namespace = self.seen.only.as_ref().map(|_| self.namespace);
+        let namespace = self.state.only.as_ref().map(|_| self.namespace);
         let api: Api<JobView> = scoped(self.connection, namespace);
-        let ours =
+        let params =
             ListParams::default().labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY));
-        let asked = Asked {
+        let request = RequestInfo {
             verb: "list",
             plural: "jobs",
             name: None,
             namespace,
         };
-        match api.list(&ours).await {
-            Ok(found) => self.seen.jobs = found.items,
-            Err(error) if Asked::forbidden(&error) => {
-                let why = asked.failed(error);
-                self.seen
+        match api.list(&params).await {
+            Ok(found) => self.state.jobs = found.items,
+            Err(error) if RequestInfo::forbidden(&error) => {
+                let cause = request.failed(error);
+                self.state
                     .notes
-                    .push(format!("Whether a backup runs is not known: {why}."));
-                self.seen.unread.jobs = true;
+                    .push(format!("Cannot determine whether a backup is running: {cause}."));
+                self.state.unread.jobs = true;
             }
-            Err(error) => return Err(asked.failed(error)),
+            Err(error) => return Err(request.failed(error)),
         }
         Ok(())
     }
 
-    /// Whether the operator was told to pause deletions.
+    /// Reads `deletions.paused` from the operator's Deployment.
     async fn operator(&mut self) -> Result<()> {
-        let api: Api<Deployment> = Api::namespaced(self.connection.client.clone(), &self.seen.home);
-        let asked = Asked {
+        let api: Api<Deployment> =
+            Api::namespaced(self.connection.client.clone(), &self.state.operator_namespace);
+        let request = RequestInfo {
             verb: "get",
             plural: "deployments",
             name: Some(DEPLOYMENT),
-            namespace: Some(&self.seen.home),
+            namespace: Some(&self.state.operator_namespace),
         };
-        self.seen.paused = match api.get_opt(DEPLOYMENT).await {
+        self.state.paused = match api.get_opt(DEPLOYMENT).await {
             Ok(found) => found.map(|deployment| is_paused(&deployment)),
-            Err(error) if Asked::forbidden(&error) => None,
-            Err(error) => return Err(asked.failed(error)),
+            Err(error) if RequestInfo::forbidden(&error) => None,
+            Err(error) => return Err(request.failed(error)),
         };
-        if self.seen.paused.is_none() {
-            self.seen.notes.push(format!(
-                "Whether all deletions are paused (deletions.paused) is not known: there is no Deployment {DEPLOYMENT} in namespace {} that you may get.",
-                self.seen.home
+        if self.state.paused.is_none() {
+            self.state.notes.push(format!(
+                "Cannot determine whether deletions are paused (deletions.paused): Deployment \
+                 {DEPLOYMENT} in namespace {} is missing or not readable.",
+                self.state.operator_namespace
             ));
         }
         Ok(())

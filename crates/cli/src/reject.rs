@@ -1,7 +1,7 @@
-//! `reject`: no, keep the data and let the objects go.
+//! `kubectl holdfast reject`: annotates held Snapshots so that the objects are removed but their backup data
+//! is kept.
 //!
-//! **Promises.** Running it again does no harm and does what is left. An error stops nothing else, and is listed at
-//! the end. No data is deleted by it.
+//! The command is idempotent. It continues after a failed patch and lists the failures at the end.
 
 use std::io::IsTerminal as _;
 
@@ -14,42 +14,42 @@ use kube::api::{Patch, PatchParams};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::connect::{Asked, Connection, list, scoped};
+use crate::connect::{Connection, RequestInfo, list, scoped};
 use crate::failure::{Code, failure};
 use crate::style::{Style, bytes};
 use crate::waves::{Output, Wave};
-use crate::{MANAGER, ask, chosen};
+use crate::{MANAGER, prompt, select};
 
-/// How many are written at once.
-const AT_ONCE: usize = 8;
-/// Most errors shown to people.
-const SHOWN: usize = 10;
+/// Number of concurrent patches.
+const CONCURRENCY: usize = 8;
+/// Maximum number of errors in table output.
+const MAX_ERRORS_SHOWN: usize = 10;
 
 /// Arguments of `reject`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The repository; otherwise the only one that holds something.
+    /// The repository. Optional if only one repository has held deletions.
     #[arg(value_name = "repository/NAME|clusterrepository/NAME")]
     object: Option<String>,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
-/// What was done.
+/// The result of `reject`.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Rejected {
     #[serde(skip_serializing_if = "Option::is_none")]
     repository: Option<String>,
-    /// Marked by this run.
+    /// Snapshots annotated by this run.
     marked: usize,
-    /// Marked before.
+    /// Snapshots that were already annotated.
     already: usize,
-    /// Gone in the meantime.
+    /// Snapshots that no longer exist.
     gone: usize,
     /// Logical bytes kept.
     bytes: i64,
@@ -65,15 +65,15 @@ struct Failed {
 
 /// Runs `reject`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let found = chosen::one(connection, args.object.as_deref()).await?;
+    let found = select::find_wave(connection, args.object.as_deref()).await?;
     let Some(mut wave) = found.waves.into_iter().next() else {
         return match args.output {
-            Output::Table => Ok(chosen::nothing(
+            Output::Table => Ok(select::nothing_held(
                 args.object.as_deref(),
                 &connection.namespace,
                 &found.notes,
             )),
-            Output::Json => json_of(&Rejected {
+            Output::Json => to_json(&Rejected {
                 notes: found.notes,
                 ..Rejected::default()
             }),
@@ -81,7 +81,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     };
     let (snapshots, notes) = held(connection, &wave).await?;
     wave.count(&snapshots);
-    let mut done = Rejected {
+    let mut report = Rejected {
         repository: Some(wave.title()),
         notes,
         ..Rejected::default()
@@ -90,66 +90,66 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         .iter()
         .filter(|s| wave.holds(s))
         .partition(|s| is_marked(s));
-    done.already = before.len();
-    done.bytes = before.iter().map(|s| size(s)).sum();
+    report.already = before.len();
+    report.bytes = before.iter().map(|s| size(s)).sum();
     eprint!(
         "{}",
-        chosen::show(
+        select::summary(
             &wave,
-            &done.notes,
+            &report.notes,
             Timestamp::now(),
             Style::of(&std::io::stderr())
         )
     );
     if !todo.is_empty() {
         let question = format!(
-            "The data of {} Snapshots is kept and their objects go, which cannot be undone.",
+            "This removes {} Snapshot objects and keeps their data. The removal cannot be undone.",
             todo.len()
         );
-        ask::confirm(&question, args.yes)?;
-        mark_all(connection, &todo, &mut done).await;
+        prompt::confirm(&question, args.yes)?;
+        mark_all(connection, &todo, &mut report).await;
     }
     let text = match args.output {
-        Output::Table => tell(&done, &wave, style),
-        Output::Json => json_of(&done)?,
+        Output::Table => render(&report, &wave, style),
+        Output::Json => to_json(&report)?,
     };
-    if done.failed.is_empty() {
+    if report.failed.is_empty() {
         return Ok(text);
     }
     crate::print(&text)?;
     Err(failure(
-        Code::Partly,
+        Code::Partial,
         format!(
-            "{} Snapshots could not be marked and stay held; run it again for them",
-            done.failed.len()
+            "{} Snapshots could not be annotated and are still held; rerun the command to retry",
+            report.failed.len()
         ),
     ))
 }
 
-/// The held Snapshots of a wave, as far as the caller may see.
+/// Lists the visible Snapshots in the wave's scope.
 async fn held(connection: &Connection, wave: &Wave) -> Result<(Vec<Snapshot>, Vec<String>)> {
-    let asked = |namespace| Asked {
+    let request = |namespace| RequestInfo {
         verb: "list",
         plural: "snapshots",
         name: None,
         namespace,
     };
-    let place = wave.namespace.as_deref();
-    match list::<Snapshot>(&scoped(connection, place)).await {
+    let scope = wave.namespace.as_deref();
+    match list::<Snapshot>(&scoped(connection, scope)).await {
         Ok(found) => Ok((found, Vec::new())),
-        Err(error) if Asked::forbidden(&error) && place.is_none() => {
+        Err(error) if RequestInfo::forbidden(&error) && scope.is_none() => {
             let here = connection.namespace.as_str();
             let note = format!(
                 "only the Snapshots of namespace {here} are rejected: {}",
-                asked(None).failed(error)
+                request(None).failed(error)
             );
             let found = list::<Snapshot>(&scoped(connection, Some(here))).await;
             Ok((
-                found.map_err(|error| asked(Some(here)).failed(error))?,
+                found.map_err(|error| request(Some(here)).failed(error))?,
                 vec![note],
             ))
         }
-        Err(error) => Err(asked(place).failed(error)),
+        Err(error) => Err(request(scope).failed(error)),
     }
 }
 
@@ -158,13 +158,13 @@ fn is_marked(snapshot: &Snapshot) -> bool {
     annotations.is_some_and(|all| all.contains_key(names::SKIP_SNAPSHOT_CLEANUP))
 }
 
-/// Its logical bytes, as far as known.
+/// Logical size in bytes; 0 if unknown.
 fn size(snapshot: &Snapshot) -> i64 {
     let stats = snapshot.status.as_ref().and_then(|s| s.stats.as_ref());
     stats.map_or(0, |stats| stats.size_bytes.max(0))
 }
 
-async fn mark_all(connection: &Connection, todo: &[&Snapshot], done: &mut Rejected) {
+async fn mark_all(connection: &Connection, todo: &[&Snapshot], report: &mut Rejected) {
     let progress = std::io::stderr().is_terminal();
     let writes = todo.iter().map(|snapshot| {
         let namespace = snapshot.metadata.namespace.clone().unwrap_or_default();
@@ -174,17 +174,17 @@ async fn mark_all(connection: &Connection, todo: &[&Snapshot], done: &mut Reject
             (format!("{namespace}/{name}"), size(snapshot), result)
         }
     });
-    let mut results = futures::stream::iter(writes).buffer_unordered(AT_ONCE);
+    let mut results = futures::stream::iter(writes).buffer_unordered(CONCURRENCY);
     let mut count = 0;
     while let Some((snapshot, bytes, result)) = results.next().await {
         count += 1;
         match result {
             Ok(Marked::Now) => {
-                done.marked += 1;
-                done.bytes = done.bytes.saturating_add(bytes);
+                report.marked += 1;
+                report.bytes = report.bytes.saturating_add(bytes);
             }
-            Ok(Marked::Gone) => done.gone += 1,
-            Err(error) => done.failed.push(Failed {
+            Ok(Marked::Gone) => report.gone += 1,
+            Err(error) => report.failed.push(Failed {
                 snapshot,
                 error: error.to_string(),
             }),
@@ -196,7 +196,7 @@ async fn mark_all(connection: &Connection, todo: &[&Snapshot], done: &mut Reject
     if progress {
         eprintln!();
     }
-    done.failed.sort_by(|a, b| a.snapshot.cmp(&b.snapshot));
+    report.failed.sort_by(|a, b| a.snapshot.cmp(&b.snapshot));
 }
 
 enum Marked {
@@ -215,45 +215,45 @@ async fn mark(connection: &Connection, namespace: &str, name: &str) -> Result<Ma
         Ok(_) => Ok(Marked::Now),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Marked::Gone),
         Err(error) => {
-            let asked = Asked {
+            let request = RequestInfo {
                 verb: "patch",
                 plural: "snapshots",
                 name: Some(name),
                 namespace: Some(namespace),
             };
-            Err(asked.failed(error))
+            Err(request.failed(error))
         }
     }
 }
 
-fn json_of(done: &Rejected) -> Result<String> {
-    let text = serde_json::to_string_pretty(done).context("the answer cannot be written as JSON")?;
+fn to_json(report: &Rejected) -> Result<String> {
+    let text = serde_json::to_string_pretty(report).context("cannot serialize the result as JSON")?;
     Ok(format!("{text}\n"))
 }
 
-fn tell(done: &Rejected, wave: &Wave, style: Style) -> String {
-    let verdict = match (done.failed.is_empty(), done.marked + done.already) {
+fn render(report: &Rejected, wave: &Wave, style: Style) -> String {
+    let verdict = match (report.failed.is_empty(), report.marked + report.already) {
         (true, _) => style.good("Rejected"),
         (false, 0) => style.bad("Not rejected:"),
-        (false, _) => style.waits("Rejected in part:"),
+        (false, _) => style.waits("Partially rejected:"),
     };
     let mut text = format!(
-        "{verdict} {}: {} Snapshots marked now, {} marked before",
+        "{verdict} {}: {} Snapshots annotated, {} already annotated",
         wave.title(),
-        done.marked,
-        done.already
+        report.marked,
+        report.already
     );
-    if done.gone > 0 {
-        text.push_str(&format!(", {} gone in the meantime", done.gone));
+    if report.gone > 0 {
+        text.push_str(&format!(", {} already removed", report.gone));
     }
     text.push_str(".\n");
-    if done.marked + done.already > 0 {
+    if report.marked + report.already > 0 {
         text.push_str(&format!(
-            "{} of data stay in the repository; the objects go within seconds.\n",
-            bytes(done.bytes)
+            "{} of data is kept in the repository; the Snapshot objects will be removed shortly.\n",
+            bytes(report.bytes)
         ));
     }
-    for failed in done.failed.iter().take(SHOWN) {
+    for failed in report.failed.iter().take(MAX_ERRORS_SHOWN) {
         text.push_str(&format!(
             "  {} {}: {}\n",
             style.bad("failed:"),
@@ -261,11 +261,14 @@ fn tell(done: &Rejected, wave: &Wave, style: Style) -> String {
             failed.error
         ));
     }
-    if done.failed.len() > SHOWN {
-        text.push_str(&format!("  and {} more\n", done.failed.len() - SHOWN));
+    if report.failed.len() > MAX_ERRORS_SHOWN {
+        text.push_str(&format!(
+            "  and {} more\n",
+            report.failed.len() - MAX_ERRORS_SHOWN
+        ));
     }
     text.push_str(&format!(
-        "Look what is left:\n    {}\n",
+        "To list the remaining held deletions:\n    {}\n",
         style.strong(&format!("kubectl holdfast waves{}", wave.scope()))
     ));
     text
@@ -277,13 +280,13 @@ mod tests {
     use crate::waves::tests::{MESSAGE, repository, wave_of};
 
     #[test]
-    fn what_failed_is_listed_and_counted() {
+    fn failures_are_listed_and_counted() {
         let wave = wave_of(&repository("a", "main", "True", MESSAGE)).unwrap();
         let failed = |n: usize| Failed {
             snapshot: format!("a/s{n:02}"),
             error: "you may not patch snapshots in namespace a".into(),
         };
-        let done = Rejected {
+        let report = Rejected {
             marked: 3,
             already: 1,
             gone: 2,
@@ -291,16 +294,16 @@ mod tests {
             failed: (0..12).map(failed).collect(),
             ..Rejected::default()
         };
-        let text = tell(&done, &wave, Style::PLAIN);
+        let text = render(&report, &wave, Style::PLAIN);
         assert!(
-            text.contains("3 Snapshots marked now, 1 marked before, 2 gone in the meantime.\n2.0 KiB"),
+            text.contains("3 Snapshots annotated, 1 already annotated, 2 already removed.\n2.0 KiB"),
             "{text}"
         );
         assert!(
             text.contains("failed: a/s00: you may not patch") && text.contains("and 2 more"),
             "{text}"
         );
-        let json: serde_json::Value = serde_json::from_str(&json_of(&done).unwrap()).unwrap();
+        let json: serde_json::Value = serde_json::from_str(&to_json(&report).unwrap()).unwrap();
         assert_eq!(json["failed"][11]["snapshot"], "a/s11");
     }
 }

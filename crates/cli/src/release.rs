@@ -1,7 +1,7 @@
-//! `release`: yes, delete what is held.
+//! `kubectl holdfast release`: approves a repository's held deletions by setting the `allow-mass-deletion`
+//! annotation.
 //!
-//! **Promises.** The value that is written is the one that the repository's condition shows: it covers what was held
-//! when that was written, and nothing that is deleted later. Nothing is written unless somebody said yes.
+//! The timestamp is copied from the `MassDeletionHeld` condition, so later deletions are not approved.
 
 use std::collections::BTreeMap;
 
@@ -15,26 +15,26 @@ use kube::api::{Patch, PatchParams};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::connect::{Asked, Connection};
+use crate::connect::{Connection, RequestInfo};
 use crate::style::Style;
 use crate::waves::{Output, Wave};
-use crate::{MANAGER, ask, chosen};
+use crate::{MANAGER, prompt, select};
 
 /// Arguments of `release`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The repository; otherwise the only one that holds something.
+    /// The repository. Optional if only one repository has held deletions.
     #[arg(value_name = "repository/NAME|clusterrepository/NAME")]
     object: Option<String>,
-    /// Do not ask.
+    /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
-/// What was done.
+/// The result of `release`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Released<'a> {
@@ -51,15 +51,15 @@ struct Released<'a> {
 
 /// Runs `release`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let found = chosen::one(connection, args.object.as_deref()).await?;
+    let found = select::find_wave(connection, args.object.as_deref()).await?;
     let Some(wave) = found.waves.first() else {
         return match args.output {
-            Output::Table => Ok(chosen::nothing(
+            Output::Table => Ok(select::nothing_held(
                 args.object.as_deref(),
                 &connection.namespace,
                 &found.notes,
             )),
-            Output::Json => told(&Released {
+            Output::Json => to_json(&Released {
                 released: false,
                 repository: None,
                 value: None,
@@ -68,22 +68,22 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             }),
         };
     };
-    let value = value_of(wave)?;
-    may(connection, wave).await?;
+    let value = acknowledgement_value(wave)?;
+    check_permissions(connection, wave).await?;
     eprint!(
         "{}",
-        chosen::show(
+        select::summary(
             wave,
             &found.notes,
             Timestamp::now(),
             Style::of(&std::io::stderr())
         )
     );
-    ask::confirm(&question(wave, &value), args.yes)?;
+    prompt::confirm(&question(wave, &value), args.yes)?;
     write(connection, wave, &value).await?;
     match args.output {
-        Output::Table => Ok(after(wave, &value, style)),
-        Output::Json => told(&Released {
+        Output::Table => Ok(render(wave, &value, style)),
+        Output::Json => to_json(&Released {
             released: true,
             repository: Some(wave.title()),
             value: Some(&value),
@@ -93,13 +93,13 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 }
 
-fn told(released: &Released<'_>) -> Result<String> {
-    let text = serde_json::to_string_pretty(released).context("the answer cannot be written as JSON")?;
+fn to_json(released: &Released<'_>) -> Result<String> {
+    let text = serde_json::to_string_pretty(released).context("cannot serialize the result as JSON")?;
     Ok(format!("{text}\n"))
 }
 
-/// The value in the condition's command, to the letter.
-fn value_of(wave: &Wave) -> Result<String> {
+/// Extracts the annotation value from the command in the condition message.
+fn acknowledgement_value(wave: &Wave) -> Result<String> {
     let command = wave.command.as_deref().unwrap_or_default();
     let start = format!("{}=\"", names::ALLOW_MASS_DELETION);
     command
@@ -108,7 +108,9 @@ fn value_of(wave: &Wave) -> Result<String> {
         .map(|(value, _)| value.to_owned())
         .ok_or_else(|| {
             anyhow!(
-                "the condition MassDeletionHeld of {} shows no value to acknowledge: the plugin and the operator are of different releases, look at the condition's message",
+                "the MassDeletionHeld condition of {} has no timestamp to acknowledge: the plugin and \
+                 the operator may be different releases; follow the instructions in the condition \
+                 message",
                 wave.title()
             )
         })
@@ -116,15 +118,15 @@ fn value_of(wave: &Wave) -> Result<String> {
 
 fn question(wave: &Wave, value: &str) -> String {
     let count = wave.held.as_ref().map_or_else(
-        || "everything held so far".to_owned(),
+        || "all held Snapshots".to_owned(),
         |held| format!("{} Snapshots", held.count),
     );
-    format!("Their data is deleted for good: {count}, deleted up to {value}.")
+    format!("This permanently deletes the data of {count}, whose deletion was requested up to {value}.")
 }
 
-/// Asks the API server first, to name the missing right kindly.
-async fn may(connection: &Connection, wave: &Wave) -> Result<()> {
-    let rights = ["acknowledge", "patch"].map(|verb| {
+/// Checks RBAC first, so that the error can name the missing permission.
+async fn check_permissions(connection: &Connection, wave: &Wave) -> Result<()> {
+    let permissions = ["acknowledge", "patch"].map(|verb| {
         let attributes = ResourceAttributes {
             group: Some(names::GROUP.to_owned()),
             resource: Some(wave.plural().to_owned()),
@@ -133,18 +135,21 @@ async fn may(connection: &Connection, wave: &Wave) -> Result<()> {
             verb: Some(verb.to_owned()),
             ..ResourceAttributes::default()
         };
-        (attributes, missing(wave, verb))
+        (attributes, forbidden_message(wave, verb))
     });
-    connection.need(rights).await
+    connection.require_permissions(permissions).await
 }
 
-fn missing(wave: &Wave, verb: &str) -> String {
+fn forbidden_message(wave: &Wave, verb: &str) -> String {
     let binding = match &wave.namespace {
         Some(namespace) => format!("kubectl -n {namespace} create rolebinding"),
         None => "kubectl create clusterrolebinding".to_owned(),
     };
     format!(
-        "you may not release this wave: you lack the verb {verb} on {}.{}/{}{}. The ClusterRole holdfast-approver carries it; somebody who administers the cluster can release the wave or give you the role:\n  {binding} backup-approvers --clusterrole=holdfast-approver --user=YOU\nTo keep the data instead you need no such right: kubectl holdfast reject {}",
+        "you may not approve these deletions: you lack the verb {verb} on {}.{}/{}{}. Ask a cluster \
+         administrator to approve them or to grant you the ClusterRole holdfast-approver:\n  {binding} \
+         backup-approvers --clusterrole=holdfast-approver --user=YOU\nKeeping the data does not need \
+         this permission: kubectl holdfast reject {}",
         wave.plural(),
         names::GROUP,
         wave.name,
@@ -172,25 +177,26 @@ async fn write(connection: &Connection, wave: &Wave, value: &str) -> Result<()> 
         let api: Api<Repository> = Api::namespaced(client, namespace);
         api.patch(&wave.name, &params, &patch).await.map(drop)
     };
-    let asked = Asked {
+    let request = RequestInfo {
         verb: "patch",
         plural: wave.plural(),
         name: Some(&wave.name),
         namespace: wave.namespace.as_deref(),
     };
-    done.map_err(|error| asked.failed(error))
+    done.map_err(|error| request.failed(error))
 }
 
-fn after(wave: &Wave, value: &str, style: Style) -> String {
+fn render(wave: &Wave, value: &str, style: Style) -> String {
     // The delete Jobs of a ClusterRepository run in the operator's namespace.
-    let place = wave.namespace.as_deref().unwrap_or(names::OPERATOR_NAMESPACE);
+    let job_namespace = wave.namespace.as_deref().unwrap_or(names::OPERATOR_NAMESPACE);
     format!(
-        "{} {}: what was deleted up to {value} is being deleted from the repository.\nWatch it drain:\n    {}\n    {}\n",
+        "{} {}: deletions requested up to {value} are approved and their data is being deleted.\nTo \
+         watch progress:\n    {}\n    {}\n",
         style.good("Released"),
         wave.title(),
         style.strong(&format!("kubectl holdfast waves{}", wave.scope())),
         style.strong(&format!(
-            "kubectl -n {place} get jobs -l {}={} -w",
+            "kubectl -n {job_namespace} get jobs -l {}={} -w",
             names::OP_LABEL,
             names::OP_DELETE_BATCH
         )),
@@ -207,11 +213,11 @@ mod tests {
     }
 
     #[test]
-    fn the_value_is_the_conditions_to_the_letter() {
-        assert_eq!(value_of(&wave()).unwrap(), "2026-01-02T03:04:05Z");
+    fn acknowledgement_is_copied_from_condition() {
+        assert_eq!(acknowledgement_value(&wave()).unwrap(), "2026-01-02T03:04:05Z");
         let other = wave_of(&repository("a", "main", "True", "nothing to copy")).unwrap();
         assert!(
-            value_of(&other)
+            acknowledgement_value(&other)
                 .unwrap_err()
                 .to_string()
                 .contains("different releases")
@@ -219,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_right_names_verb_object_and_role() {
-        let text = missing(&wave(), "acknowledge");
+    fn permission_error_names_verb_object_and_role() {
+        let text = forbidden_message(&wave(), "acknowledge");
         for part in [
             "the verb acknowledge on repositories.kopiur.home-operations.com/main in namespace a",
             "--clusterrole=holdfast-approver",
@@ -231,8 +237,8 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_says_how_to_watch() {
-        let text = after(&wave(), "T", Style::PLAIN);
+    fn output_shows_how_to_watch_progress() {
+        let text = render(&wave(), "T", Style::PLAIN);
         assert!(text.contains("kubectl holdfast waves -n a\n"), "{text}");
         assert!(
             text.contains("kubectl -n a get jobs -l kopiur.home-operations.com/op=snapshot-delete-batch -w"),

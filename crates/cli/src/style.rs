@@ -1,6 +1,6 @@
-//! Colours, quantities and times for people.
+//! Terminal colors and human-readable sizes and durations.
 //!
-//! **Promises.** No escape sequence is written unless the output is a terminal that wants them (`NO_COLOR`, `TERM`).
+//! Color is used only on a terminal, and respects `NO_COLOR` and `TERM=dumb`.
 
 use std::io::IsTerminal;
 
@@ -15,10 +15,10 @@ pub struct Style {
 impl Style {
     /// For output to `stream`.
     pub fn of(stream: &impl IsTerminal) -> Self {
-        let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+        let disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
             || std::env::var_os("TERM").is_some_and(|value| value == "dumb");
         Self {
-            colour: stream.is_terminal() && !refused,
+            colour: stream.is_terminal() && !disabled,
         }
     }
 
@@ -26,17 +26,17 @@ impl Style {
     #[cfg(test)]
     pub const PLAIN: Self = Self { colour: false };
 
-    /// Something to look at.
+    /// Red, for errors and data deletion.
     pub fn bad(self, text: &str) -> String {
         self.paint("1;31", text)
     }
 
-    /// Something that waits.
+    /// Yellow, for warnings and waits.
     pub fn waits(self, text: &str) -> String {
         self.paint("1;33", text)
     }
 
-    /// Something that is fine.
+    /// Green, for success.
     pub fn good(self, text: &str) -> String {
         self.paint("32", text)
     }
@@ -57,11 +57,11 @@ impl Style {
 
 /// `2 min ago`, `in 30 s`.
 pub fn ago(then: Timestamp, now: Timestamp) -> String {
-    let passed = now.duration_since(then);
-    if passed.is_negative() {
-        format!("in {}", span(passed.abs()))
+    let elapsed = now.duration_since(then);
+    if elapsed.is_negative() {
+        format!("in {}", span(elapsed.abs()))
     } else {
-        format!("{} ago", span(passed))
+        format!("{} ago", span(elapsed))
     }
 }
 
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantities_read_well() {
+    fn sizes_and_durations_are_formatted() {
         assert_eq!(bytes(-5), "0 B");
         assert_eq!(bytes(1_023), "1023 B");
         assert_eq!(bytes(1_536), "1.5 KiB");
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_terminal_there_is_no_escape_sequence() {
+    fn plain_style_has_no_escape_sequences() {
         assert_eq!(Style::PLAIN.bad("held"), "held");
         assert_eq!(Style { colour: true }.bad("held"), "\x1b[1;31mheld\x1b[0m");
     }

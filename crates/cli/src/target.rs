@@ -1,36 +1,19 @@
-//! What a person names on the command line: `KIND/NAME`.
-//!
-//! **Promises.** Kinds are known by their singular, plural and short names, as kubectl knows them.
+//! Parses `KIND/NAME` command-line arguments. As in kubectl, a kind can be singular, plural or a short name.
 
 use std::fmt;
 
 use anyhow::{Result, bail};
 use holdfast_core::deletion::RepositoryKey;
 
-/// An object that can be asked about.
+/// An object named on the command line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// A Snapshot.
-    Snapshot {
-        /// Its namespace.
-        namespace: String,
-        /// Its name.
-        name: String,
-    },
+    Snapshot { namespace: String, name: String },
     /// A SnapshotSchedule.
-    Schedule {
-        /// Its namespace.
-        namespace: String,
-        /// Its name.
-        name: String,
-    },
+    Schedule { namespace: String, name: String },
     /// A SnapshotPolicy.
-    Policy {
-        /// Its namespace.
-        namespace: String,
-        /// Its name.
-        name: String,
-    },
+    Policy { namespace: String, name: String },
     /// Either kind of repository.
     Repository(RepositoryKey),
     /// A namespace.
@@ -38,13 +21,13 @@ pub enum Target {
 }
 
 impl Target {
-    /// Reads `KIND/NAME`; `namespace` is where it is, if its kind has one.
+    /// Parses `KIND/NAME`. `namespace` applies to namespaced kinds.
     pub fn parse(text: &str, namespace: &str) -> Result<Self> {
         let Some((kind, name)) = text.split_once('/') else {
-            bail!("{text:?} names no kind: write KIND/NAME, as in snapshotschedule/{text}");
+            bail!("{text:?} has no kind: use KIND/NAME, for example snapshotschedule/{text}");
         };
         if name.is_empty() || name.contains('/') {
-            bail!("{text:?} names no object: write {kind}/NAME and choose the namespace with -n");
+            bail!("{text:?} has no valid name: use {kind}/NAME and select the namespace with -n");
         }
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
         Ok(match kind.to_lowercase().as_str() {
@@ -59,7 +42,8 @@ impl Target {
             }
             "namespace" | "namespaces" | "ns" => Self::Namespace(name),
             _ => bail!(
-                "{kind} is no kind that Holdfast protects: snapshot, snapshotschedule, snapshotpolicy, repository, clusterrepository and namespace are"
+                "unsupported kind {kind}: use snapshot, snapshotschedule, snapshotpolicy, repository, \
+                 clusterrepository or namespace"
             ),
         })
     }
@@ -72,9 +56,7 @@ impl Target {
             | Self::Schedule { .. }
             | Self::Policy { .. }
             | Self::Namespace(_)) => {
-                bail!(
-                    "{other} holds no wave: name a repository, as in repository/NAME or clusterrepository/NAME"
-                )
+                bail!("{other} is not a repository: use repository/NAME or clusterrepository/NAME")
             }
         }
     }
@@ -82,7 +64,7 @@ impl Target {
     /// Reads `snapshot/NAME`.
     pub fn snapshot(text: &str, namespace: &str) -> Result<String> {
         if !text.contains('/') {
-            bail!("{text:?} names no kind: write snapshot/{text}");
+            bail!("{text:?} has no kind: use snapshot/{text}");
         }
         match Self::parse(text, namespace)? {
             Self::Snapshot { name, .. } => Ok(name),
@@ -90,7 +72,7 @@ impl Target {
             | Self::Policy { .. }
             | Self::Repository(_)
             | Self::Namespace(_)) => {
-                bail!("{other} cannot be explained: only Snapshots can, as in snapshot/NAME")
+                bail!("{other} is not a Snapshot: use snapshot/NAME")
             }
         }
     }
@@ -106,12 +88,12 @@ impl Target {
             | Self::Schedule { .. }
             | Self::Repository(_)
             | Self::Namespace(_)) => {
-                bail!("{other} has no retention: name a policy, as in snapshotpolicy/NAME")
+                bail!("{other} is not a SnapshotPolicy: use snapshotpolicy/NAME")
             }
         }
     }
 
-    /// The namespace to look at when not all can be.
+    /// The namespace to read if cluster-wide access is forbidden.
     pub fn namespace(&self) -> Option<&str> {
         match self {
             Self::Snapshot { namespace, .. }
@@ -140,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_known_by_all_their_names() {
+    fn kind_aliases_are_accepted() {
         for kind in ["snapshot", "Snapshots", "kopiasnap"] {
             let found = Target::parse(&format!("{kind}/x"), "a").unwrap();
             assert_eq!(found.to_string(), "snapshot a/x");
@@ -154,9 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_to_write() {
-        let said = |result: Result<RepositoryKey>| result.unwrap_err().to_string();
-        assert!(said(Target::repository("snapshot/x", "a")).contains("repository/NAME"));
+    fn parse_errors_show_expected_form() {
+        let message = |result: Result<RepositoryKey>| result.unwrap_err().to_string();
+        assert!(message(Target::repository("snapshot/x", "a")).contains("repository/NAME"));
         assert!(
             Target::snapshot("x", "a")
                 .unwrap_err()
@@ -167,7 +149,7 @@ mod tests {
         assert_eq!(Target::snapshot("kopiasnap/x", "a").unwrap(), "x");
         assert_eq!(Target::policy("x", "a").unwrap(), "x");
         assert_eq!(Target::policy("kopiasp/x", "a").unwrap(), "x");
-        let refused = Target::policy("ns/x", "a").unwrap_err().to_string();
-        assert!(refused.contains("snapshotpolicy/NAME"), "{refused}");
+        let error = Target::policy("ns/x", "a").unwrap_err().to_string();
+        assert!(error.contains("snapshotpolicy/NAME"), "{error}");
     }
 }

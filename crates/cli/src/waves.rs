@@ -1,7 +1,6 @@
-//! `waves`: the repositories that hold deletions back.
+//! `kubectl holdfast waves`: lists repositories with a mass deletion (wave) that is held for approval.
 //!
-//! **Promises.** What cannot be read is said, never counted as nothing. The command to copy is the one of the
-//! repository's own condition, to the letter, where that has one.
+//! The approval command is copied from the repository's condition. Unreadable objects are reported in notes.
 
 mod render;
 
@@ -15,26 +14,26 @@ use jiff::Timestamp;
 use kube::Api;
 use serde::Serialize;
 
-use crate::connect::{Asked, Connection, list, scoped};
+use crate::connect::{Connection, RequestInfo, list, scoped};
 use crate::style::Style;
 
 /// Arguments of `waves`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// All namespaces.
+    /// List held deletions in all namespaces.
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
 }
 
-/// Forms of output.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text.
     Table,
-    /// For programs.
+    /// Machine-readable JSON.
     Json,
 }
 
@@ -47,7 +46,7 @@ pub struct Wave {
     #[serde(skip_serializing_if = "Option::is_none")]
     /// None for a ClusterRepository.
     pub namespace: Option<String>,
-    /// Its name.
+    /// Name of the repository object.
     pub name: String,
     /// Pending external deletions at which this object holds a wave.
     pub threshold: u32,
@@ -55,10 +54,10 @@ pub struct Wave {
     pub since: Timestamp,
     /// The held Snapshots; none when they could not be read.
     pub held: Option<Held>,
-    /// What to run to delete all of them.
+    /// The command that approves the deletions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub command: Option<String>,
-    /// What the operator says.
+    /// The `MassDeletionHeld` condition message.
     pub message: String,
 }
 
@@ -66,22 +65,22 @@ pub struct Wave {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Held {
-    /// How many.
+    /// Number of Snapshots.
     pub count: u64,
     /// Logical bytes of their sources.
     pub bytes: i64,
-    /// How many in each namespace.
+    /// Number of Snapshots per namespace.
     pub namespaces: BTreeMap<String, u64>,
     /// Newest deletion among them.
     pub newest: Option<Timestamp>,
 }
 
-/// Everything there is to tell.
+/// The result of `waves`.
 #[derive(Debug, Default, Serialize)]
-pub struct Found {
-    /// What is held.
+pub struct WaveList {
+    /// One entry per repository object with held deletions.
     pub waves: Vec<Wave>,
-    /// What could not be read, in sentences.
+    /// Warnings about unreadable objects and reappeared snapshots.
     pub notes: Vec<String>,
 }
 
@@ -96,9 +95,9 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
 }
 
 /// Every wave in `namespace` (none: everywhere) and of every ClusterRepository.
-pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<Found> {
-    let mut found = Found::default();
-    let asked = Asked {
+pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<WaveList> {
+    let mut found = WaveList::default();
+    let request = RequestInfo {
         verb: "list",
         plural: "repositories",
         name: None,
@@ -106,7 +105,7 @@ pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<Fo
     };
     let repositories: Vec<Repository> = list(&scoped(connection, namespace))
         .await
-        .map_err(|error| asked.failed(error))?;
+        .map_err(|error| request.failed(error))?;
     for repository in repositories {
         let status = repository.status.as_ref();
         found.notes.extend(reappeared(
@@ -122,25 +121,25 @@ pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<Fo
         ) else {
             continue;
         };
-        fill(connection, &mut wave, &mut found.notes).await?;
+        count_held(connection, &mut wave, &mut found.notes).await?;
         found.waves.push(wave);
     }
-    let asked = Asked {
+    let request = RequestInfo {
         plural: "clusterrepositories",
         namespace: None,
-        ..asked
+        ..request
     };
     let cluster: Vec<ClusterRepository> = match list(&Api::all(connection.client.clone())).await {
         Ok(list) => list,
-        // Not a right of everyone; what is held in them is left out, and that is said.
-        Err(error) if Asked::forbidden(&error) => {
+        // Tenants often cannot list ClusterRepositories, so warn instead of failing.
+        Err(error) if RequestInfo::forbidden(&error) => {
             found.notes.push(format!(
                 "ClusterRepositories are left out: {:#}",
-                asked.failed(error)
+                request.failed(error)
             ));
             Vec::new()
         }
-        Err(error) => return Err(asked.failed(error)),
+        Err(error) => return Err(request.failed(error)),
     };
     for repository in cluster {
         let status = repository.status.as_ref();
@@ -157,19 +156,19 @@ pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<Fo
         ) else {
             continue;
         };
-        fill(connection, &mut wave, &mut found.notes).await?;
+        count_held(connection, &mut wave, &mut found.notes).await?;
         found.waves.push(wave);
     }
     Ok(found)
 }
 
-/// What a repository says of snapshots that were proven gone and are in it again.
+/// Returns a note if the repository's `DeletedSnapshotsReappeared` condition is True.
 pub fn reappeared(
     kind: RepositoryKind,
     metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
     status: Option<&RepositoryStatus>,
 ) -> Option<String> {
-    let said = conditions::get(&status?.conditions, conditions::DELETED_SNAPSHOTS_REAPPEARED)
+    let condition = conditions::get(&status?.conditions, conditions::DELETED_SNAPSHOTS_REAPPEARED)
         .filter(|condition| condition.status == "True")?;
     let name = metadata.name.as_deref().unwrap_or_default();
     Some(format!(
@@ -180,16 +179,16 @@ pub fn reappeared(
             .as_ref()
             .map(|n| format!("{n}/"))
             .unwrap_or_default(),
-        said.reason,
-        said.message
+        condition.reason,
+        condition.message
     ))
 }
 
 /// Counts the held Snapshots of `wave`.
-pub async fn fill(connection: &Connection, wave: &mut Wave, notes: &mut Vec<String>) -> Result<()> {
+pub async fn count_held(connection: &Connection, wave: &mut Wave, notes: &mut Vec<String>) -> Result<()> {
     // A Repository serves its own namespace only.
     let namespace = wave.namespace.clone();
-    let asked = Asked {
+    let request = RequestInfo {
         verb: "list",
         plural: "snapshots",
         name: None,
@@ -197,12 +196,12 @@ pub async fn fill(connection: &Connection, wave: &mut Wave, notes: &mut Vec<Stri
     };
     match list::<Snapshot>(&scoped(connection, namespace.as_deref())).await {
         Ok(snapshots) => wave.count(&snapshots),
-        Err(error) if Asked::forbidden(&error) => notes.push(format!(
+        Err(error) if RequestInfo::forbidden(&error) => notes.push(format!(
             "the Snapshots held by {} are not counted: {:#}",
             wave.title(),
-            asked.failed(error)
+            request.failed(error)
         )),
-        Err(error) => return Err(asked.failed(error)),
+        Err(error) => return Err(request.failed(error)),
     }
     Ok(())
 }
@@ -232,7 +231,7 @@ pub fn wave(
     })
 }
 
-/// The command that a condition's message carries, to the letter.
+/// Extracts the approval command from a condition message.
 pub fn command_in(message: &str) -> Option<String> {
     const END: &str = "--overwrite";
     let start = message.find("kubectl ")?;
@@ -240,7 +239,7 @@ pub fn command_in(message: &str) -> Option<String> {
     Some(message[start..start + length + END.len()].to_owned())
 }
 
-/// A condition's message without its commands, for where they are shown on lines of their own.
+/// Truncates a condition message before the first sentence that contains a kubectl command.
 pub fn without_commands(message: &str) -> &str {
     let Some(command) = message.find("kubectl ") else {
         return message;
@@ -251,7 +250,7 @@ pub fn without_commands(message: &str) -> &str {
 }
 
 impl Wave {
-    /// The plural of its kind.
+    /// The plural resource name.
     pub fn plural(&self) -> &'static str {
         match self.namespace {
             Some(_) => "repositories",
@@ -267,12 +266,12 @@ impl Wave {
             .unwrap_or_default()
     }
 
-    /// As on the command line of `release` and `reject`.
+    /// The repository as arguments for `release` and `reject`.
     pub fn object(&self) -> String {
         format!("{}/{}{}", self.kind.to_lowercase(), self.name, self.scope())
     }
 
-    /// As in sentences.
+    /// The repository as shown in messages.
     pub fn title(&self) -> String {
         match &self.namespace {
             Some(namespace) => format!("repository {namespace}/{}", self.name),
@@ -280,7 +279,7 @@ impl Wave {
         }
     }
 
-    /// Counts those of `snapshots` that it holds.
+    /// Counts the Snapshots that this wave holds.
     pub fn count(&mut self, snapshots: &[Snapshot]) {
         let mut held = Held::default();
         for snapshot in snapshots.iter().filter(|snapshot| self.holds(snapshot)) {
@@ -302,7 +301,7 @@ impl Wave {
         self.held = Some(held);
     }
 
-    /// Whether `snapshot` is held and pinned to this object.
+    /// Whether `snapshot` is held and records this repository object.
     pub fn holds(&self, snapshot: &Snapshot) -> bool {
         let Some(status) = &snapshot.status else {
             return false;
@@ -310,14 +309,19 @@ impl Wave {
         if !conditions::is_true(&status.conditions, conditions::DELETION_HELD) {
             return false;
         }
-        let Some(pin) = status.resolved.as_ref().and_then(|r| r.repository.as_ref()) else {
+        let Some(recorded) = status.resolved.as_ref().and_then(|r| r.repository.as_ref()) else {
             return false;
         };
-        let namespace = match pin.kind {
-            RepositoryKind::Repository => pin.namespace.as_ref().or(snapshot.metadata.namespace.as_ref()),
+        let namespace = match recorded.kind {
+            RepositoryKind::Repository => recorded
+                .namespace
+                .as_ref()
+                .or(snapshot.metadata.namespace.as_ref()),
             RepositoryKind::ClusterRepository | RepositoryKind::Unknown => None,
         };
-        pin.kind.as_str() == self.kind && pin.name == self.name && namespace == self.namespace.as_ref()
+        recorded.kind.as_str() == self.kind
+            && recorded.name == self.name
+            && namespace == self.namespace.as_ref()
     }
 
     fn command_for(&self, newest: Timestamp) -> String {

@@ -1,8 +1,7 @@
-//! `why`: how the deletion of one Snapshot goes, in plain words.
+//! `kubectl holdfast why`: explains the state of a Snapshot's deletion and how to unblock it.
 //!
-//! **Promises.** It repeats what the operator wrote into the object's status and says what will end it. Beside that it
-//! tells the facts and the rule that decides, by the operator's own code ([`explain`]); of an object that is not being
-//! deleted, what would happen if it were.
+//! The output combines the Snapshot's status with the deciding rule and its inputs ([`explain`]). For a
+//! Snapshot that is not terminating, it previews the deletion.
 
 mod explain;
 
@@ -14,11 +13,11 @@ use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Api;
 
-use crate::connect::{Asked, Connection};
+use crate::connect::{Connection, RequestInfo};
 use crate::style::{Style, ago, bytes};
 use crate::target::Target;
 use crate::waves::{Output, command_in, without_commands};
-use explain::Explained;
+use explain::Explanation;
 
 /// Arguments of `why`.
 #[derive(Debug, clap::Args)]
@@ -26,7 +25,7 @@ pub struct Args {
     /// The Snapshot, as snapshot/NAME.
     #[arg(value_name = "snapshot/NAME")]
     object: String,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     /// Namespace of the operator.
@@ -37,24 +36,24 @@ pub struct Args {
 /// Runs `why`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let name = &Target::snapshot(&args.object, &connection.namespace)?;
-    let asked = Asked {
+    let request = RequestInfo {
         verb: "get",
         plural: "snapshots",
         name: Some(name),
         namespace: Some(&connection.namespace),
     };
     let api: Api<Snapshot> = Api::namespaced(connection.client.clone(), &connection.namespace);
-    let snapshot = api.get(name).await.map_err(|error| asked.failed(error))?;
+    let snapshot = api.get(name).await.map_err(|error| request.failed(error))?;
     let now = Timestamp::now();
-    let explained = explain::read(connection, &snapshot, &args.operator_namespace, now).await?;
+    let explanation = explain::read(connection, &snapshot, &args.operator_namespace, now).await?;
     match args.output {
-        Output::Table => Ok(tell(&snapshot, Some(&explained), now, style)),
-        Output::Json => explain::json(&snapshot, &explained),
+        Output::Table => Ok(render(&snapshot, Some(&explanation), now, style)),
+        Output::Json => explain::json(&snapshot, &explanation),
     }
 }
 
-/// Everything there is to say about `snapshot`.
-fn tell(snapshot: &Snapshot, explained: Option<&Explained>, now: Timestamp, style: Style) -> String {
+/// Formats the explanation for a terminal.
+fn render(snapshot: &Snapshot, explanation: Option<&Explanation>, now: Timestamp, style: Style) -> String {
     let metadata = &snapshot.metadata;
     let status = snapshot.status.clone().unwrap_or_default();
     let mut text = format!(
@@ -85,21 +84,28 @@ fn tell(snapshot: &Snapshot, explained: Option<&Explained>, now: Timestamp, styl
     text.push('\n');
 
     if let Some(lost) = true_condition(&status.conditions, conditions::STATUS_LOST) {
-        text.push_str(&paragraph(style.waits("Its status is lost"), lost, now));
+        text.push_str(&paragraph(
+            style.waits("The Snapshot's status was lost"),
+            lost,
+            now,
+        ));
     }
     let Some(deleted) = metadata.deletion_timestamp.as_ref().map(|time| time.0) else {
-        text.push_str("It is not being deleted.\n");
-        text.push_str(&explained.map_or_else(String::new, |explained| explained.text(true, style)));
+        text.push_str("The Snapshot is not being deleted.\n");
+        text.push_str(&explanation.map_or_else(String::new, |explanation| explanation.text(true, style)));
         return text;
     };
-    text.push_str(&format!("It was deleted {} ({deleted}).\n\n", ago(deleted, now)));
+    text.push_str(&format!(
+        "Deletion was requested {} ({deleted}).\n\n",
+        ago(deleted, now)
+    ));
 
     let finalizers = metadata.finalizers.clone().unwrap_or_default();
     if !finalizers.iter().any(|finalizer| finalizer == names::FINALIZER) {
         text.push_str(&format!(
-            "Holdfast has let it go. It is still there because of {}: whoever set that has to remove it.\n",
+            "Holdfast has removed its finalizer. The Snapshot still exists because of {}.\n",
             if finalizers.is_empty() {
-                "the API server's own work".to_owned()
+                "pending cleanup by the API server".to_owned()
             } else {
                 finalizers.join(", ")
             }
@@ -109,25 +115,29 @@ fn tell(snapshot: &Snapshot, explained: Option<&Explained>, now: Timestamp, styl
     let held = true_condition(&status.conditions, conditions::DELETION_HELD);
     let blocked = true_condition(&status.conditions, conditions::DELETION_BLOCKED);
     if let Some(held) = held
-        && explained.is_some_and(Explained::ends_hold)
+        && explanation.is_some_and(Explanation::ends_hold)
     {
         text.push_str(&format!(
-            "{} ({}, since {}), which has been decided about since.\n\n",
-            style.waits("It was held by the breaker"),
+            "{} ({}, since {}), and has since been approved or rejected.\n\n",
+            style.waits("The deletion was held"),
             held.reason,
             ago(held.last_transition_time.0, now)
         ));
     } else if let Some(held) = held {
-        // The commands of the message follow on lines of their own.
+        // The commands are printed separately below.
         let shown = Condition {
             message: without_commands(&held.message).to_owned(),
             ..held.clone()
         };
-        text.push_str(&paragraph(style.bad("Held by the breaker"), &shown, now));
+        text.push_str(&paragraph(
+            style.bad("Held by mass-deletion protection"),
+            &shown,
+            now,
+        ));
         text.push_str(&ends_hold(held, snapshot, style));
     }
     if let Some(blocked) = blocked {
-        text.push_str(&paragraph(style.waits("It waits"), blocked, now));
+        text.push_str(&paragraph(style.waits("Deletion is blocked"), blocked, now));
     }
     if metadata
         .annotations
@@ -135,16 +145,17 @@ fn tell(snapshot: &Snapshot, explained: Option<&Explained>, now: Timestamp, styl
         .is_some_and(|annotations| annotations.contains_key(names::SKIP_SNAPSHOT_CLEANUP))
     {
         text.push_str(&format!(
-            "{} is set: it is let go and its data kept, unless a delete Job that includes it has started.\n\n",
+            "{} is set: the Snapshot will be removed and its data kept, unless its delete Job has \
+             already started.\n\n",
             names::SKIP_SNAPSHOT_CLEANUP
         ));
     }
-    text.push_str(&explained.map_or_else(String::new, |explained| explained.text(false, style)));
+    text.push_str(&explanation.map_or_else(String::new, |explanation| explanation.text(false, style)));
     match &status.deletion {
         Some(deletion) => text.push_str(&attempts(deletion, now)),
         None if held.is_none() && blocked.is_none() => text.push_str(
-            "Nothing has been decided yet. The operator decides within seconds; if this stays, look whether it runs:\n  \
-             kubectl get pods -A -l app.kubernetes.io/name=holdfast\n",
+            "The operator has not processed this deletion yet. If this takes more than a few seconds, \
+             check that it is running:\n  kubectl get pods -A -l app.kubernetes.io/name=holdfast\n",
         ),
         None => {}
     }
@@ -155,7 +166,7 @@ fn true_condition<'a>(list: &'a [Condition], kind: &str) -> Option<&'a Condition
     conditions::get(list, kind).filter(|condition| condition.status == "True")
 }
 
-/// What happened, the reason's word, since when, and the operator's own words.
+/// Formats a condition's reason, age and message under `title`.
 fn paragraph(title: String, condition: &Condition, now: Timestamp) -> String {
     format!(
         "{title} ({}, since {}).\n  {}\n\n",
@@ -165,22 +176,22 @@ fn paragraph(title: String, condition: &Condition, now: Timestamp) -> String {
     )
 }
 
-/// The two ways out of a hold, ready to copy.
+/// Formats the commands that approve the deletion or keep the data.
 fn ends_hold(held: &Condition, snapshot: &Snapshot, style: Style) -> String {
     let metadata = &snapshot.metadata;
-    let mut text = "It stays so until a person decides. Either\n".to_owned();
+    let mut text = "The deletion stays held until you either\n".to_owned();
     let release = release(snapshot).map_or_else(String::new, |command| {
-        format!("\n    {}\n  which does the same as:", style.strong(&command))
+        format!("\n    {}\n  which is equivalent to:", style.strong(&command))
     });
     match command_in(&held.message) {
         Some(command) => text.push_str(&format!(
-            "  delete the data of everything held so far on this repository:{release}\n    {}\n",
+            "  approve all deletions held so far on this repository:{release}\n    {}\n",
             style.strong(&command)
         )),
-        None => text.push_str("  acknowledge the wave: `kubectl holdfast waves` shows the command,\n"),
+        None => text.push_str("  approve the held deletions (`kubectl holdfast waves` shows the command),\n"),
     }
     text.push_str(&format!(
-        "  or keep the data of this one and let the object go:\n    {}\n\n",
+        "  or remove this Snapshot but keep its data:\n    {}\n\n",
         style.strong(&format!(
             "kubectl -n {} annotate snapshot/{} {}=\"\"",
             metadata.namespace.as_deref().unwrap_or_default(),
@@ -191,23 +202,23 @@ fn ends_hold(held: &Condition, snapshot: &Snapshot, style: Style) -> String {
     text
 }
 
-/// The command that releases the wave of the repository that `snapshot` is pinned to.
+/// The `release` command for the Snapshot's recorded repository.
 fn release(snapshot: &Snapshot) -> Option<String> {
-    let pin = snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()?;
+    let recorded = snapshot.status.as_ref()?.resolved.as_ref()?.repository.as_ref()?;
     let own = snapshot.metadata.namespace.as_ref();
-    let scope = match pin.kind {
-        RepositoryKind::Repository => format!(" -n {}", pin.namespace.as_ref().or(own)?),
+    let scope = match recorded.kind {
+        RepositoryKind::Repository => format!(" -n {}", recorded.namespace.as_ref().or(own)?),
         RepositoryKind::ClusterRepository => String::new(),
         RepositoryKind::Unknown => return None,
     };
     Some(format!(
         "kubectl holdfast release {}/{}{scope}",
-        pin.kind.as_str().to_lowercase(),
-        pin.name
+        recorded.kind.as_str().to_lowercase(),
+        recorded.name
     ))
 }
 
-/// What delete Jobs made of it so far.
+/// Formats the results of previous delete Jobs.
 fn attempts(deletion: &DeletionStatus, now: Timestamp) -> String {
     let mut text = String::new();
     match (&deletion.job, &deletion.outcome) {
@@ -215,15 +226,16 @@ fn attempts(deletion: &DeletionStatus, now: Timestamp) -> String {
             text.push_str(&format!("The delete Job {job} reported: {outcome}.\n"));
         }
         (Some(job), None) => text.push_str(&format!(
-            "The delete Job {job} includes it. Its result decides; the object goes when a new listing of the repository no longer has the snapshot.\n"
+            "The delete Job {job} includes this Snapshot. The object is removed once a repository \
+             listing confirms that the data is deleted.\n"
         )),
         (None, Some(outcome)) => text.push_str(&format!("The last delete Job reported: {outcome}.\n")),
         (None, None) => {}
     }
     if deletion.attempts > 0 {
-        text.push_str(&format!("{} tries failed", deletion.attempts));
+        text.push_str(&format!("{} attempts failed", deletion.attempts));
         if let Some(error) = &deletion.last_error {
-            text.push_str(&format!(", the last one said: {error}"));
+            text.push_str(&format!(", last error: {error}"));
         }
         text.push_str(".\n");
     }
@@ -233,7 +245,7 @@ fn attempts(deletion: &DeletionStatus, now: Timestamp) -> String {
         } else {
             "with the next delete Job".to_owned()
         };
-        text.push_str(&format!("It is tried again {when}.\n"));
+        text.push_str(&format!("The deletion will be retried {when}.\n"));
     }
     text
 }

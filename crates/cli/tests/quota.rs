@@ -23,7 +23,7 @@ fn only(report: &Value) -> &Value {
 
 #[tokio::test]
 async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
-    let Some(fixture) = Fixture::new("told").await else {
+    let Some(fixture) = Fixture::new("reported").await else {
         return;
     };
     let attributed = fixture.record("kept", 3 * MI, false).await;

@@ -1,60 +1,58 @@
-//! When to try again (`docs/design.md` 3.6).
+//! Exponential backoff for retrying failed deletions, repository connections and maintenance runs
+//! (`docs/design.md` 3.6).
 //!
-//! **Promises.** Never sooner than the first pause, never later than the longest, whatever the number of attempts.
-//!
-//! **Assumes.** One counter for each member and one for each repository object; they do not touch each other.
+//! Each Snapshot and each repository object has its own failure counter.
 
 use jiff::{SignedDuration, Timestamp};
 
-/// Pauses that double with each failure in a row.
+/// A delay that doubles with each consecutive failure, up to a maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    first: SignedDuration,
-    longest: SignedDuration,
+    initial: SignedDuration,
+    max: SignedDuration,
 }
 
-/// Of one member that could not be deleted: one minute, doubling, at most an hour.
+/// Backoff of a Snapshot whose deletion failed: 1 minute to 1 hour.
 pub const MEMBER: Backoff = Backoff {
-    first: SignedDuration::from_mins(1),
-    longest: SignedDuration::from_hours(1),
+    initial: SignedDuration::from_mins(1),
+    max: SignedDuration::from_hours(1),
 };
 
-/// Of a repository that could not be reached, by a bootstrap or a delete Job: 15 seconds, doubling, at most 10
-/// minutes.
+/// Backoff of a repository that a bootstrap or delete Job could not reach: 15 seconds to 10 minutes.
 pub const REPOSITORY: Backoff = Backoff {
-    first: SignedDuration::from_secs(15),
-    longest: SignedDuration::from_mins(10),
+    initial: SignedDuration::from_secs(15),
+    max: SignedDuration::from_mins(10),
 };
 
-/// Of a maintenance run that failed: ten minutes, doubling, at most six hours.
+/// Backoff of a failed maintenance run: 10 minutes to 6 hours.
 pub const MAINTENANCE: Backoff = Backoff {
-    first: SignedDuration::from_mins(10),
-    longest: SignedDuration::from_hours(6),
+    initial: SignedDuration::from_mins(10),
+    max: SignedDuration::from_hours(6),
 };
 
 impl Backoff {
-    /// Pause after this many failures in a row; none after none.
+    /// Returns the delay after `failures` consecutive failures, or zero if there were none.
     #[must_use]
     pub fn pause(self, failures: u32) -> SignedDuration {
         match failures {
             0 => SignedDuration::ZERO,
-            // More doublings than this exceed any longest pause.
-            1..=12 => (self.first * (1 << (failures - 1))).min(self.longest),
-            13.. => self.longest,
+            // Further doublings exceed every maximum.
+            1..=12 => (self.initial * (1 << (failures - 1))).min(self.max),
+            13.. => self.max,
         }
     }
 
-    /// The moment of the next try, in whole seconds as the API keeps it.
+    /// Returns the time of the next attempt, truncated to seconds as the API server stores it.
     #[must_use]
     pub fn next(self, failures: u32, now: Timestamp) -> Timestamp {
         let at = now.checked_add(self.pause(failures)).unwrap_or(Timestamp::MAX);
         Timestamp::from_second(at.as_second()).unwrap_or(at)
     }
 
-    /// Whether a recorded next try is still to be waited for. One further away than the longest pause was written by
-    /// a clock that was wrong, and would be waited for for ever.
+    /// Whether the recorded retry time `next` is still ahead. A time beyond the maximum delay came from a
+    /// wrong clock and is ignored, so that it cannot block retries indefinitely.
     #[must_use]
     pub fn waits(self, next: Timestamp, now: Timestamp) -> bool {
-        next > now && next.duration_since(now) <= self.longest
+        next > now && next.duration_since(now) <= self.max
     }
 }

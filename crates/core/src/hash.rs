@@ -1,10 +1,7 @@
-//! FNV-1a, 64 bit: small, and the same in every process and release.
+//! A stable, non-cryptographic hash (64-bit FNV-1a) for schedule offsets and generated names.
 //!
-//! **Promises.** The offsets it spreads schedules by never change for an object.
-//!
-//! **Assumes.** Nobody needs it to resist anybody.
+//! The output must never change between releases, or schedules would shift.
 
-/// FNV-1a over all bytes.
 #[must_use]
 pub(crate) fn fnv1a(bytes: impl IntoIterator<Item = u8>) -> u64 {
     bytes.into_iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {

@@ -1,36 +1,34 @@
-//! Whether a repository that was connected can be reached: when it is asked, and what failures mean.
+//! Schedules repository health probes and decides when failures make a repository Degraded.
 //!
-//! **Promises.** One failed probe says nothing yet; as many in a row as the threshold make it degraded, and one that
-//! succeeds ends that, without a person. After a failure it is asked again soon, and never later than the interval of
-//! probes: what heals by itself is seen within one. A connection that takes long gets longer each time it was cut off, so
-//! that what is only slow is connected in the end, and is never called dead.
+//! A threshold of consecutive failures degrades the repository; one success recovers it. Failed probes are
+//! retried with backoff, capped at the probe interval. The connection deadline doubles after each timeout so
+//! that a slow repository eventually connects.
 //!
-//! **Assumes.** A wrong password, a repository that is not there and another one in its place are no failures to reach it:
-//! they are positive answers, and a person has to act.
+//! A wrong password or a missing or replaced repository is not a probe failure: it needs user action.
 
 use crate::backoff;
 use jiff::{SignedDuration, Timestamp};
 
-/// Seconds that a first try to connect may take.
+/// Deadline of the first connection attempt, in seconds.
 pub const FIRST_DEADLINE: i64 = 120;
-/// Seconds that a try may take at most.
+/// Maximum deadline of a connection attempt, in seconds.
 pub const LONGEST_DEADLINE: i64 = 3_600;
-/// Runs in a row that may end because the repository could not be reached, before that counts as the run's own failure:
-/// where probes reach it all the while, another try would end alike.
+/// A backup fails after this many consecutive attempts that could not reach the repository. If probes succeed
+/// in between, further retries are unlikely to help.
 pub const INTERRUPTED_RUNS: u32 = 4;
-/// A probe that somebody asks for comes no sooner than this after the last one.
-pub const ASKED_AGAIN: SignedDuration = SignedDuration::from_secs(30);
+/// Minimum time between a probe and the next requested probe.
+pub const MIN_PROBE_INTERVAL: SignedDuration = SignedDuration::from_secs(30);
 
 /// `spec.health.probe`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Probe {
-    /// Whether it is asked by itself.
+    /// Whether periodic probes run.
     pub enabled: bool,
-    /// How often.
+    /// Time between periodic probes.
     pub interval: SignedDuration,
-    /// Failures in a row that make it degraded.
+    /// Consecutive failures that degrade the repository.
     pub threshold: u32,
-    /// Whether they do; otherwise they are only told.
+    /// If false, failures are reported but never degrade the repository.
     pub degrades: bool,
 }
 
@@ -45,39 +43,40 @@ impl Default for Probe {
     }
 }
 
-/// When a connected repository is asked.
+/// When the next probe runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Due {
-    /// Now.
+    /// Immediately.
     Now,
-    /// Then.
+    /// At this time.
     At(Timestamp),
-    /// Not by itself.
+    /// Only on request.
     Never,
 }
 
-/// Decides. `last` is when the last answer came, `asked` whether somebody asks for a probe that was not made yet.
+/// Schedules the next probe. `last` is the time of the last result; `requested` marks an outstanding probe
+/// request.
 #[must_use]
-pub fn due(probe: Probe, last: Option<Timestamp>, asked: bool, now: Timestamp) -> Due {
-    // One in the future is a clock that was set back.
+pub fn due(probe: Probe, last: Option<Timestamp>, requested: bool, now: Timestamp) -> Due {
+    // A future timestamp means that the clock was set back.
     let last = last.filter(|last| *last <= now);
     let after = |pause: SignedDuration| last.and_then(|last| last.checked_add(pause).ok()).unwrap_or(now);
-    let own = probe.enabled.then(|| after(probe.interval));
-    let wanted = asked.then(|| after(ASKED_AGAIN));
-    match own.into_iter().chain(wanted).min() {
+    let periodic = probe.enabled.then(|| after(probe.interval));
+    let on_request = requested.then(|| after(MIN_PROBE_INTERVAL));
+    match periodic.into_iter().chain(on_request).min() {
         Some(at) if at <= now => Due::Now,
         Some(at) => Due::At(at),
         None => Due::Never,
     }
 }
 
-/// Whether so many failures in a row leave it usable.
+/// Whether the repository is usable after `failures` consecutive failed probes.
 #[must_use]
 pub fn is_usable(probe: Probe, failures: u32) -> bool {
     !probe.degrades || failures < probe.threshold.max(1)
 }
 
-/// When it is asked again after so many failures in a row.
+/// Returns the retry time after `failures` consecutive failed probes.
 #[must_use]
 pub fn next_attempt(probe: Probe, failures: u32, now: Timestamp) -> Timestamp {
     let at = backoff::REPOSITORY.next(failures, now);
@@ -88,14 +87,14 @@ pub fn next_attempt(probe: Probe, failures: u32, now: Timestamp) -> Timestamp {
     at.min(Timestamp::from_second(latest.as_second()).unwrap_or(latest))
 }
 
-/// Seconds that the next try may take, after one of `seconds` that was cut off.
+/// Returns the next deadline, in seconds, after an attempt timed out at `seconds`.
 #[must_use]
-pub fn longer(seconds: i64) -> i64 {
+pub fn extended_deadline(seconds: i64) -> i64 {
     seconds.saturating_mul(2).clamp(FIRST_DEADLINE, LONGEST_DEADLINE)
 }
 
-/// When a run that could not reach the repository begins again, after so many in a row that ended so; none: it failed.
+/// Returns when to retry a backup after `interrupted` consecutive connection failures, or `None` to fail it.
 #[must_use]
-pub fn run_again(interrupted: u32, now: Timestamp) -> Option<Timestamp> {
+pub fn retry_run_at(interrupted: u32, now: Timestamp) -> Option<Timestamp> {
     (interrupted < INTERRUPTED_RUNS).then(|| backoff::REPOSITORY.next(interrupted, now))
 }

@@ -1,11 +1,9 @@
-//! Every decision of Holdfast, as pure functions.
+//! The decision logic of the Holdfast backup operator, as pure functions.
 //!
-//! **Promises.** The same facts give the same answer. Nothing here talks to a cluster, reads a clock, sleeps or
-//! spawns: facts and the time come in as arguments, a plan goes out. Every decision carries a named reason, and
-//! that one CamelCase word is the condition reason, the event reason, the metric label and the anchor in the docs.
+//! This crate does no I/O and reads no clock: observed state and the current time go in, a plan comes out.
+//! Every decision has a CamelCase reason that is used in conditions, events, metrics and docs.
 //!
-//! **Assumes.** The caller translates objects into facts and says *unknown* where it does not know. A value it
-//! cannot read is never left out or replaced by a default.
+//! Callers pass an explicit unknown value for anything they cannot read, never a default.
 
 pub mod backoff;
 pub mod deletion;

@@ -1,9 +1,10 @@
-//! The words that repositories, policies, schedules, backups and stores say in their conditions, with what each means.
+//! Condition reasons of repositories, policies, schedules, Snapshots and BackupStores, with their
+//! explanations.
 //!
-//! **Promises.** A variant's name is its word: the same in conditions, events and metrics, and a heading in
-//! `docs/reference`. None is without a meaning.
+//! A variant's name is the reason string in conditions, events and metrics, and a heading in
+//! `docs/reference`.
 
-/// An enum whose variants are words that people look up.
+/// Defines an enum of reasons, each with an explanation for the docs.
 macro_rules! reasons {
     ($(#[$doc:meta])* $name:ident { $($variant:ident: $meaning:literal,)* }) => {
         $(#[$doc])*
@@ -11,16 +12,16 @@ macro_rules! reasons {
         pub enum $name { $(#[doc = $meaning] $variant,)* }
 
         impl $name {
-            /// Every one, in the order of the docs.
+            /// Every reason, in the order of the docs.
             pub const ALL: &'static [Self] = &[$(Self::$variant),*];
 
-            /// The word.
+            /// The CamelCase reason.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$variant => stringify!($variant),)* }
             }
 
-            /// What it means and what ends it, for the docs.
+            /// Explanation and remedy, for the docs.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
                 match self { $(Self::$variant => $meaning,)* }
@@ -31,30 +32,42 @@ macro_rules! reasons {
 pub(crate) use reasons;
 
 reasons! {
-    /// What a repository waits for, or what it is.
+    /// Condition reason of a Repository or ClusterRepository.
     RepositoryReason {
-        Connected: "It is connected, and can be used.",
-        Connecting: "A Job connects to it, or creates it.",
-        Suspended: "`spec.suspend` is set, or the object is being deleted: nothing connects and nothing is deleted. Ends with `suspend: false`.",
-        InvalidSpec: "The spec is refused; the message names the field and says what to write. Nothing is deleted through it until then.",
-        MissingCredentialsSecret: "The Secret with the password, or the one with the keys of its bucket, is not where its movers run, or may not be read there. Create it; it is looked for every ten seconds.",
-        MissingCredentialsKey: "One of these Secrets lacks a key, which the message names. Add it, or name the right one.",
-        MissingRepositoryClaim: "The PersistentVolumeClaim that it is on is not where its movers run. Create it.",
-        MissingCaBundle: "The ConfigMap with the authorities that its bucket's server is checked by is not where its movers run, or lacks the key. Create it, or correct `spec.backend.s3.tls.caBundleRef`.",
-        NoPlaceToRun: "The namespace of its movers takes no new Jobs: it is missing or being deleted.",
-        InvalidPassword: "The password does not open it. Correct the Secret; a changed one is tried at once.",
-        CredentialsRefused: "The object store answers, and does not take the keys or does not let them do what is needed. Correct the Secret, or what the store allows.",
-        RepositoryNotInitialized: "There is no repository in that place. One that was never connected is created with `spec.create.enabled: true`. One that was connected before is never created again: bring it back, or make a new object for a new one.",
-        RepositoryReplaced: "Another repository is where the recorded one was. Bring the old one back, or make a new object for the new one.",
-        BackendUnreachable: "The storage does not answer, or no node can mount it. Tried again by itself.",
-        BootstrapDeadlineExceeded: "The first connection took longer than it may. The next one is given more time; a slow repository is not a dead one.",
-        ProbeDeadlineExceeded: "The same of a repository that was connected before.",
-        BootstrapJobFailed: "The Job that connects was refused, or failed in another way; the message says how. Tried again by itself.",
+        Connected: "The repository is connected and ready to use.",
+        Connecting: "A Job is connecting to the repository or creating it.",
+        Suspended: "`spec.suspend` is set or the object is terminating, so Holdfast neither connects nor deletes \
+         snapshots. Set `suspend: false` to resume.",
+        InvalidSpec: "The spec is invalid; the condition message names the field and the fix. No snapshots are \
+         deleted through this object until it is corrected.",
+        MissingCredentialsSecret: "The Secret with the password or bucket credentials is missing or unreadable in the namespace \
+         of the repository's Jobs. Create it; the operator checks every ten seconds.",
+        MissingCredentialsKey: "A credentials Secret lacks the key named in the condition message. Add the key or correct \
+         the reference.",
+        MissingRepositoryClaim: "The repository's PVC is missing from the namespace of the repository's Jobs. Create it.",
+        MissingCaBundle: "The CA bundle ConfigMap is missing from the namespace of the repository's Jobs, or lacks the \
+         key. Create it, or correct `spec.backend.s3.tls.caBundleRef`.",
+        NoPlaceToRun: "Cannot create Jobs for the repository: their namespace is terminating or missing.",
+        InvalidPassword: "The repository password is wrong. Correct the Secret; the operator retries as soon as it \
+         changes.",
+        CredentialsRefused: "The object store rejected the credentials or denied access. Correct the Secret or the bucket \
+         permissions.",
+        RepositoryNotInitialized: "The storage location contains no repository. Set `spec.create.enabled: true` to create one. \
+         A previously connected repository is never recreated: restore its data, or create a new \
+         object for a new repository.",
+        RepositoryReplaced: "The storage location now contains a different repository. Restore the original, or create a \
+         new object for the new repository.",
+        BackendUnreachable: "The storage does not respond, or no node can mount it. The operator retries.",
+        BootstrapDeadlineExceeded: "The first connection timed out. The operator retries with a longer deadline.",
+        ProbeDeadlineExceeded: "A health probe of a previously connected repository timed out. The operator retries with a \
+         longer deadline.",
+        BootstrapJobFailed: "The Job that connects to the repository was rejected or failed; the condition message has \
+         the error. The operator retries.",
     }
 }
 
 impl RepositoryReason {
-    /// Whether a person has to act (kstatus `Stalled`); the others heal by themselves.
+    /// Whether user action is required (kstatus `Stalled`).
     #[must_use]
     pub fn is_stalled(self) -> bool {
         match self {
@@ -78,9 +91,9 @@ impl RepositoryReason {
         }
     }
 
-    /// Whether it says that the repository could not be reached, rather than something positive about it.
+    /// Whether the reason is a failure to reach the repository, as opposed to a definite response.
     #[must_use]
-    pub fn is_not_reached(self) -> bool {
+    pub fn is_unreachable(self) -> bool {
         match self {
             Self::BackendUnreachable
             | Self::BootstrapDeadlineExceeded
@@ -104,77 +117,108 @@ impl RepositoryReason {
 }
 
 reasons! {
-    /// Whether a policy can work.
+    /// Condition reason of a SnapshotPolicy.
     PolicyReason {
-        PolicyReady: "It is in force.",
-        Suspended: "`spec.suspend` is set: no backups and no pruning. Ends with `suspend: false`.",
-        InvalidSpec: "The spec is refused, or asks for what the repository's engine cannot do; the message names the field and says what to write. Nothing is backed up until then.",
-        RepositoryNotFound: "The repository that it names does not exist. Create it, or name another one.",
-        IdentityInvalid: "The specs say no name under which snapshots could be recorded; the message says why. Nothing is backed up until that is corrected.",
-        IdentityTaken: "Another policy, which the message names, writes to the same repository under the same name and path: their snapshots would be one history. Nothing is backed up until `spec.identity` of one of them says another name.",
+        PolicyReady: "The policy is valid and active.",
+        Suspended: "`spec.suspend` is set, so no backups or pruning run. Set `suspend: false` to resume.",
+        InvalidSpec: "The spec is invalid or uses a feature that the repository's engine lacks; the condition \
+         message names the field and the fix. No backups run until it is corrected.",
+        RepositoryNotFound: "The referenced repository does not exist. Create it or correct `spec.repository`.",
+        IdentityInvalid: "The snapshot username or hostname cannot be resolved; the condition message has the error. \
+         No backups run until it is corrected.",
+        IdentityTaken: "Another policy, named in the condition message, uses the same repository, username, hostname \
+         and path, which would merge their snapshot histories. No backups run until you change \
+         `spec.identity` on one of them.",
     }
 }
 
 reasons! {
-    /// What a schedule is while no slot waits.
+    /// Condition reason of a SnapshotSchedule that has no blocked run.
     ScheduleState {
-        Scheduled: "The next slot is in `status.nextSchedule`. One that was older than `startingDeadlineSeconds` was passed over.",
-        InvalidSchedule: "The cron line, the time zone or the jitter cannot be read, or the spec is refused; the message says which. Nothing runs until that is corrected.",
+        Scheduled: "The next run is shown in `status.nextSchedule`. Runs missed by more than \
+         `startingDeadlineSeconds` are skipped.",
+        InvalidSchedule: "The cron expression, time zone, jitter or another field is invalid; the condition message \
+         names it. No backups run until it is corrected.",
     }
 }
 
 reasons! {
-    /// Where a backup is, and why it failed.
+    /// Condition reason or failure class of a Snapshot's backup.
     BackupReason {
-        Running: "Its Job runs; where its container has not started for a while, the message says why.",
+        Running: "The backup Job is running. If its container is slow to start, the condition message gives \
+         the cause.",
         SnapshotCreated: "The snapshot is in the repository.",
-        SnapshotFailed: "The run ended without a snapshot. `status.failure.class` has one of the words below, and the message says more. The next slot of its schedule runs as ever.",
-        InvalidSpec: "The spec of the Snapshot is refused; the message names the field. Make it anew.",
-        NoPolicy: "`spec.policyRef` is not set. Make it anew, with the SnapshotPolicy that says what to back up.",
-        PolicyNotFound: "The SnapshotPolicy does not exist. The run starts when it is created.",
-        PolicyInvalid: "The SnapshotPolicy is refused, or asks for what the repository's engine cannot do; the message names the field. The run starts when that is corrected.",
-        PolicySuspended: "The SnapshotPolicy is suspended. The run starts when it is not.",
-        PolicyDeleting: "The SnapshotPolicy is being deleted. The run starts when it is created again.",
-        RepositoryNotFound: "The repository that the policy names does not exist. The run starts when it is created.",
-        NamespaceNotAllowed: "A Repository serves its own namespace, a ClusterRepository those of `spec.allowedNamespaces`, and this is none of them.",
-        PrivilegedMoverNotPermitted: "The policy asks for a privileged mover, and the namespace did not agree to any. Ends when whoever may change the namespace annotates it with the command of the message, or when the policy does not ask any more.",
-        RepositoryNotReady: "The repository is not ready; its own [conditions](repository-reasons.md) say why. The run starts when it is.",
-        BackendUnreachable: "The run could not reach the repository. It begins again by itself when a probe reaches it, and fails after four such ends in a row.",
-        CredentialsRefused: "The object store did not take the keys, or did not let them write. Correct the Secret or what the store allows; the run begins again by itself, and fails after four such ends in a row.",
-        IdentityInvalid: "The policy has no name to record snapshots under ([why](policy-reasons.md#identityinvalid)).",
-        IdentityTaken: "Another policy has the name and the path under which this one would record them ([why](policy-reasons.md#identitytaken)).",
-        MissingCredentialsSecret: "A Secret of the repository (its password, the keys of its bucket) is not where the mover reads it, or lacks the key. Create it.",
-        MissingCredentialsKey: "The Secret with the keys of the bucket lacks one, which the message names. Add it.",
-        CredentialProjectionNotAllowed: "The policy asks for a copy of the ClusterRepository's credentials, and one of the three consents is missing, or the API server refuses the copy: the message says which, and what to set.",
-        ProjectedSecretTaken: "A Secret of the copy's name is somebody else's, and is left as it is. Remove it, or rename what uses it.",
-        SourcePvcMissing: "The claim to back up does not exist. Create it.",
-        MissingRepositoryClaim: "The claim that the repository is on is not in this namespace. Create it.",
-        MissingCaBundle: "The ConfigMap with the authorities that the bucket's server is checked by is not in this namespace, or lacks the key. Create it.",
-        DeletionsRunning: "A delete Job runs on the repository, whose engine deletes safely only alone. The run starts when it has ended, ahead of the next one.",
-        JobNameTaken: "A Job of the run's name exists and is not of this Snapshot. The run starts when it is gone.",
-        NoPlaceToRun: "The namespace takes no new Jobs: it is being deleted.",
-        JobRefused: "The API server does not take the Job, or no pod of it; the message has its words. Tried again by itself.",
-        MadeAgainAfterPrune: "Retention pruned a Snapshot of this name, and a tool made it again. It is not run ([why](../retention.md#a-tool-that-makes-pruned-snapshots-again)). Remove it from what the tool applies.",
-        SourceUnreadable: "Something in the source cannot be read by the mover's user; the message names it. See [what only root may read](../movers.md#what-only-root-may-read-or-set) and [`errorHandling`](../sources.md).",
-        InvalidPassword: "The password does not open the repository.",
-        RepositoryNotInitialized: "There is no repository in that place any more.",
-        RepositoryReplaced: "Another repository is where the recorded one was. Nothing was written.",
-        OperationFailed: "The engine failed; the message has its words, the log of the Job more.",
-        InvalidWork: "The mover did not take its task. Operator and mover may be of different releases.",
-        Unknown: "The mover says a word of a newer release. Update Holdfast.",
-        UnexpectedResult: "The mover answered something else than was asked. Operator and mover may be of different releases.",
-        MoverLeftNoResult: "The mover ended without a result, as when it is out of memory or its node is gone; the message says what is known. What it may have written stays in the repository.",
+        SnapshotFailed: "The backup failed without creating a snapshot. `status.failure.class` has one of the reasons \
+         below, and the condition message has details. The next scheduled backup is not affected.",
+        InvalidSpec: "The Snapshot's spec is invalid; the condition message names the field. Recreate the Snapshot.",
+        NoPolicy: "`spec.policyRef` is not set. Recreate the Snapshot with a reference to a SnapshotPolicy.",
+        PolicyNotFound: "The SnapshotPolicy does not exist. The backup starts once the policy is created.",
+        PolicyInvalid: "The SnapshotPolicy is invalid or uses a feature that the repository's engine lacks; the \
+         condition message names the field. The backup starts once the policy is corrected.",
+        PolicySuspended: "The SnapshotPolicy is suspended. The backup starts once the policy is resumed.",
+        PolicyDeleting: "The SnapshotPolicy is being deleted. The backup starts if the policy is recreated.",
+        RepositoryNotFound: "The policy's repository does not exist. The backup starts once the repository is created.",
+        NamespaceNotAllowed: "This namespace may not use the repository. A Repository serves only its own namespace, and a \
+         ClusterRepository only those in `spec.allowedNamespaces`.",
+        PrivilegedMoverNotPermitted: "The policy requests a privileged backup pod, but the namespace has not opted in. Annotate \
+         the namespace with the command in the condition message, or remove the request from the \
+         policy.",
+        RepositoryNotReady: "The repository is not ready; see its [conditions](repository-reasons.md). The backup starts \
+         once it is ready.",
+        BackendUnreachable: "The backup could not reach the repository. It restarts once a health probe succeeds, and \
+         fails after four consecutive attempts.",
+        CredentialsRefused: "The object store rejected the credentials or denied write access. Correct the Secret or the \
+         bucket permissions. The backup is retried, and fails after four consecutive attempts.",
+        IdentityInvalid: "The policy's snapshot username or hostname cannot be resolved \
+         ([details](policy-reasons.md#identityinvalid)).",
+        IdentityTaken: "Another policy uses the same snapshot username, hostname and path \
+         ([details](policy-reasons.md#identitytaken)).",
+        MissingCredentialsSecret: "The Secret with the repository password or bucket credentials is missing from the Job's \
+         namespace, or lacks the key. Create it.",
+        MissingCredentialsKey: "The bucket credentials Secret lacks the key named in the condition message. Add the key.",
+        CredentialProjectionNotAllowed: "The policy requests a copy of the ClusterRepository's credentials, but a required opt-in is \
+         missing or the API server rejected the copy. The condition message says which setting to \
+         change.",
+        ProjectedSecretTaken: "Cannot copy the repository credentials: an unrelated Secret has the same name. Delete that \
+         Secret, or rename the object that needs the copy.",
+        SourcePvcMissing: "The PVC to back up does not exist. Create it.",
+        MissingRepositoryClaim: "The repository's PVC does not exist in this namespace. Create it.",
+        MissingCaBundle: "The CA bundle ConfigMap is missing from this namespace, or lacks the key. Create it.",
+        DeletionsRunning: "A delete Job has exclusive access to the repository. The backup starts when that Job \
+         finishes, before the next delete Job.",
+        JobNameTaken: "A Job with the same name exists and does not belong to this Snapshot. The backup starts once \
+         that Job is deleted.",
+        NoPlaceToRun: "Cannot create the backup Job: the namespace is terminating.",
+        JobRefused: "The API server rejected the backup Job or its pod; the condition message has the error. The \
+         operator retries.",
+        MadeAgainAfterPrune: "Retention pruned a Snapshot with this name and it was recreated, probably by a GitOps \
+         controller. The backup does not run ([details](../retention.md#snapshots-managed-by-gitops)). \
+         Remove the Snapshot from the applied manifests.",
+        SourceUnreadable: "The backup pod's user cannot read the file named in the condition message. See [mover \
+         permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).",
+        InvalidPassword: "The repository password is wrong.",
+        RepositoryNotInitialized: "The storage location no longer contains a repository.",
+        RepositoryReplaced: "The storage location now contains a different repository. Nothing was written.",
+        OperationFailed: "The backup engine (kopia or restic) failed. See the condition message and the Job's log.",
+        InvalidWork: "The backup pod rejected its job spec. Check that the operator and mover images have the same \
+         version.",
+        Unknown: "The backup pod reported an unrecognized failure class. Upgrade Holdfast.",
+        UnexpectedResult: "The backup pod returned the result of a different operation. Check that the operator and \
+         mover images have the same version.",
+        MoverLeftNoResult: "The backup pod exited without a result, for example because it ran out of memory or lost its \
+         node; see the condition message. Any data that it wrote remains in the repository.",
     }
 }
 
 reasons! {
-    /// How a BackupStore stands.
+    /// Condition reason of a BackupStore.
     StoreReason {
-        Listed: "The last listing reached the end, and what it led to is written.",
-        ReleaseWaits: "The same, and a large release waits for an administrator.",
-        Suspended: "`spec.suspend` is set: nothing is listed.",
-        BadSpec: "The store cannot be used as it is described; the message says why.",
-        SecretUnusable: "The Secret with the credentials or the certificates is missing, or lacks what is needed.",
-        ListingFailed: "A listing did not reach the end, so nothing follows from it. Tried again by itself.",
+        Listed: "The last listing of the store completed and its results are recorded.",
+        ReleaseWaits: "The last listing completed, but it would free a large amount of quota, which needs an \
+         administrator's approval.",
+        Suspended: "`spec.suspend` is set, so the store is not listed.",
+        BadSpec: "The BackupStore's spec is invalid; the condition message has the error.",
+        SecretUnusable: "The Secret with the credentials or certificates is missing or lacks a required key.",
+        ListingFailed: "Listing the store failed, and the partial results were discarded. The operator retries.",
     }
 }

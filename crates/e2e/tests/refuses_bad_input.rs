@@ -5,7 +5,7 @@
 use anyhow::{Context, Result};
 use holdfast_api::crd::{Rule, rules};
 use holdfast_api::unsupported::{self, Shape, Unsupported};
-use holdfast_api::{conditions, names, written};
+use holdfast_api::{conditions, manifest, names};
 use holdfast_e2e::restores::restore;
 use holdfast_e2e::scenario::{POLICY, Scenario, told};
 use holdfast_e2e::{Lab, Look, objects, until};
@@ -586,16 +586,16 @@ async fn manifests_as_people_write_them_are_accepted_or_refused_in_these_words()
         let path = entry?.path();
         for document in std::fs::read_to_string(&path)?.split("\n---\n") {
             let mut object: Value = serde_saphyr::from_str(document)?;
-            if !written::is_ours(&object) {
+            if !manifest::is_backup_resource(&object) {
                 continue;
             }
             if object["metadata"]["namespace"].is_string() {
                 // Whether its namespace is there is not what is asked.
                 object["metadata"]["namespace"] = json!(NS);
             }
-            let foreseen = match written::refusals(&object) {
+            let foreseen = match manifest::violations(&object) {
                 Ok(refusals) => refusals,
-                Err(written::Unreadable::NoSuchKind(_)) => {
+                Err(manifest::ManifestError::NoSuchKind(_)) => {
                     assert!(lab.refusal(object).await?.is_some(), "{}", path.display());
                     continue;
                 }

@@ -207,10 +207,7 @@ async fn uninstall(scenario: &Scenario, api: &Api<CustomResourceDefinition>) -> 
     assert_eq!(told.len(), 5);
     for event in told {
         let note = event.note.unwrap_or_default();
-        assert!(
-            note.contains("the Snapshot CRD itself is being deleted"),
-            "{note}"
-        );
+        assert!(note.contains("the Snapshot CRD is being deleted"), "{note}");
     }
     Ok(())
 }

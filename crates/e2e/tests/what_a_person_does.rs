@@ -115,7 +115,7 @@ impl Person {
 
 /// The condition of the repository once `wanted` Snapshots are held on it.
 async fn held(scenario: &Scenario, wanted: usize) -> Result<String> {
-    let said = format!("{wanted} held here");
+    let said = format!("{wanted} held for approval");
     let condition = scenario
         .repository_condition(conditions::MASS_DELETION_HELD, |c| {
             c.status == "True" && c.message.contains(&said)
@@ -220,7 +220,7 @@ async fn foreseen_held_and_released() -> Result<()> {
     until("nothing more to release", Duration::from_secs(30), || async {
         let said = person.says(&["release", &object]).await?;
         Ok(
-            if said.out.contains("holds no deletion") && said.code == Some(0) {
+            if said.out.contains("has no held deletions") && said.code == Some(0) {
                 Look::Done(())
             } else {
                 Look::Not(said.out + &said.err)

@@ -37,6 +37,8 @@ pub const PIN: &str = "holdfast";
 /// Tag that marks a Restic snapshot's delete protection as set by Holdfast.
 pub const TAG_PIN: &str = "holdfast-pin";
 
+/// Tag that summarizes the source data that the engine did not store although no option excluded it.
+pub const TAG_OMITTED: &str = "holdfast-omitted";
 /// Reserved tag prefix. User tags that start with it are rejected.
 pub const TAG_PREFIX: &str = "holdfast-";
 
@@ -122,6 +124,9 @@ pub struct BackupOptions {
     pub compressor: Option<String>,
     /// File extensions, such as `.jpg`, to store uncompressed in addition to the repository's list.
     pub never_compress: Vec<String>,
+    /// Chance, from 0 to 100, that a file is read again although its metadata is unchanged. Kopia draws per
+    /// file, Restic once per backup.
+    pub force_hash_percent: Option<u8>,
 }
 
 /// Sizes and counts as recorded when a snapshot was taken.

@@ -5,7 +5,9 @@
 //! of the same sources that disappear during the run are reported too.
 
 use crate::run::{Failed, failure, failure_of, log};
-use holdfast_engine::{BackupOptions, BackupRequest, Listing, Repository, SnapshotInfo, SourceIdentity};
+use holdfast_engine::{
+    BackupOptions, BackupRequest, Listing, Repository, SnapshotInfo, SourceIdentity, TAG_OMITTED,
+};
 use holdfast_protocol::outcome::{FailureClass, MISSING_LIMIT, OperationResult, TakenSnapshot};
 use holdfast_protocol::work::{self, BackupItem, short_id};
 use std::collections::{BTreeMap, BTreeSet};
@@ -155,6 +157,7 @@ fn options(requested: &work::BackupOptions) -> BackupOptions {
         ignore_unknown_types,
         compressor,
         never_compress,
+        force_hash_percent,
     } = requested.clone();
     BackupOptions {
         ignore,
@@ -164,6 +167,7 @@ fn options(requested: &work::BackupOptions) -> BackupOptions {
         ignore_unknown_types,
         compressor,
         never_compress,
+        force_hash_percent,
     }
 }
 
@@ -186,6 +190,7 @@ fn report(
         files_modified: sizes.files_modified,
         files_unchanged: sizes.files_unchanged,
         files_failed: sizes.files_failed,
+        omitted: info.tags.get(TAG_OMITTED).cloned(),
     };
     log(&serde_json::json!({ "taken": snapshot }).to_string());
     *taken += 1;

@@ -11,7 +11,7 @@ use holdfast_operator::runtime::results::Results;
 use holdfast_operator::runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
 use holdfast_operator::runtime::server;
 use holdfast_operator::runtime::tls::{Material, settle};
-use holdfast_protocol::chunks::{CHUNK_LIMIT, ListedSnapshot, ScanVoid, digest, path, split};
+use holdfast_protocol::chunks::{CHUNK_LIMIT, InvalidScan, ListedSnapshot, digest, path, split};
 use holdfast_protocol::work::Source;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -146,7 +146,7 @@ async fn a_listing_of_ten_thousand_arrives_complete_or_not_at_all() {
     }
     assert_eq!(
         operator.results.finish("gap", chunks, 10_000, &sum),
-        Err(ScanVoid::Missing(2, chunks))
+        Err(InvalidScan::Missing(2, chunks))
     );
     assert_eq!(
         operator.post("mover", "gap", 2, &bodies[2]).await.0,
@@ -180,7 +180,7 @@ async fn only_the_mover_of_the_announced_namespace_may_post() {
     );
     assert_eq!(
         operator.results.finish("scan", 1, 0, &digest([b"[]".as_slice()])),
-        Err(ScanVoid::Missing(0, 1))
+        Err(InvalidScan::Missing(0, 1))
     );
 }
 

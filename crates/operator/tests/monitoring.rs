@@ -70,7 +70,7 @@ fn exported() -> Exported {
     quota.missing(1);
     quota.removed(holdfast_core::quota::RemoveReason::NeverTakenUp);
     quota.written(WriteReason::Changed);
-    quota.refused("a", "b", Some(true));
+    quota.denied("a", "b", Some(true));
     quota.misconfigured("a", "b", WarningReason::UnknownKey, 1);
     let artifact = json!({
         "metadata": { "name": "a" },

@@ -192,6 +192,9 @@ pub struct TakenSnapshot {
     /// Unreadable files and directories that the policy allowed the backup to skip.
     #[serde(default)]
     pub files_failed: u64,
+    /// Summary of the source data that the engine did not store although the policy does not exclude it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted: Option<String>,
 }
 
 /// Why a termination message could not be decoded.

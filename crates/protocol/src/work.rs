@@ -250,6 +250,9 @@ pub struct BackupOptions {
     /// File extensions to store uncompressed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub never_compress: Vec<String>,
+    /// Chance, from 0 to 100, that a file with unchanged metadata is read again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub force_hash_percent: Option<u8>,
 }
 
 /// Identity of a snapshot's source inside a repository.

@@ -159,11 +159,12 @@ fn mutate(workspace: &Path, files: &[String]) -> Result<PathBuf> {
         command.args(["--file", &format!("{SOURCE}{file}")]);
     }
     // What goes through millions of combinations is asked for a share of them; the comparison's own test is left out.
-    for target in ["--lib", "--test=deletion", "--test=second_statement"] {
+    for target in ["--lib", "--test=core_tests"] {
         command.arg(format!("--cargo-arg={target}"));
     }
     command.arg("--output").arg(&out);
     command.args(["--minimum-test-timeout=30", "--", "--", "--skip=ten_wrong"]);
+    command.args(["deletion::", "differential::"]);
     command.env("HOLDFAST_EVERY", EVERY);
     command.env("CARGO_TARGET_DIR", out.join("build"));
     let step = Step::start("changing core::deletion, one change at a time");

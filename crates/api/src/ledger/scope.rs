@@ -47,6 +47,6 @@ mod tests {
         assert_eq!(covered.layout.namespace_of("tenant-a/x.db"), Some("tenant-a"));
         assert!(covered.strategy_kinds.contains("Etcd"));
         store.spec.layout.path = "{namespace}".to_owned();
-        assert_eq!(scope(&store), Err(LayoutError::NoEnd));
+        assert_eq!(scope(&store), Err(LayoutError::MissingArtifact));
     }
 }

@@ -40,15 +40,7 @@ impl SpecSchema {
     pub(super) fn compile(crd: &CustomResourceDefinition) -> Self {
         let mut version = serde_json::to_value(&crd.spec.versions[0]).expect("a CRD serializes");
         let schema = version["schema"]["openAPIV3Schema"]["properties"]["spec"].take();
-        // In debug builds the recursive CEL parser needs more stack than a reconciler may have left.
-        let rules = std::thread::scope(|scope| {
-            std::thread::Builder::new()
-                .stack_size(16 << 20)
-                .spawn_scoped(scope, || cel::compile_schema(&schema))
-                .expect("a thread can be started")
-                .join()
-                .expect("the CEL parser does not panic on the built-in rules")
-        });
+        let rules = on_large_stack(&|| cel::compile_schema(&schema));
         Self {
             schema,
             rules,
@@ -75,7 +67,7 @@ impl SpecSchema {
     fn evaluate(&self, spec: &Value) -> Vec<Violation> {
         let mut violations = Vec::new();
         check_values(&self.schema, spec, "spec", &mut violations);
-        if let Err(errors) = cel::validate_compiled(&self.rules, spec, None) {
+        if let Err(errors) = on_large_stack(&|| cel::validate_compiled(&self.rules, spec, None)) {
             let mut errors = errors.into_vec();
             // Fields are visited in hash order, but condition messages must be stable.
             errors.sort_by(|a, b| a.field_path.cmp(&b.field_path));
@@ -89,6 +81,22 @@ impl SpecSchema {
         }
         violations
     }
+}
+
+/// Runs `task` on its own thread if possible. In debug builds, the recursive CEL parser and interpreter need more
+/// stack than a reconciler may have left.
+fn on_large_stack<T: Send>(task: &(impl Fn() -> T + Sync)) -> T {
+    std::thread::scope(|scope| {
+        match std::thread::Builder::new()
+            .stack_size(16 << 20)
+            .spawn_scoped(scope, task)
+        {
+            Ok(thread) => thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            Err(_) => task(),
+        }
+    })
 }
 
 /// Checks `enum` and `minimum` at and below `path`.

@@ -1,22 +1,20 @@
-//! `forecast delete`: what would be deleted, held and kept, before anyone deletes anything; `forecast retention`: what
-//! a policy would prune ([`retention`]).
+//! `kubectl holdfast forecast`: previews the effect of deleting an object or applying retention, without
+//! changing the cluster.
 //!
-//! **Promises.** The same code decides that would decide after the deletion: only the deletion itself is acted out
-//! here ([`simulate`]). Nothing is changed in the cluster. What cannot be read is counted as unknown, and said.
-//!
-//! **Assumes.** kubectl's ordinary deletion (background). What other people do at the same time is not foreseen.
+//! The operator's own code makes the decisions. The preview assumes background cascading deletion and no
+//! concurrent changes. Unreadable objects are reported as unknown.
 
-mod judge;
+mod outcome;
 mod render;
 mod retention;
 mod simulate;
-mod words;
+mod summary;
 
 use anyhow::Result;
 use jiff::Timestamp;
 
-pub use judge::{Forecast, after, forecast};
-pub use words::{Judged, Outcome, to_release};
+pub use outcome::{DecisionSummary, Outcome, to_release};
+pub use summary::{Forecast, after, forecast};
 
 use crate::connect::Connection;
 use crate::read;
@@ -28,14 +26,14 @@ use crate::waves::Output;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(subcommand)]
-    what: What,
+    command: Command,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
-    /// What would be deleted, held and kept if this object were deleted now.
+enum Command {
+    /// Preview which backups would be deleted, kept or held for approval if an object were deleted now.
     Delete(Delete),
-    /// What retention would prune and keep if a policy's pass began now, as the policy is or as it would be edited.
+    /// Preview which Snapshots a policy's retention would prune, with its current or different settings.
     Retention(retention::Args),
 }
 
@@ -44,7 +42,7 @@ struct Delete {
     /// A snapshot, snapshotschedule, snapshotpolicy, repository, clusterrepository or namespace.
     #[arg(value_name = "KIND/NAME")]
     object: String,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     /// Namespace of the operator.
@@ -54,13 +52,13 @@ struct Delete {
 
 /// Runs `forecast`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
-    let args = match &args.what {
-        What::Delete(args) => args,
-        What::Retention(args) => return retention::run(connection, args, style).await,
+    let args = match &args.command {
+        Command::Delete(args) => args,
+        Command::Retention(args) => return retention::run(connection, args, style).await,
     };
     let target = Target::parse(&args.object, &connection.namespace)?;
-    let place = target.namespace().unwrap_or(&connection.namespace);
-    let cluster = read::cluster(connection, place, &args.operator_namespace).await?;
+    let namespace = target.namespace().unwrap_or(&connection.namespace);
+    let cluster = read::cluster(connection, namespace, &args.operator_namespace).await?;
     let found = forecast(cluster, &target, Timestamp::now())?;
     match args.output {
         Output::Table => Ok(render::table(&found, style)),

@@ -1,58 +1,58 @@
-//! How a forecast is shown.
+//! Formats the result of `forecast delete` as a table or JSON.
 
 use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::{Forecast, Outcome};
-use crate::forecast::judge::{Part, Row};
+use crate::forecast::summary::{RepositoryForecast, Row};
 use crate::style::{Style, bytes};
 
-/// For programs.
-pub fn json(found: &Forecast) -> Result<String> {
-    let text = serde_json::to_string_pretty(found).context("the forecast cannot be written as JSON")?;
+/// Formats the forecast as JSON.
+pub fn json(forecast: &Forecast) -> Result<String> {
+    let text = serde_json::to_string_pretty(forecast).context("cannot serialize the forecast as JSON")?;
     Ok(format!("{text}\n"))
 }
 
-/// For people.
-pub fn table(found: &Forecast, style: Style) -> String {
+/// Formats the forecast for a terminal.
+pub fn table(forecast: &Forecast, style: Style) -> String {
     let totals: Vec<String> = Outcome::ALL
         .iter()
         .map(|outcome| {
             (
                 outcome,
-                found.totals.get(outcome.word()).copied().unwrap_or_default(),
+                forecast.totals.get(outcome.word()).copied().unwrap_or_default(),
             )
         })
         .filter(|(_, count)| *count > 0)
-        .map(|(outcome, count)| paint(style, *outcome, &format!("{count} {}", said(*outcome))))
+        .map(|(outcome, count)| paint(style, *outcome, &format!("{count} {}", outcome_label(*outcome))))
         .collect();
     let mut text = format!(
         "If {} were deleted now, {}\n",
-        style.strong(&found.delete),
-        match found.snapshots {
+        style.strong(&forecast.delete),
+        match forecast.snapshots {
             0 => "no Snapshot would be deleted with it.".to_owned(),
             count => format!(
                 "{count} Snapshot{} would be deleted with it: {}.",
                 if count == 1 { "" } else { "s" },
                 if totals.is_empty() {
-                    "none of them is guarded".to_owned()
+                    "none has the Holdfast finalizer".to_owned()
                 } else {
                     totals.join(", ")
                 }
             ),
         }
     );
-    for part in &found.repositories {
-        text.push_str(&tell(part, style));
+    for part in &forecast.repositories {
+        text.push_str(&repository_section(part, style));
     }
-    for note in &found.notes {
+    for note in &forecast.notes {
         text.push_str(&format!("\n{} {note}\n", style.waits("note:")));
     }
     text.push_str("\nNothing was changed.\n");
     text
 }
 
-fn said(outcome: Outcome) -> &'static str {
+fn outcome_label(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::Deleted => "with data deleted",
         Outcome::Held => "held",
@@ -70,15 +70,15 @@ fn paint(style: Style, outcome: Outcome, text: &str) -> String {
     }
 }
 
-fn tell(part: &Part, style: Style) -> String {
+fn repository_section(part: &RepositoryForecast, style: Style) -> String {
     let title = part
         .repository
         .clone()
-        .unwrap_or_else(|| "no repository object that is known".to_owned());
+        .unwrap_or_else(|| "unknown repository".to_owned());
     let at_least = if part.at_least { "at least " } else { "" };
     let counted = match part.threshold {
         None => String::new(),
-        Some(0) => ": threshold 0, the breaker is switched off".to_owned(),
+        Some(0) => ": threshold 0, mass-deletion protection is disabled".to_owned(),
         Some(threshold) => format!(
             ": threshold {threshold}, {at_least}{} pending deletions would count",
             part.pending
@@ -89,7 +89,7 @@ fn tell(part: &Part, style: Style) -> String {
         text.push_str(&rows(&part.asked));
     }
     if !part.already.is_empty() {
-        text.push_str("being deleted already:\n");
+        text.push_str("already terminating:\n");
         text.push_str(&rows(&part.already));
     }
     for row in part.asked.iter().chain(&part.already) {

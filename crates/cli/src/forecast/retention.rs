@@ -1,10 +1,9 @@
-//! `forecast retention`: what a policy would prune and keep, and which count keeps it.
+//! `kubectl holdfast forecast retention`: previews which Snapshots a policy would prune, and which rule keeps
+//! the others.
 //!
-//! **Promises.** The operator's own code decides. Nothing is changed in the cluster. With counts on the command line the
-//! policy is taken as if it had been edited to have these and no others, so that the stop for an edit
-//! (`docs/design.md` 3.7) shows before the edit is made.
-//!
-//! **Assumes.** No backup ends meanwhile: a new one moves what a count keeps.
+//! `--keep-*` flags simulate replacing `spec.retention`, including the approval that a large prune after an
+//! edit needs (`docs/design.md` 3.7). The cluster is not changed. The preview assumes that no backup finishes
+//! meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +12,7 @@ use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::Retention;
-use holdfast_core::retention::Why;
+use holdfast_core::retention::KeepReason;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::policy::{completed, decide, observe};
 use jiff::Timestamp;
@@ -34,7 +33,7 @@ pub struct Args {
     policy: String,
     #[command(flatten)]
     edit: Edit,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     /// Namespace of the operator.
@@ -44,7 +43,7 @@ pub struct Args {
 
 /// Counts to try instead of those of the policy.
 #[derive(Debug, Clone, Default, clap::Args)]
-#[command(next_help_heading = "As if spec.retention were edited to these counts and no others")]
+#[command(next_help_heading = "Simulate replacing spec.retention with these values")]
 pub struct Edit {
     #[arg(long, value_name = "N")]
     keep_latest: Option<u32>,
@@ -61,7 +60,7 @@ pub struct Edit {
 }
 
 impl Edit {
-    /// The retention that it asks about; none: the policy's own.
+    /// The retention given by the flags; `None` if no flag is set.
     fn retention(&self) -> Option<Retention> {
         let asked = Retention {
             keep_latest: self.keep_latest,
@@ -75,19 +74,19 @@ impl Edit {
     }
 }
 
-/// What becomes of a Snapshot.
+/// The retention outcome for a Snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Fate {
-    /// Stays.
+pub enum RetentionOutcome {
+    /// A rule or a pin keeps the Snapshot.
     Kept,
-    /// Is pruned.
+    /// The Snapshot would be pruned.
     Pruned,
-    /// Would be pruned, and waits for a person.
+    /// Pruning would need user approval.
     Held,
 }
 
-impl Fate {
+impl RetentionOutcome {
     fn word(self) -> &'static str {
         match self {
             Self::Kept => "kept",
@@ -97,49 +96,49 @@ impl Fate {
     }
 }
 
-/// One Snapshot that counts.
+/// A Snapshot that is subject to retention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Row {
-    /// Its name.
+    /// Name of the Snapshot.
     pub snapshot: String,
-    /// When it ended.
+    /// End time of the backup.
     pub ended_at: Timestamp,
     /// Logical bytes, if recorded.
     pub size_bytes: Option<i64>,
-    /// What becomes of it.
-    pub outcome: Fate,
-    /// Which counts keep it, or why else it stays.
+    /// Kept, pruned or held.
+    pub outcome: RetentionOutcome,
+    /// The reasons for keeping the Snapshot.
     pub because: Vec<&'static str>,
 }
 
-/// Everything there is to tell.
+/// The result of `forecast retention`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Forecast {
     /// The policy, as namespace/name.
     pub policy: String,
-    /// Its retention, as it is or as it was asked about; none: nothing is ever pruned.
+    /// The current or simulated retention; `None` never prunes.
     pub retention: Option<Retention>,
     /// The counts are from the command line.
     pub as_if_edited: bool,
     /// The strictest threshold of the repositories concerned; 0: off.
     pub threshold: u32,
-    /// How many stay.
+    /// Number of Snapshots kept.
     pub kept: usize,
-    /// How many are pruned at once.
+    /// Number of Snapshots pruned without approval.
     pub pruned: usize,
-    /// How many would be, and wait for a person.
+    /// Number of prunes that need approval.
     pub held: usize,
-    /// What a person has to do for those to be pruned.
+    /// Instructions for approving the held prunes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to_prune: Option<String>,
-    /// Why nothing is pruned although the policy is there: it is suspended, refused, or has no repository.
+    /// Why retention does not run: the policy is suspended, invalid or has no repository.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
-    /// Source by source, the newest first; each has a history of its own.
+    /// One history per source, newest first.
     pub histories: Vec<Vec<Row>>,
-    /// What could not be read.
+    /// Warnings about unreadable objects.
     pub notes: Vec<String>,
 }
 
@@ -153,13 +152,13 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         Output::Table => Ok(table(&found, style)),
         Output::Json => {
             let text =
-                serde_json::to_string_pretty(&found).context("the forecast cannot be written as JSON")?;
+                serde_json::to_string_pretty(&found).context("cannot serialize the forecast as JSON")?;
             Ok(format!("{text}\n"))
         }
     }
 }
 
-/// What retention would do now, with `edited` in the place of the policy's own counts.
+/// Predicts the result of retention, using `edited` in place of `spec.retention` if given.
 pub fn forecast(
     cluster: &Cluster,
     key: &ObjectKey,
@@ -196,10 +195,10 @@ pub fn forecast(
         };
         let why = decision.retained.why.get(view.uid());
         let outcome = match (why, decision.retained.prune.iter().any(|uid| uid == view.uid())) {
-            (Some(_), _) => Fate::Kept,
-            (None, true) if decision.held.is_some() => Fate::Held,
-            (None, true) => Fate::Pruned,
-            // It does not count: it is being deleted, failed, or only discovered.
+            (Some(_), _) => RetentionOutcome::Kept,
+            (None, true) if decision.held.is_some() => RetentionOutcome::Held,
+            (None, true) => RetentionOutcome::Pruned,
+            // Terminating, failed and discovered Snapshots are not subject to retention.
             (None, false) => continue,
         };
         histories.entry(snapshot.group).or_default().push(Row {
@@ -207,25 +206,25 @@ pub fn forecast(
             ended_at: snapshot.ended_at,
             size_bytes: sizes.get(view.uid()).copied(),
             outcome,
-            because: why.into_iter().flatten().copied().map(Why::word).collect(),
+            because: why.into_iter().flatten().copied().map(KeepReason::word).collect(),
         });
     }
     let mut histories: Vec<Vec<Row>> = histories.into_values().collect();
     for history in &mut histories {
         history.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.snapshot.cmp(&b.snapshot)));
     }
-    let count = |fate| {
+    let count = |expected| {
         let rows = histories.iter().flatten();
-        rows.filter(|row| row.outcome == fate).count()
+        rows.filter(|row| row.outcome == expected).count()
     };
     Ok(Forecast {
         policy: format!("{}/{}", key.namespace, key.name),
         retention: facts.policy.spec.retention.clone(),
         as_if_edited: edited.is_some(),
         threshold: facts.threshold,
-        kept: count(Fate::Kept),
-        pruned: count(Fate::Pruned),
-        held: count(Fate::Held),
+        kept: count(RetentionOutcome::Kept),
+        pruned: count(RetentionOutcome::Pruned),
+        held: count(RetentionOutcome::Held),
         to_prune: decision.held.clone(),
         stopped: (!decision.asked).then(|| decision.message.clone()),
         histories,
@@ -243,7 +242,7 @@ fn edit(policy: &SnapshotPolicy, retention: &Retention) -> SnapshotPolicy {
     edited
 }
 
-/// For people.
+/// Formats the forecast for a terminal.
 fn table(found: &Forecast, style: Style) -> String {
     let edited = if found.as_if_edited { "edited to " } else { "" };
     let mut text = format!(
@@ -252,7 +251,7 @@ fn table(found: &Forecast, style: Style) -> String {
         found
             .retention
             .as_ref()
-            .map_or_else(|| "no counts, which never prunes".to_owned(), counts)
+            .map_or_else(|| "no retention rules, so nothing is pruned".to_owned(), counts)
     );
     if let Some(why) = &found.stopped {
         text.push_str(&format!("{} {why}\n", style.waits("nothing is pruned:")));
@@ -272,7 +271,7 @@ fn table(found: &Forecast, style: Style) -> String {
         text.push_str(&rows(history));
     }
     if let Some(why) = &found.to_prune {
-        // Before the edit is made, its command would say yes to nothing.
+        // The approval command is not valid until the edit is made.
         let why = if found.as_if_edited {
             without_commands(why)
         } else {
@@ -287,17 +286,17 @@ fn table(found: &Forecast, style: Style) -> String {
     text
 }
 
-/// The counts that are set, by their names.
+/// Formats the counts that are set.
 fn counts(retention: &Retention) -> String {
-    let said: Vec<String> = retention
+    let entries: Vec<String> = retention
         .counts()
         .into_iter()
         .filter_map(|(name, count)| Some(format!("{name}: {}", count?)))
         .collect();
-    if said.is_empty() {
-        "no counts, which never prunes".to_owned()
+    if entries.is_empty() {
+        "no retention rules, so nothing is pruned".to_owned()
     } else {
-        said.join(", ")
+        entries.join(", ")
     }
 }
 
@@ -372,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn each_snapshot_is_told_with_what_keeps_it() {
+    fn forecast_shows_keep_reasons() {
         let found = forecast(&dailies(30, Some(keep(14))), &key(), None, now()).unwrap();
         assert_eq!((found.kept, found.pruned, found.held), (15, 15, 0));
         let rows = &found.histories[0];
@@ -380,7 +379,7 @@ mod tests {
         assert_eq!(rows[20].because, ["pinned"]);
         assert_eq!(
             (rows[29].outcome, rows[29].size_bytes),
-            (Fate::Pruned, Some(1024))
+            (RetentionOutcome::Pruned, Some(1024))
         );
         let text = table(&found, Style::PLAIN);
         for part in [
@@ -396,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edit_is_tried_with_the_stop_that_it_would_meet() {
+    fn simulated_edit_shows_mass_prune_hold() {
         let all = dailies(30, Some(keep(30)));
         assert_eq!(forecast(&all, &key(), None, now()).unwrap().pruned, 0);
         let found = forecast(&all, &key(), Some(keep(14)), now()).unwrap();
@@ -404,7 +403,7 @@ mod tests {
         let text = table(&found, Style::PLAIN);
         assert!(text.contains("15 more would be held"), "{text}");
         assert!(text.contains("the threshold is 10"), "{text}");
-        // The same counts are no edit.
+        // Unchanged counts do not count as an edit.
         let same = forecast(&all, &key(), Some(keep(30)), now()).unwrap();
         assert_eq!((same.held, same.kept), (0, 30));
         let json = serde_json::to_value(&found).unwrap();
@@ -414,10 +413,10 @@ mod tests {
     }
 
     #[test]
-    fn why_nothing_is_pruned_is_told() {
+    fn forecast_explains_why_nothing_is_pruned() {
         let none = forecast(&dailies(3, None), &key(), None, now()).unwrap();
         assert_eq!(none.histories[0][0].because, ["noRetention"]);
-        assert!(table(&none, Style::PLAIN).contains("no counts, which never prunes"));
+        assert!(table(&none, Style::PLAIN).contains("no retention rules, so nothing is pruned"));
         let mut all = dailies(3, Some(keep(1)));
         all.policies[0].spec.suspend = true;
         let found = forecast(&all, &key(), None, now()).unwrap();

@@ -1,10 +1,8 @@
-//! A deletion acted out on plain data: what the API server and its garbage collector would do, and the operator with
-//! the Snapshots of a policy.
+//! Simulates `kubectl delete` in memory, including garbage collection and the operator's cleanup of a
+//! policy's Snapshots.
 //!
-//! **Promises.** An object with finalizers stays and is being deleted, one without is gone. What is owned goes once
-//! all its owners do; a namespace takes everything in it.
-//!
-//! **Assumes.** An owner of a kind that is not read here stays.
+//! Objects with finalizers become terminating and others disappear. A dependent is deleted once all its
+//! owners are; owners of other kinds are assumed to remain.
 
 use std::collections::BTreeSet;
 
@@ -18,54 +16,60 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use crate::cluster::Cluster;
 use crate::target::Target;
 
-/// What a deletion did.
+/// The result of a simulated deletion.
 pub struct Simulated {
     /// The cluster afterwards.
     pub cluster: Cluster,
-    /// UIDs of the Snapshots that are deleted by it; those that were being deleted before are not among them.
+    /// UIDs of the newly deleted Snapshots.
     pub asked: BTreeSet<String>,
 }
 
 /// Deletes `target`.
 pub fn delete(cluster: &Cluster, target: &Target, now: Timestamp) -> Result<Simulated> {
     let mut after = cluster.clone();
-    let mut doomed = doomed_by(&mut after, target, now)?;
-    grow(&after, &mut doomed);
-    let is_doomed = |metadata: &ObjectMeta| doomed.contains(uid(metadata));
+    let mut deleted = directly_deleted(&mut after, target, now)?;
+    add_dependents(&after, &mut deleted);
+    let is_deleted = |metadata: &ObjectMeta| deleted.contains(uid(metadata));
     let asked = after
         .snapshots
         .iter()
-        .filter(|s| is_doomed(&s.metadata) && s.metadata.deletion_timestamp.is_none())
+        .filter(|s| is_deleted(&s.metadata) && s.metadata.deletion_timestamp.is_none())
         .map(|s| uid(&s.metadata).to_owned())
         .collect();
     // The API server cuts deletion times to whole seconds.
     let time = Time(Timestamp::from_second(now.as_second()).unwrap_or(now));
-    let stays = |metadata: &mut ObjectMeta| {
-        if !is_doomed(metadata) {
+    let apply_deletion = |metadata: &mut ObjectMeta| {
+        if !is_deleted(metadata) {
             return true;
         }
         metadata.deletion_timestamp.get_or_insert_with(|| time.clone());
         metadata.finalizers.as_ref().is_some_and(|list| !list.is_empty())
     };
-    // The operator brings a schedule's last word to its Snapshots before it lets the schedule go.
-    for schedule in after.schedules.iter().filter(|s| is_doomed(&s.metadata)) {
-        let says = match ScheduleView::from(schedule).cascade() {
+    // The operator propagates `onScheduleDelete` to the Snapshots before it removes the schedule's finalizer.
+    for schedule in after.schedules.iter().filter(|s| is_deleted(&s.metadata)) {
+        let cascade = match ScheduleView::from(schedule).cascade() {
             CascadePolicy::Delete => CascadePolicy::Delete,
             CascadePolicy::Retain | CascadePolicy::Unknown => CascadePolicy::Retain,
         };
         for snapshot in &mut after.snapshots {
             let owners = snapshot.metadata.owner_references.as_deref().unwrap_or_default();
             if owners.iter().any(|owner| owner.uid == uid(&schedule.metadata)) {
-                snapshot.spec.on_schedule_delete = Some(says);
+                snapshot.spec.on_schedule_delete = Some(cascade);
             }
         }
     }
     after
         .repositories
-        .retain_mut(|object| stays(&mut object.metadata));
-    after.policies.retain_mut(|object| stays(&mut object.metadata));
-    after.schedules.retain_mut(|object| stays(&mut object.metadata));
-    after.snapshots.retain_mut(|object| stays(&mut object.metadata));
+        .retain_mut(|object| apply_deletion(&mut object.metadata));
+    after
+        .policies
+        .retain_mut(|object| apply_deletion(&mut object.metadata));
+    after
+        .schedules
+        .retain_mut(|object| apply_deletion(&mut object.metadata));
+    after
+        .snapshots
+        .retain_mut(|object| apply_deletion(&mut object.metadata));
     Ok(Simulated {
         cluster: after,
         asked,
@@ -84,8 +88,8 @@ fn all(cluster: &Cluster) -> impl Iterator<Item = &ObjectMeta> {
     repositories.chain(policies).chain(schedules).chain(snapshots)
 }
 
-/// UIDs of what the deletion itself names.
-fn doomed_by(cluster: &mut Cluster, target: &Target, now: Timestamp) -> Result<BTreeSet<String>> {
+/// UIDs of the objects deleted before garbage collection.
+fn directly_deleted(cluster: &mut Cluster, target: &Target, now: Timestamp) -> Result<BTreeSet<String>> {
     fn find<'a>(
         mut list: impl Iterator<Item = &'a ObjectMeta>,
         target: &Target,
@@ -95,10 +99,15 @@ fn doomed_by(cluster: &mut Cluster, target: &Target, now: Timestamp) -> Result<B
         let found = list
             .find(|m| m.namespace.as_deref() == namespace && m.name.as_deref() == Some(name))
             .ok_or_else(|| {
-                anyhow!("there is no {target} that you can see: look at its name, and choose its namespace with -n")
+                anyhow!(
+                    "there is no {target} visible to you: check the name, and select the namespace with -n"
+                )
             })?;
         if found.deletion_timestamp.is_some() {
-            bail!("{target} is already being deleted: `kubectl holdfast waves` and `why` tell how that goes");
+            bail!(
+                "{target} is already being deleted: check progress with `kubectl holdfast waves` or \
+             `kubectl holdfast why`"
+            );
         }
         Ok(BTreeSet::from([uid(found).to_owned()]))
     }
@@ -113,9 +122,9 @@ fn doomed_by(cluster: &mut Cluster, target: &Target, now: Timestamp) -> Result<B
         }
         Target::Policy { namespace, name } => {
             let list = cluster.policies.iter().map(|object| &object.metadata);
-            let mut doomed = find(list, target, Some(namespace), name)?;
-            doomed.extend(children(cluster, namespace, name, now));
-            Ok(doomed)
+            let mut deleted = find(list, target, Some(namespace), name)?;
+            deleted.extend(children(cluster, namespace, name, now));
+            Ok(deleted)
         }
         Target::Repository(key) => {
             let same = cluster.repositories.iter().filter(|object| object.key == *key);
@@ -129,11 +138,12 @@ fn doomed_by(cluster: &mut Cluster, target: &Target, now: Timestamp) -> Result<B
         Target::Namespace(name) => {
             match cluster.namespaces.get(name) {
                 Some(true) => bail!(
-                    "{target} is already being deleted: `kubectl holdfast waves -n {name}` tells how that goes"
+                    "{target} is already being deleted: check progress with `kubectl holdfast waves \
+                     -n {name}`"
                 ),
                 Some(false) => {}
                 None if all(cluster).any(|m| m.namespace.as_ref() == Some(name)) => {}
-                None => bail!("there is no {target} that you can see"),
+                None => bail!("there is no {target} visible to you"),
             }
             cluster.namespaces.insert(name.clone(), true);
             Ok(all(cluster)
@@ -144,10 +154,11 @@ fn doomed_by(cluster: &mut Cluster, target: &Target, now: Timestamp) -> Result<B
     }
 }
 
-/// UIDs of a policy's Snapshots, which the operator deletes with it, marked as it marks them.
+/// Annotates a deleted policy's Snapshots as the operator would, and returns their UIDs.
 fn children(cluster: &mut Cluster, namespace: &str, name: &str, now: Timestamp) -> Vec<String> {
-    let is_it = |m: &ObjectMeta| m.namespace.as_deref() == Some(namespace) && m.name.as_deref() == Some(name);
-    let policy = cluster.policies.iter().find(|p| is_it(&p.metadata));
+    let is_target =
+        |m: &ObjectMeta| m.namespace.as_deref() == Some(namespace) && m.name.as_deref() == Some(name);
+    let policy = cluster.policies.iter().find(|p| is_target(&p.metadata));
     let deletes = policy
         .and_then(|p| p.spec.deletion.as_ref())
         .is_some_and(|d| d.on_policy_delete == CascadePolicy::Delete);
@@ -155,12 +166,12 @@ fn children(cluster: &mut Cluster, namespace: &str, name: &str, now: Timestamp) 
     for snapshot in &mut cluster.snapshots {
         let meta = &mut snapshot.metadata;
         let origin = meta.labels.as_ref().and_then(|l| l.get(names::ORIGIN_LABEL));
-        let ours = match origin.map_or(Origin::Manual, |text| Origin::parse(text)) {
+        let managed = match origin.map_or(Origin::Manual, |text| Origin::parse(text)) {
             Origin::Scheduled | Origin::Manual | Origin::Adopted => true,
             Origin::Discovered | Origin::Replicated | Origin::Unknown => false,
         };
         let named = snapshot.spec.policy_ref.as_ref().is_some_and(|p| p.name == name);
-        if !ours
+        if !managed
             || !named
             || meta.namespace.as_deref() != Some(namespace)
             || meta.deletion_timestamp.is_some()
@@ -180,20 +191,20 @@ fn children(cluster: &mut Cluster, namespace: &str, name: &str, now: Timestamp) 
     uids
 }
 
-/// Adds what the garbage collector deletes because every owner goes.
-fn grow(cluster: &Cluster, doomed: &mut BTreeSet<String>) {
+/// Adds the dependents whose owners are all deleted.
+fn add_dependents(cluster: &Cluster, deleted: &mut BTreeSet<String>) {
     loop {
         let more: Vec<String> = all(cluster)
-            .filter(|m| !doomed.contains(uid(m)))
+            .filter(|m| !deleted.contains(uid(m)))
             .filter(|m| {
                 let owners = m.owner_references.as_deref().unwrap_or_default();
-                !owners.is_empty() && owners.iter().all(|owner| doomed.contains(&owner.uid))
+                !owners.is_empty() && owners.iter().all(|owner| deleted.contains(&owner.uid))
             })
             .map(|m| uid(m).to_owned())
             .collect();
         if more.is_empty() {
             return;
         }
-        doomed.extend(more);
+        deleted.extend(more);
     }
 }

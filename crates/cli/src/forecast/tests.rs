@@ -1,4 +1,4 @@
-//! Forecasts over clusters built by hand.
+//! Tests of `forecast delete` against in-memory clusters.
 
 use super::*;
 use crate::cluster::Cluster;
@@ -25,9 +25,9 @@ pub fn cluster() -> Cluster {
         repositories: vec![repository("main", |_| {})],
         policies: vec![policy],
         namespaces: [("a", false), ("holdfast-system", false)]
-            .map(|(name, going)| (name.to_owned(), going))
+            .map(|(name, terminating)| (name.to_owned(), terminating))
             .into(),
-        home: "holdfast-system".into(),
+        operator_namespace: "holdfast-system".into(),
         paused: Some(false),
         ..Cluster::default()
     }
@@ -116,7 +116,7 @@ fn owned(by: &str, on_delete: &str) -> impl FnOnce(&mut Value) {
     }
 }
 
-fn pinned_to_shared(object: &mut Value) {
+fn resolved_to_shared(object: &mut Value) {
     object["status"]["resolved"] =
         json!({ "repository": { "kind": "ClusterRepository", "name": "shared" }, "uniqueId": "id-shared" });
 }
@@ -130,11 +130,11 @@ pub fn nightly(count: usize, on_delete: &str) -> Cluster {
     all
 }
 
-fn of(cluster: Cluster, what: &str) -> Forecast {
-    forecast(cluster, &Target::parse(what, "a").unwrap(), now()).unwrap()
+fn forecast_for(cluster: Cluster, object: &str) -> Forecast {
+    forecast(cluster, &Target::parse(object, "a").unwrap(), now()).unwrap()
 }
 
-/// `(outcome, count, reason, rule)` of everything that the deletion deletes.
+/// `(outcome, count, reason, rule)` for the newly deleted Snapshots.
 fn rows(found: &Forecast) -> Vec<(Outcome, usize, &str, u8)> {
     let all = found.repositories.iter().flat_map(|part| &part.asked);
     all.map(|row| (row.outcome, row.count, row.reason, row.rule))
@@ -142,8 +142,8 @@ fn rows(found: &Forecast) -> Vec<(Outcome, usize, &str, u8)> {
 }
 
 #[test]
-fn a_schedule_with_retain_keeps_everything() {
-    let found = of(nightly(12, "Retain"), "snapshotschedule/nightly");
+fn schedule_with_retain_keeps_all_data() {
+    let found = forecast_for(nightly(12, "Retain"), "snapshotschedule/nightly");
     assert_eq!(found.snapshots, 12);
     assert_eq!(rows(&found), [(Outcome::Kept, 12, "RetainOnScheduleDelete", 6)]);
     let row = &found.repositories[0].asked[0];
@@ -157,8 +157,8 @@ fn a_schedule_with_retain_keeps_everything() {
 }
 
 #[test]
-fn a_schedule_with_delete_is_held_at_the_threshold_and_deleted_below() {
-    let found = of(nightly(10, "Delete"), "kopiasched/nightly");
+fn schedule_with_delete_is_held_only_at_threshold() {
+    let found = forecast_for(nightly(10, "Delete"), "kopiasched/nightly");
     assert_eq!(rows(&found), [(Outcome::Held, 10, "MassDeletionBreaker", 9)]);
     let part = &found.repositories[0];
     assert_eq!((part.threshold, part.pending), (Some(10), 10));
@@ -169,16 +169,16 @@ fn a_schedule_with_delete_is_held_at_the_threshold_and_deleted_below() {
     );
     assert!(
         !part.asked[0].message.contains("kubectl"),
-        "no command with a time that never was"
+        "a forecast must not show a command with a simulated timestamp"
     );
 
-    let found = of(nightly(9, "Delete"), "kopiasched/nightly");
+    let found = forecast_for(nightly(9, "Delete"), "kopiasched/nightly");
     assert_eq!(rows(&found), [(Outcome::Deleted, 9, "BelowThreshold", 9)]);
 }
 
 #[test]
-fn a_snapshot_by_hand_is_deleted_and_those_pending_count_with_it() {
-    let found = of(nightly(12, "Delete"), "snapshot/s00");
+fn manual_deletion_counts_with_pending_deletions() {
+    let found = forecast_for(nightly(12, "Delete"), "snapshot/s00");
     assert_eq!(rows(&found), [(Outcome::Deleted, 1, "BelowThreshold", 9)]);
     assert_eq!(found.totals["deleted"], 1);
 
@@ -187,30 +187,30 @@ fn a_snapshot_by_hand_is_deleted_and_those_pending_count_with_it() {
         pending.metadata.deletion_timestamp =
             Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now()));
     }
-    let found = of(busy, "snapshot/s00");
+    let found = forecast_for(busy, "snapshot/s00");
     assert_eq!(rows(&found), [(Outcome::Held, 1, "MassDeletionBreaker", 9)]);
     let already = &found.repositories[0].already;
     assert_eq!((already[0].outcome, already[0].count), (Outcome::Held, 9));
 }
 
 #[test]
-fn a_namespace_under_orphan_keeps_everything_and_under_delete_meets_the_breaker() {
+fn namespace_deletion_follows_on_namespace_delete() {
     let with = |on_namespace_delete: &str| {
         let mut all = cluster();
         all.repositories.push(shared(on_namespace_delete));
         all.snapshots = (0..12)
-            .map(|n| snapshot(&format!("s{n:02}"), pinned_to_shared))
+            .map(|n| snapshot(&format!("s{n:02}"), resolved_to_shared))
             .collect();
         all
     };
-    let found = of(with("Orphan"), "namespace/a");
+    let found = forecast_for(with("Orphan"), "namespace/a");
     assert_eq!(rows(&found), [(Outcome::Kept, 12, "NamespaceTerminating", 4)]);
-    let found = of(with("Delete"), "namespace/a");
+    let found = forecast_for(with("Delete"), "namespace/a");
     assert_eq!(rows(&found), [(Outcome::Held, 12, "MassDeletionBreaker", 9)]);
-    // A repository in the same namespace goes with it.
-    let found = of(nightly(12, "Delete"), "ns/a");
+    // A Repository in the namespace is deleted too.
+    let found = forecast_for(nightly(12, "Delete"), "ns/a");
     assert_eq!(rows(&found), [(Outcome::Kept, 12, "NamespaceTerminating", 4)]);
-    let volume = |note: &String| note.contains("lies on the claim x of this namespace");
+    let volume = |note: &String| note.contains("is stored on PVC x");
     assert!(found.notes.iter().any(volume), "{:?}", found.notes);
 }
 
@@ -237,12 +237,12 @@ fn every_snapshot_has_its_own_reason() {
         }),
         snapshot("other", owned("weekly", "Delete")),
     ]);
-    let found = of(all, "snapshotschedule/nightly");
+    let found = forecast_for(all, "snapshotschedule/nightly");
     assert_eq!(found.snapshots, 8);
     let mut found_rows = rows(&found);
     found_rows.sort_unstable();
     let mut wanted = vec![
-        // The one that still carries Retain is told what the schedule says before it goes.
+        // The schedule's Delete is propagated to the Snapshot that still has Retain.
         (Outcome::Deleted, 4, "BelowThreshold", 9),
         (Outcome::Kept, 1, "SkipSnapshotCleanup", 1),
         (Outcome::Kept, 1, "RetainPolicy", 7),
@@ -254,21 +254,21 @@ fn every_snapshot_has_its_own_reason() {
         found
             .notes
             .iter()
-            .any(|note| note.starts_with("1 Snapshots do not carry")),
+            .any(|note| note.starts_with("1 Snapshots do not have")),
         "{:?}",
         found.notes
     );
 }
 
 #[test]
-fn a_policy_takes_its_snapshots_with_it_but_not_their_data_and_a_repository_neither() {
-    let found = of(nightly(3, "Delete"), "snapshotpolicy/p");
+fn deleting_policy_or_repository_keeps_data() {
+    let found = forecast_for(nightly(3, "Delete"), "snapshotpolicy/p");
     assert_eq!(found.snapshots, 3);
     assert_eq!(rows(&found), [(Outcome::Kept, 3, "RetainOnPolicyDelete", 5)]);
     let mut all = nightly(3, "Delete");
     all.snapshots[0].metadata.deletion_timestamp =
         Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now()));
-    let found = of(all, "repository/main");
+    let found = forecast_for(all, "repository/main");
     assert_eq!(found.snapshots, 0);
     let already = &found.repositories[0].already;
     assert_eq!(
@@ -283,27 +283,27 @@ fn a_policy_takes_its_snapshots_with_it_but_not_their_data_and_a_repository_neit
 }
 
 #[test]
-fn what_cannot_be_read_is_unknown_never_absent() {
+fn unreadable_objects_give_unknown_outcome() {
     let mut all = nightly(2, "Retain");
     all.schedules.clear();
     all.unread.schedules.insert(ObjectKey::new("a", "nightly"));
-    let found = of(all, "snapshot/s00");
+    let found = forecast_for(all, "snapshot/s00");
     assert_eq!(rows(&found), [(Outcome::Unknown, 1, "OwnerUnknown", 6)]);
 
     let mut all = nightly(2, "Delete");
     let main = all.repositories.pop().unwrap();
     all.unread.repositories.insert(main.key);
-    let found = of(all, "snapshotschedule/nightly");
+    let found = forecast_for(all, "snapshotschedule/nightly");
     assert_eq!(rows(&found), [(Outcome::Unknown, 2, "RepositoryUnreadable", 8)]);
 
     let mut all = nightly(2, "Delete");
     all.namespaces.remove("a");
-    let found = of(all, "snapshotschedule/nightly");
+    let found = forecast_for(all, "snapshotschedule/nightly");
     assert!(found.totals["unknown"] == 2, "{found:?}");
 }
 
 #[test]
-fn a_wave_that_cannot_be_seen_whole_is_held_for_certain_or_unknown() {
+fn partially_visible_wave_is_held_or_unknown() {
     let seen_in_part = |count: usize| {
         let mut all = cluster();
         all.repositories.push(shared("Orphan"));
@@ -312,12 +312,12 @@ fn a_wave_that_cannot_be_seen_whole_is_held_for_certain_or_unknown() {
             .map(|n| {
                 snapshot(&format!("s{n:02}"), |s| {
                     owned("nightly", "Delete")(s);
-                    pinned_to_shared(s);
+                    resolved_to_shared(s);
                 })
             })
             .collect();
         all.only = Some(["a".to_owned()].into());
-        of(all, "snapshotschedule/nightly")
+        forecast_for(all, "snapshotschedule/nightly")
     };
     let found = seen_in_part(4);
     assert_eq!(rows(&found), [(Outcome::Unknown, 4, "BelowThreshold", 9)]);
@@ -332,23 +332,23 @@ fn a_wave_that_cannot_be_seen_whole_is_held_for_certain_or_unknown() {
 }
 
 #[test]
-fn what_stops_deletions_is_told_as_waiting() {
+fn paused_or_suspended_deletions_are_waiting() {
     let mut paused = nightly(2, "Delete");
     paused.paused = Some(true);
     assert_eq!(
-        rows(&of(paused, "snapshotschedule/nightly")),
+        rows(&forecast_for(paused, "snapshotschedule/nightly")),
         [(Outcome::Waits, 2, "DeletionsPaused", 9)]
     );
     let mut suspended = nightly(2, "Delete");
     suspended.repositories[0].spec.suspend = true;
     assert_eq!(
-        rows(&of(suspended, "snapshotschedule/nightly"))[0].2,
+        rows(&forecast_for(suspended, "snapshotschedule/nightly"))[0].2,
         "RepositorySuspended"
     );
 }
 
 #[test]
-fn an_acknowledgement_of_before_does_not_cover_what_comes_after() {
+fn earlier_acknowledgement_does_not_cover_later_deletion() {
     for written in ["2026-01-02T03:04:04Z", "2030-01-01T00:00:00Z"] {
         let mut all = nightly(12, "Delete");
         all.repositories = vec![repository("main", |r| {
@@ -363,15 +363,15 @@ fn an_acknowledgement_of_before_does_not_cover_what_comes_after() {
 }
 
 #[test]
-fn only_what_is_there_can_be_deleted() {
-    let target = |what| Target::parse(what, "a").unwrap();
-    for what in [
+fn missing_or_terminating_target_is_an_error() {
+    let target = |object| Target::parse(object, "a").unwrap();
+    for object in [
         "snapshot/none",
         "namespace/none",
         "clusterrepository/none",
         "snapshotpolicy/none",
     ] {
-        let error = forecast(cluster(), &target(what), now()).unwrap_err();
+        let error = forecast(cluster(), &target(object), now()).unwrap_err();
         assert!(error.to_string().contains("there is no"), "{error}");
     }
     let mut all = nightly(1, "Delete");
@@ -389,8 +389,8 @@ fn only_what_is_there_can_be_deleted() {
 }
 
 #[test]
-fn people_and_programs_are_told_the_same() {
-    let found = of(nightly(12, "Delete"), "snapshotschedule/nightly");
+fn table_and_json_agree() {
+    let found = forecast_for(nightly(12, "Delete"), "snapshotschedule/nightly");
     let text = render::table(&found, Style::PLAIN);
     for part in [
         "If snapshotschedule a/nightly were deleted now, 12 Snapshots would be deleted with it: 12 held.\n",
@@ -398,7 +398,7 @@ fn people_and_programs_are_told_the_same() {
         "12.0 KiB",
         "9 MassDeletionBreaker",
         "MassDeletionBreaker: 12 deletions are pending on repository a/main, the threshold is 10.",
-        "Somebody with the verb acknowledge on repository a/main would have to run",
+        "To approve, a user with the verb acknowledge on repository a/main would run",
         "Nothing was changed.",
     ] {
         assert!(text.contains(part), "{part}\n{text}");

@@ -50,8 +50,7 @@ impl Remedy {
                  remaining data with the driver's tools, then write the artifacts off"
             }
             Self::WaitForDriver => {
-                "the backup driver is deleting the data; quota is freed when the driver confirms the \
-                 deletion"
+                "the backup driver is deleting the data; quota is freed once the deletion is confirmed"
             }
             Self::LookAtDriver => {
                 "the backup driver failed to delete the data or did not confirm the deletion: check \

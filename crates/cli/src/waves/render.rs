@@ -1,38 +1,38 @@
-//! How waves are shown.
+//! Formats the list of held mass deletions as a table or JSON.
 
 use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::names;
 use jiff::Timestamp;
 
-use super::{Found, Held, Wave, without_commands};
+use super::{Held, Wave, WaveList, without_commands};
 use crate::style::{Style, ago, bytes};
 
-/// Most namespaces named in a row.
-const NAMED: usize = 4;
+/// Maximum number of namespaces per table row.
+const MAX_NAMESPACES: usize = 4;
 
-/// For programs: an object with `waves` and `notes`.
-pub fn json(found: &Found) -> Result<String> {
-    let text = serde_json::to_string_pretty(found).context("the waves cannot be written as JSON")?;
+/// Formats a JSON object with `waves` and `notes`.
+pub fn json(found: &WaveList) -> Result<String> {
+    let text = serde_json::to_string_pretty(found).context("cannot serialize the result as JSON")?;
     Ok(format!("{text}\n"))
 }
 
-/// For people.
-pub fn table(found: &Found, namespace: Option<&str>, now: Timestamp, style: Style) -> String {
+/// Formats the waves for a terminal.
+pub fn table(found: &WaveList, namespace: Option<&str>, now: Timestamp, style: Style) -> String {
     let mut text = String::new();
     if found.waves.is_empty() {
-        let place = namespace.map_or_else(
+        let scope = namespace.map_or_else(
             || "in any namespace".to_owned(),
-            |namespace| format!("in namespace {namespace} (-A asks for all)"),
+            |namespace| format!("in namespace {namespace} (use -A for all namespaces)"),
         );
-        text.push_str(&format!("{} {place}.\n", style.good("No deletion is held")));
+        text.push_str(&format!("{} {scope}.\n", style.good("No deletion is held")));
     } else {
         text.push_str(&rows(&found.waves, now));
         for wave in &found.waves {
             text.push_str(&details(wave, style));
         }
         text.push_str(&format!(
-            "\nTo keep the data of one Snapshot alone and let its object go:\n    {}\n",
+            "\nTo remove a single Snapshot but keep its data:\n    {}\n",
             style.strong(&format!(
                 "kubectl -n NAMESPACE annotate snapshot/NAME {}=\"\"",
                 names::SKIP_SNAPSHOT_CLEANUP
@@ -75,17 +75,17 @@ fn rows(waves: &[Wave], now: Timestamp) -> String {
     format!("{}\n", table.trim_fmt())
 }
 
-/// The namespaces with the most first.
+/// Lists namespaces by descending count.
 fn namespaces(held: &Held) -> String {
     let mut list: Vec<(&String, &u64)> = held.namespaces.iter().collect();
     list.sort_by(|a, b| b.1.cmp(a.1).then(a.0.cmp(b.0)));
     let mut shown: Vec<String> = list
         .iter()
-        .take(NAMED)
+        .take(MAX_NAMESPACES)
         .map(|(namespace, count)| format!("{namespace} ({count})"))
         .collect();
-    if list.len() > NAMED {
-        shown.push(format!("{} more", list.len() - NAMED));
+    if list.len() > MAX_NAMESPACES {
+        shown.push(format!("{} more", list.len() - MAX_NAMESPACES));
     }
     shown.join(", ")
 }
@@ -94,7 +94,8 @@ fn details(wave: &Wave, style: Style) -> String {
     let title = style.bad(&wave.title());
     match &wave.command {
         Some(command) => format!(
-            "\n{title}\n  {}\n  To delete all that is held here, run:\n    {}\n  which does the same as:\n    {}\n  To keep the data of all of them and let the objects go, run:\n    {}\n",
+            "\n{title}\n  {}\n  To approve the deletions and delete the data, run:\n    {}\n  which \
+             is equivalent to:\n    {}\n  To remove the Snapshots but keep their data, run:\n    {}\n",
             without_commands(&wave.message),
             style.strong(&format!("kubectl holdfast release {}", wave.object())),
             style.strong(command),

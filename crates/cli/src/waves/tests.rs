@@ -1,10 +1,11 @@
 use super::*;
 use serde_json::{Value, json};
 
-pub const MESSAGE: &str = "12 deletions are pending on repository a/main, the threshold is 10. 12 held here since \
-    2026-01-02T03:00:00Z, in namespaces: a (12). To delete all of them: kubectl -n a annotate repository/main \
-    kopiur.home-operations.com/allow-mass-deletion=\"2026-01-02T03:04:05Z\" --overwrite. To keep the data of a \
-    Snapshot and let the object go, put the annotation kopiur.home-operations.com/skip-snapshot-cleanup on it.";
+pub const MESSAGE: &str = "12 deletions are pending on repository a/main, the threshold is 10. 12 held for approval since \
+ 2026-01-02T03:00:00Z, in namespaces: a (12). To delete all of them: kubectl -n a annotate \
+ repository/main kopiur.home-operations.com/allow-mass-deletion=\"2026-01-02T03:04:05Z\" --overwrite. \
+ To remove a Snapshot but keep its data, annotate it with \
+ kopiur.home-operations.com/skip-snapshot-cleanup.";
 const COMMAND: &str = "kubectl -n a annotate repository/main \
     kopiur.home-operations.com/allow-mass-deletion=\"2026-01-02T03:04:05Z\" --overwrite";
 
@@ -29,13 +30,13 @@ pub fn repository(namespace: &str, name: &str, held: &str, message: &str) -> Rep
     .unwrap()
 }
 
-fn snapshot(namespace: &str, pin: Value, held: &str, deleted: &str) -> Snapshot {
+fn snapshot(namespace: &str, recorded: Value, held: &str, deleted: &str) -> Snapshot {
     serde_json::from_value(json!({
         "apiVersion": names::API_VERSION, "kind": "Snapshot",
         "metadata": { "namespace": namespace, "name": "s", "deletionTimestamp": deleted },
         "spec": {},
         "status": {
-            "resolved": { "repository": pin },
+            "resolved": { "repository": recorded },
             "stats": { "sizeBytes": 1_048_576 },
             "conditions": [{
                 "type": "DeletionHeld", "status": held, "reason": "MassDeletionBreaker", "message": "",
@@ -60,11 +61,11 @@ fn only_a_true_condition_is_a_wave() {
     assert!(wave_of(&repository("a", "main", "False", MESSAGE)).is_none());
     let wave = wave_of(&repository("a", "main", "True", MESSAGE)).unwrap();
     assert_eq!(wave.threshold, 10);
-    assert_eq!(wave.command.as_deref(), Some(COMMAND), "to the letter");
+    assert_eq!(wave.command.as_deref(), Some(COMMAND), "copied verbatim");
 }
 
 #[test]
-fn held_snapshots_pinned_to_this_object_are_counted() {
+fn only_held_snapshots_of_this_repository_are_counted() {
     let mut wave = wave_of(&repository("a", "main", "True", "no command in here")).unwrap();
     let here = json!({ "kind": "Repository", "name": "main" });
     let other = json!({ "kind": "Repository", "name": "other" });
@@ -80,7 +81,7 @@ fn held_snapshots_pinned_to_this_object_are_counted() {
     assert_eq!(
         wave.command.as_deref(),
         Some(COMMAND),
-        "made from the newest of them"
+        "derived from the latest held deletion"
     );
     let held = wave.held.unwrap();
     assert_eq!((held.count, held.bytes), (2, 2_097_152));
@@ -88,11 +89,11 @@ fn held_snapshots_pinned_to_this_object_are_counted() {
 }
 
 #[test]
-fn the_table_has_figures_and_the_command() {
+fn table_shows_counts_and_command() {
     let mut wave = wave_of(&repository("a", "main", "True", MESSAGE)).unwrap();
-    let pin = json!({ "kind": "Repository", "name": "main" });
-    wave.count(&vec![snapshot("a", pin, "True", "2026-01-02T03:04:05Z"); 12]);
-    let found = Found {
+    let recorded = json!({ "kind": "Repository", "name": "main" });
+    wave.count(&vec![snapshot("a", recorded, "True", "2026-01-02T03:04:05Z"); 12]);
+    let found = WaveList {
         waves: vec![wave],
         notes: Vec::new(),
     };
@@ -126,20 +127,20 @@ fn the_table_has_figures_and_the_command() {
 }
 
 #[test]
-fn a_message_is_cut_before_the_sentence_with_its_command() {
+fn message_is_truncated_before_command() {
     assert_eq!(
         without_commands(MESSAGE),
-        "12 deletions are pending on repository a/main, the threshold is 10. 12 held here since \
-         2026-01-02T03:00:00Z, in namespaces: a (12)."
+        "12 deletions are pending on repository a/main, the threshold is 10. 12 held for approval \
+         since 2026-01-02T03:00:00Z, in namespaces: a (12)."
     );
-    for whole in ["no command in here. None.", "kubectl alone"] {
-        assert_eq!(without_commands(whole), whole);
+    for expected in ["no command in here. None.", "kubectl alone"] {
+        assert_eq!(without_commands(expected), expected);
     }
 }
 
 #[test]
-fn what_could_not_be_read_is_said() {
-    let found = Found {
+fn unreadable_snapshots_are_reported() {
+    let found = WaveList {
         waves: vec![wave_of(&repository("a", "main", "True", MESSAGE)).unwrap()],
         notes: vec!["the Snapshots are not counted".to_owned()],
     };
@@ -154,22 +155,30 @@ fn what_could_not_be_read_is_said() {
 }
 
 #[test]
-fn nothing_held_is_a_sentence_that_says_where_it_looked() {
-    let text = render::table(&Found::default(), Some("a"), Timestamp::UNIX_EPOCH, Style::PLAIN);
-    assert_eq!(text, "No deletion is held in namespace a (-A asks for all).\n");
+fn empty_result_names_namespace() {
+    let text = render::table(
+        &WaveList::default(),
+        Some("a"),
+        Timestamp::UNIX_EPOCH,
+        Style::PLAIN,
+    );
+    assert_eq!(
+        text,
+        "No deletion is held in namespace a (use -A for all namespaces).\n"
+    );
 }
 
 #[test]
-fn the_json_of_waves_has_every_figure_under_its_name() {
+fn waves_json_has_all_fields() {
     let mut wave = wave_of(&repository("a", "main", "True", MESSAGE)).unwrap();
-    let pin = json!({ "kind": "Repository", "name": "main" });
-    wave.count(&vec![snapshot("a", pin, "True", "2026-01-02T03:04:05Z"); 12]);
-    let found = Found {
+    let recorded = json!({ "kind": "Repository", "name": "main" });
+    wave.count(&vec![snapshot("a", recorded, "True", "2026-01-02T03:04:05Z"); 12]);
+    let found = WaveList {
         waves: vec![wave],
         notes: Vec::new(),
     };
-    let told: Value = serde_json::from_str(&render::json(&found).unwrap()).unwrap();
-    let whole = json!({
+    let actual: Value = serde_json::from_str(&render::json(&found).unwrap()).unwrap();
+    let expected = json!({
         "waves": [{
             "kind": "Repository", "namespace": "a", "name": "main", "threshold": 10,
             "since": "2026-01-02T03:00:00Z",
@@ -181,5 +190,5 @@ fn the_json_of_waves_has_every_figure_under_its_name() {
         }],
         "notes": [],
     });
-    assert_eq!(told, whole);
+    assert_eq!(actual, expected);
 }

@@ -1,12 +1,11 @@
-//! The facts about one Snapshot, the rule that decides about it, and what happens next.
-//!
-//! **Promises.** Facts and rule come from the code that the operator runs. What cannot be read is said.
+//! Runs the operator's deletion rules for one Snapshot and reports the inputs, the matching rule and the
+//! outcome.
 
 use anyhow::{Context as _, Result};
 use holdfast_api::{Snapshot, conditions};
 use holdfast_core::deletion::{
-    Cascade, HeldCondition, MemberFacts, NamespaceState, OwnMover, Owner, Place, Policy, RepositoryPlan,
-    Resolution, Sharing, Stamp,
+    Cascade, HeldCondition, JobNamespace, MemberFacts, NamespaceState, OwnMover, Owner, Policy, PrunedBy,
+    RepositoryPlan, Resolution, Sharing,
 };
 use jiff::Timestamp;
 use serde::Serialize;
@@ -15,43 +14,43 @@ use serde_json::json;
 use crate::cluster::{Cluster, view_of};
 use crate::connect::Connection;
 use crate::failure;
-use crate::forecast::{self, Judged, Outcome};
+use crate::forecast::{self, DecisionSummary, Outcome};
 use crate::read;
 use crate::style::Style;
 use crate::target::Target;
 
-/// What there is to say beside the status.
+/// The computed part of the `why` output.
 #[derive(Debug, Default, Serialize)]
-pub struct Explained {
-    /// Name and value, in the order of the rules that read them.
+pub struct Explanation {
+    /// Input names and values, in rule order.
     facts: Vec<(&'static str, String)>,
-    /// What is decided, or would be.
-    decision: Option<Judged>,
-    /// How a hold would end.
+    /// The actual or predicted decision.
+    decision: Option<DecisionSummary>,
+    /// Instructions for ending a hold.
     #[serde(skip_serializing_if = "Option::is_none")]
     to_release: Option<String>,
     notes: Vec<String>,
 }
 
-/// Explains `snapshot` with what the caller may read.
+/// Explains `snapshot` using the objects that the user can read.
 pub async fn read(
     connection: &Connection,
     snapshot: &Snapshot,
-    home: &str,
+    operator_namespace: &str,
     now: Timestamp,
-) -> Result<Explained> {
-    match read::cluster(connection, &connection.namespace, home).await {
+) -> Result<Explanation> {
+    match read::cluster(connection, &connection.namespace, operator_namespace).await {
         Ok(cluster) => explain(cluster, snapshot, now),
-        Err(error) if failure::is_forbidden(&error) => Ok(Explained {
-            notes: vec![format!("The facts cannot be told: {error}.")],
-            ..Explained::default()
+        Err(error) if failure::is_forbidden(&error) => Ok(Explanation {
+            notes: vec![format!("Cannot evaluate the deletion rules: {error}.")],
+            ..Explanation::default()
         }),
         Err(error) => Err(error),
     }
 }
 
-/// The facts and the decision; of a live one, as if it were deleted now.
-pub fn explain(mut cluster: Cluster, snapshot: &Snapshot, now: Timestamp) -> Result<Explained> {
+/// Evaluates the rules, first simulating the deletion if `snapshot` is not terminating.
+pub fn explain(mut cluster: Cluster, snapshot: &Snapshot, now: Timestamp) -> Result<Explanation> {
     let view = view_of(snapshot)?;
     if view.metadata.deletion_timestamp.is_none() {
         let key = view.key();
@@ -61,39 +60,45 @@ pub fn explain(mut cluster: Cluster, snapshot: &Snapshot, now: Timestamp) -> Res
         };
         cluster = forecast::after(&mut cluster, &target, now)?.cluster;
     }
-    let mut explained = Explained {
+    let mut explanation = Explanation {
         notes: cluster.notes.clone(),
-        ..Explained::default()
+        ..Explanation::default()
     };
-    for foreseen in cluster.foresee(now)? {
-        let partly = cluster.sees_part_of_any(&foreseen);
-        let decision = foreseen.plan.decision(view.uid());
-        let member = foreseen.queue.members.iter().find(|m| m.uid == view.uid());
+    for prediction in cluster.predict(now)? {
+        let partial_view = cluster.has_partial_view(&prediction);
+        let decision = prediction.plan.decision(view.uid());
+        let member = prediction.queue.members.iter().find(|m| m.uid == view.uid());
         if let (Some(decision), Some(member)) = (decision, member) {
-            let plan = foreseen.plan_of(decision);
-            let judged = Judged::of(decision, member, plan, partly);
-            explained.facts = facts(member, plan, partly, view.schedule_owner().map(|(_, name)| name));
-            explained.to_release = decision
+            let plan = prediction.plan_of(decision);
+            let summary = DecisionSummary::of(decision, member, plan, partial_view);
+            explanation.facts = facts(
+                member,
+                plan,
+                partial_view,
+                view.schedule_owner().map(|(_, name)| name),
+            );
+            explanation.to_release = decision
                 .repository
                 .as_ref()
-                .filter(|_| judged.outcome == Outcome::Held)
+                .filter(|_| summary.outcome == Outcome::Held)
                 .map(forecast::to_release);
-            explained.decision = Some(judged);
+            explanation.decision = Some(summary);
         }
     }
-    if explained.decision.is_none() && !view.has_finalizer() {
-        explained.notes.push(
-            "Holdfast's finalizer is not on it: the object goes at once and its data, if it has any, stays."
+    if explanation.decision.is_none() && !view.has_finalizer() {
+        explanation.notes.push(
+            "The Snapshot does not have the Holdfast finalizer: deleting it removes the object \
+             immediately and keeps any data."
                 .to_owned(),
         );
     }
-    Ok(explained)
+    Ok(explanation)
 }
 
 fn facts(
     member: &MemberFacts,
     plan: Option<&RepositoryPlan>,
-    partly: bool,
+    partial_view: bool,
     schedule: Option<&str>,
 ) -> Vec<(&'static str, String)> {
     let mut list = Vec::new();
@@ -109,28 +114,28 @@ fn facts(
         },
     );
     let namespace = match member.namespace_state {
-        NamespaceState::Live => "is there",
+        NamespaceState::Live => "exists",
         NamespaceState::Terminating => "is being deleted",
         NamespaceState::Unreadable => "cannot be read",
     };
     fact("namespace", format!("{} {namespace}", member.namespace));
-    if member.stamp != Stamp::None {
+    if member.stamp != PrunedBy::None {
         let at = member
             .pruned_at
-            .map_or_else(|| "at no time".to_owned(), |at| format!("at {at}"));
+            .map_or_else(|| "no timestamp".to_owned(), |at| format!("at {at}"));
         fact("pruned-by", format!("{:?}, {at}", member.stamp));
     }
     let cascade = match member.cascade {
         Cascade::Retain => "Retain",
         Cascade::Delete => "Delete",
-        Cascade::Unknown => "a value of a newer release",
+        Cascade::Unknown => "unrecognized value",
     };
     let schedule = format!("snapshotschedule {}", schedule.unwrap_or_default());
     let owner = match member.owner {
         Owner::None => "none".to_owned(),
-        Owner::Alive => format!("{schedule} is there, onScheduleDelete {cascade}"),
+        Owner::Alive => format!("{schedule} exists, onScheduleDelete {cascade}"),
         Owner::Gone => format!("{schedule} is gone, onScheduleDelete {cascade}"),
-        Owner::Replaced => format!("{schedule} was created anew, onScheduleDelete {cascade}"),
+        Owner::Replaced => format!("{schedule} was recreated, onScheduleDelete {cascade}"),
         Owner::Terminating => format!("{schedule} is being deleted, onScheduleDelete {cascade}"),
         Owner::Unknown => format!("{schedule} cannot be read, onScheduleDelete {cascade}"),
     };
@@ -141,22 +146,22 @@ fn facts(
             Policy::Delete => "Delete".into(),
             Policy::Retain => "Retain".into(),
             Policy::Orphan => "Orphan".into(),
-            Policy::Unknown => "a value of a newer release".into(),
+            Policy::Unknown => "unrecognized value".into(),
         },
     );
     fact(
         "same data",
         match &member.sharing {
-            Sharing::Alone => "recorded by no other Snapshot that can be seen".into(),
-            Sharing::WithLive(other) => format!("recorded by Snapshot {other} too"),
-            Sharing::Unknown => "not known".into(),
+            Sharing::Alone => "not shared with any visible Snapshot".into(),
+            Sharing::WithLive(other) => format!("shared with Snapshot {other}"),
+            Sharing::Unknown => "unknown".into(),
         },
     );
     let place = match member.place {
-        Place::Fine => "",
-        Place::Terminating => ", the namespace of its delete Jobs is being deleted",
-        Place::Unknown => ", the namespace of its delete Jobs cannot be read",
-        Place::NotSet => ", its delete Jobs have no namespace",
+        JobNamespace::Active => "",
+        JobNamespace::Terminating => ", the namespace of its delete Jobs is being deleted",
+        JobNamespace::Unknown => ", the namespace of its delete Jobs cannot be read",
+        JobNamespace::NotSet => ", no namespace is configured for its delete Jobs",
     };
     fact(
         "repository",
@@ -166,7 +171,7 @@ fn facts(
                 if member.pin.is_some() {
                     ""
                 } else {
-                    ", by its policy"
+                    ", resolved through the policy"
                 }
             ),
             Resolution::Gone => "is gone".into(),
@@ -176,7 +181,7 @@ fn facts(
     if let Some(plan) = plan
         && let Some(threshold) = plan.threshold
     {
-        let at_least = if partly { "at least " } else { "" };
+        let at_least = if partial_view { "at least " } else { "" };
         fact(
             "breaker",
             format!(
@@ -188,60 +193,65 @@ fn facts(
     match member.held {
         HeldCondition::NotHeld => {}
         HeldCondition::Held { since } => fact("held", format!("since {since}")),
-        HeldCondition::Unreadable => fact("held", "its condition DeletionHeld cannot be read".into()),
+        HeldCondition::Unreadable => fact(
+            "held",
+            "the DeletionHeld condition has an unrecognized status".into(),
+        ),
     }
     list
 }
 
 fn mover(mover: OwnMover) -> &'static str {
     match mover {
-        OwnMover::None => "no backup Job could still record something",
-        OwnMover::Running => "its backup Job runs",
-        OwnMover::Unread => "its backup Job has ended and is not yet read",
-        OwnMover::Unknown => "whether its backup Job runs is not known",
+        OwnMover::None => "no backup Job is pending",
+        OwnMover::Running => "the backup Job is running",
+        OwnMover::Unread => "the backup Job has finished but its result is not recorded yet",
+        OwnMover::Unknown => "the state of the backup Job is unknown",
     }
 }
 
-impl Explained {
-    /// Whether the operator will no longer hold it, although its condition still says so.
+impl Explanation {
+    /// Whether the hold has ended although the condition is still True.
     pub fn ends_hold(&self) -> bool {
-        self.decision.as_ref().is_some_and(|judged| match judged.outcome {
-            Outcome::Deleted | Outcome::Kept => true,
-            Outcome::Held | Outcome::Waits | Outcome::Unknown => false,
-        })
+        self.decision
+            .as_ref()
+            .is_some_and(|summary| match summary.outcome {
+                Outcome::Deleted | Outcome::Kept => true,
+                Outcome::Held | Outcome::Waits | Outcome::Unknown => false,
+            })
     }
 
-    /// For people; `live`: it is not being deleted.
-    pub fn text(&self, live: bool, style: Style) -> String {
+    /// Formats the explanation for a terminal. `preview` means that the Snapshot is not terminating.
+    pub fn text(&self, preview: bool, style: Style) -> String {
         let mut text = String::new();
-        if let Some(judged) = &self.decision {
-            let when = if live {
+        if let Some(summary) = &self.decision {
+            let when = if preview {
                 "If it were deleted now"
             } else {
-                "By what can be read now"
+                "Current decision"
             };
-            let outcome = match judged.outcome {
+            let outcome = match summary.outcome {
                 Outcome::Deleted => style.bad("its data is deleted"),
-                Outcome::Held => style.waits("it is held"),
-                Outcome::Kept => style.good("its data is kept and the object goes"),
-                Outcome::Waits => style.waits("it waits"),
-                Outcome::Unknown => style.waits("that is not known"),
+                Outcome::Held => style.waits("the deletion is held"),
+                Outcome::Kept => style.good("the object is removed and its data is kept"),
+                Outcome::Waits => style.waits("the deletion is blocked"),
+                Outcome::Unknown => style.waits("the outcome is unknown"),
             };
             text.push_str(&format!(
                 "{}{when}: {outcome}, {}, by rule {} ({}).\n",
-                if live { "\n" } else { "" },
-                judged.reason,
-                judged.rule,
-                judged.rule_name
+                if preview { "\n" } else { "" },
+                summary.reason,
+                summary.rule,
+                summary.rule_name
             ));
-            // Of one that is held, the condition has been told.
-            if live || judged.outcome != Outcome::Held {
-                text.push_str(&format!("  {}\n", judged.message));
+            // The caller has already printed the message of a held deletion.
+            if preview || summary.outcome != Outcome::Held {
+                text.push_str(&format!("  {}\n", summary.message));
             }
-            if let Some(release) = self.to_release.as_ref().filter(|_| live) {
+            if let Some(release) = self.to_release.as_ref().filter(|_| preview) {
                 text.push_str(&format!("  {release}\n"));
             }
-            text.push_str("The facts that decide:\n");
+            text.push_str("Decision inputs:\n");
             for (name, value) in &self.facts {
                 text.push_str(&format!("  {name:<22} {value}\n"));
             }
@@ -249,18 +259,18 @@ impl Explained {
         for note in &self.notes {
             text.push_str(&format!("{} {note}\n", style.waits("note:")));
         }
-        if !live && !text.is_empty() {
+        if !preview && !text.is_empty() {
             text.push('\n');
         }
         text
     }
 }
 
-/// For programs.
-pub fn json(snapshot: &Snapshot, explained: &Explained) -> Result<String> {
+/// Formats the explanation as JSON.
+pub fn json(snapshot: &Snapshot, explanation: &Explanation) -> Result<String> {
     let metadata = &snapshot.metadata;
     let status = snapshot.status.clone().unwrap_or_default();
-    let told: Vec<_> = [
+    let reported: Vec<_> = [
         conditions::DELETION_HELD,
         conditions::DELETION_BLOCKED,
         conditions::STATUS_LOST,
@@ -268,7 +278,7 @@ pub fn json(snapshot: &Snapshot, explained: &Explained) -> Result<String> {
     .into_iter()
     .filter_map(|kind| conditions::get(&status.conditions, kind))
     .collect();
-    let facts: serde_json::Map<String, serde_json::Value> = explained
+    let facts: serde_json::Map<String, serde_json::Value> = explanation
         .facts
         .iter()
         .map(|(name, value)| ((*name).to_owned(), json!(value)))
@@ -278,13 +288,13 @@ pub fn json(snapshot: &Snapshot, explained: &Explained) -> Result<String> {
         "name": metadata.name,
         "deletedAt": metadata.deletion_timestamp,
         "facts": facts,
-        "decision": explained.decision,
-        "toRelease": explained.to_release,
-        "conditions": told,
+        "decision": explanation.decision,
+        "toRelease": explanation.to_release,
+        "conditions": reported,
         "deletion": status.deletion,
-        "notes": explained.notes,
+        "notes": explanation.notes,
     }))
-    .context("the answer cannot be written as JSON")?;
+    .context("cannot serialize the result as JSON")?;
     Ok(format!("{text}\n"))
 }
 
@@ -301,16 +311,18 @@ mod tests {
             .find(|s| s.metadata.name.as_deref() == Some(name))
             .unwrap()
             .clone();
-        let live = found.metadata.deletion_timestamp.is_none();
-        explain(cluster, &found, now()).unwrap().text(live, Style::PLAIN)
+        let preview = found.metadata.deletion_timestamp.is_none();
+        explain(cluster, &found, now())
+            .unwrap()
+            .text(preview, Style::PLAIN)
     }
 
     #[test]
-    fn a_live_one_is_told_what_would_happen() {
+    fn non_terminating_snapshot_shows_preview() {
         let text = text(nightly(3, "Delete"), "s00");
         for part in [
             "If it were deleted now: its data is deleted, BelowThreshold, by rule 9 (MassDeletionBreaker).",
-            "owner                  snapshotschedule nightly is there, onScheduleDelete Delete\n",
+            "owner                  snapshotschedule nightly exists, onScheduleDelete Delete\n",
             "breaker                threshold 10, 1 pending deletions count\n",
             "repository             repository a/main\n",
         ] {
@@ -319,17 +331,18 @@ mod tests {
     }
 
     #[test]
-    fn a_pending_one_is_told_its_rule() {
+    fn terminating_snapshot_shows_rule() {
         let mut all = nightly(10, "Retain");
         all.schedules.clear();
-        for one in &mut all.snapshots {
-            one.metadata.deletion_timestamp =
+        for snapshot in &mut all.snapshots {
+            snapshot.metadata.deletion_timestamp =
                 Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now()));
         }
         let text = text(all, "s00");
         assert!(
             text.contains(
-                "its data is kept and the object goes, RetainOnScheduleDelete, by rule 6 (ScheduleGuard)."
+                "the object is removed and its data is kept, RetainOnScheduleDelete, by rule 6 \
+                 (ScheduleGuard)."
             ),
             "{text}"
         );
@@ -337,50 +350,52 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_a_fact_too() {
+    fn unreadable_owner_is_reported() {
         let mut all = nightly(1, "Retain");
         all.schedules.clear();
         all.unread.schedules.insert(ObjectKey::new("a", "nightly"));
         let text = text(all, "s00");
         assert!(
-            text.contains("that is not known, OwnerUnknown, by rule 6"),
+            text.contains("the outcome is unknown, OwnerUnknown, by rule 6"),
             "{text}"
         );
         assert!(text.contains("nightly cannot be read"), "{text}");
     }
 
     #[test]
-    fn one_without_the_finalizer_is_told_so() {
+    fn missing_finalizer_is_reported() {
         let mut all = cluster();
         all.snapshots = vec![snapshot("s", |s| s["metadata"]["finalizers"] = json!([]))];
-        assert!(text(all, "s").contains("finalizer is not on it"));
+        assert!(text(all, "s").contains("does not have the Holdfast finalizer"));
     }
 
     #[test]
-    fn the_json_of_why_has_the_facts_the_rule_and_what_is_said() {
+    fn why_json_has_facts_decision_and_conditions() {
         let mut all = nightly(10, "Retain");
         all.schedules.clear();
-        for one in &mut all.snapshots {
-            one.metadata.deletion_timestamp =
+        for snapshot in &mut all.snapshots {
+            snapshot.metadata.deletion_timestamp =
                 Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(now()));
         }
         let found = all.snapshots[0].clone();
         let name = found.metadata.name.clone().unwrap();
-        let explained = explain(all, &found, now()).unwrap();
-        let told: serde_json::Value = serde_json::from_str(&json(&found, &explained).unwrap()).unwrap();
-        assert_eq!(told["name"], json!(name));
-        assert_eq!(told["deletedAt"], json!(now().to_string()));
-        let facts = told["facts"].as_object().unwrap();
+        let explanation = explain(all, &found, now()).unwrap();
+        let reported: serde_json::Value = serde_json::from_str(&json(&found, &explanation).unwrap()).unwrap();
+        assert_eq!(reported["name"], json!(name));
+        assert_eq!(reported["deletedAt"], json!(now().to_string()));
+        let facts = reported["facts"].as_object().unwrap();
         assert!(
             facts.contains_key("owner") && facts.contains_key("repository"),
-            "{told}"
+            "{reported}"
         );
         assert!(
-            told["decision"].to_string().contains("RetainOnScheduleDelete"),
-            "{told}"
+            reported["decision"]
+                .to_string()
+                .contains("RetainOnScheduleDelete"),
+            "{reported}"
         );
         for list in ["conditions", "notes"] {
-            assert!(told[list].is_array(), "{list}: {told}");
+            assert!(reported[list].is_array(), "{list}: {reported}");
         }
     }
 }

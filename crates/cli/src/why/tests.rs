@@ -5,7 +5,7 @@ fn at(text: &str) -> Timestamp {
     text.parse().unwrap()
 }
 
-fn told(metadata: &Value, status: &Value) -> String {
+fn output(metadata: &Value, status: &Value) -> String {
     let mut all = json!({ "namespace": "a", "name": "x", "finalizers": [names::FINALIZER] });
     for (key, value) in metadata.as_object().unwrap() {
         all[key] = value.clone();
@@ -14,7 +14,7 @@ fn told(metadata: &Value, status: &Value) -> String {
         "apiVersion": names::API_VERSION, "kind": "Snapshot", "metadata": all, "spec": {}, "status": status,
     }))
     .unwrap();
-    tell(&snapshot, None, at("2026-01-02T03:10:00Z"), Style::PLAIN)
+    render(&snapshot, None, at("2026-01-02T03:10:00Z"), Style::PLAIN)
 }
 
 fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
@@ -27,7 +27,7 @@ fn deleted() -> Value {
 }
 
 #[test]
-fn a_live_one_is_not_being_deleted() {
+fn non_terminating_snapshot_shows_summary() {
     let status = json!({
         "phase": "Succeeded",
         "snapshot": { "kopiaSnapshotID": "k1" },
@@ -35,21 +35,23 @@ fn a_live_one_is_not_being_deleted() {
         "resolved": { "repository": { "kind": "Repository", "name": "main" } },
     });
     assert_eq!(
-        told(&json!({}), &status),
-        "Snapshot a/x\n  phase      Succeeded\n  data       snapshot k1, 2.0 KiB\n  in         Repository main\n\n\
-         It is not being deleted.\n"
+        output(&json!({}), &status),
+        "Snapshot a/x\n  phase      Succeeded\n  data       snapshot k1, 2.0 KiB\n  in         \
+         Repository main\n\nThe Snapshot is not being deleted.\n"
     );
 }
 
 #[test]
-fn a_held_one_shows_reason_time_and_both_ways_out() {
+fn held_snapshot_shows_reason_age_and_both_commands() {
     let message =
         "12 are pending. To delete: kubectl -n a annotate repository/main k=\"v\" --overwrite. Done.";
     let status = json!({ "conditions": [condition("DeletionHeld", "True", "MassDeletionBreaker", message)] });
-    let text = told(&deleted(), &status);
-    assert!(text.contains("It was deleted 5 min ago"), "{text}");
+    let text = output(&deleted(), &status);
+    assert!(text.contains("Deletion was requested 5 min ago"), "{text}");
     assert!(
-        text.contains("Held by the breaker (MassDeletionBreaker, since 10 min ago).\n  12 are pending."),
+        text.contains(
+            "Held by mass-deletion protection (MassDeletionBreaker, since 10 min ago).\n  12 are pending."
+        ),
         "{text}"
     );
     assert!(
@@ -65,41 +67,41 @@ fn a_held_one_shows_reason_time_and_both_ways_out() {
 }
 
 #[test]
-fn a_hold_that_ended_is_not_told_as_one() {
+fn ended_hold_is_not_shown() {
     let status = json!({ "conditions": [condition("DeletionHeld", "False", "Acknowledged", "")],
         "deletion": { "job": "snapdel-main-1", "attempts": 0 } });
-    let text = told(&deleted(), &status);
+    let text = output(&deleted(), &status);
     assert!(!text.contains("Held"), "{text}");
     assert!(
-        text.contains("The delete Job snapdel-main-1 includes it"),
+        text.contains("The delete Job snapdel-main-1 includes this Snapshot"),
         "{text}"
     );
 }
 
 #[test]
-fn a_waiting_one_says_what_for_and_what_failed() {
+fn blocked_snapshot_shows_reason_and_last_error() {
     let status = json!({
         "conditions": [condition("DeletionBlocked", "True", "BackingOff", "the last try failed")],
         "deletion": { "job": "snapdel-main-1", "outcome": "Failed", "attempts": 3, "lastError": "no space",
             "nextAttemptAt": "2026-01-02T03:12:00Z" },
     });
-    let text = told(&deleted(), &status);
+    let text = output(&deleted(), &status);
     assert!(
-        text.contains("It waits (BackingOff, since 10 min ago).\n  the last try failed"),
+        text.contains("Deletion is blocked (BackingOff, since 10 min ago).\n  the last try failed"),
         "{text}"
     );
     assert!(
-        text.contains("3 tries failed, the last one said: no space."),
+        text.contains("3 attempts failed, last error: no space."),
         "{text}"
     );
-    assert!(text.contains("It is tried again in 2 min."), "{text}");
+    assert!(text.contains("The deletion will be retried in 2 min."), "{text}");
 }
 
 #[test]
-fn silence_of_the_operator_is_told_as_such() {
-    let text = told(&deleted(), &json!({}));
-    assert!(text.contains("Nothing has been decided yet"), "{text}");
+fn unprocessed_deletion_and_foreign_finalizer_are_reported() {
+    let text = output(&deleted(), &json!({}));
+    assert!(text.contains("has not processed this deletion yet"), "{text}");
     let others = json!({ "deletionTimestamp": "2026-01-02T03:05:00Z", "finalizers": ["example.org/x"] });
-    let text = told(&others, &json!({}));
-    assert!(text.contains("still there because of example.org/x"), "{text}");
+    let text = output(&others, &json!({}));
+    assert!(text.contains("still exists because of example.org/x"), "{text}");
 }

@@ -1,32 +1,34 @@
-//! The acknowledgement of a wave (`docs/design.md` 3.4): read strictly, clamped once, in force once recorded.
+//! Parses the `allow-mass-deletion` annotation, with which a user approves held snapshot deletions up to a
+//! timestamp (`docs/design.md` 3.4).
 //!
-//! **Promises.** A value a little ahead of us covers only what was pending when it was first seen. One that is further
-//! ahead than clocks differ, or that cannot be read, is ignored and reported, and stays so until the annotation
-//! changes: in a manifest that is applied again it would release every wave to come. Nothing is covered by a value
-//! that is not recorded.
+//! - An acknowledgement takes effect only once it is recorded in the repository's status.
+//! - A timestamp slightly in the future is clamped, so it covers only deletions that were pending when first
+//!   seen.
+//! - An invalid timestamp, or one beyond clock skew, is reported and ignored until the annotation changes. In
+//!   a GitOps manifest it would otherwise approve all future deletions.
 //!
-//! **Assumes.** The annotation is read live before a batch fires.
+//! The caller re-reads the annotation from the API server before it creates a delete Job.
 
 use super::facts::{RecordedAcknowledgement, RepositoryFacts};
 use super::plan::AcknowledgementChange;
 use jiff::{SignedDuration, Timestamp};
 
-/// How far a value may be ahead of every clock we know of.
-pub const AHEAD: SignedDuration = SignedDuration::from_mins(5);
+/// Maximum tolerated clock skew of an acknowledgement.
+pub const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
 
-/// What an acknowledgement annotation comes to.
+/// The effect of an acknowledgement annotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acknowledgement {
-    /// Deletions up to and including this moment are covered.
+    /// Deletions up to and including this time are approved.
     pub in_force: Option<Timestamp>,
-    /// What to write.
+    /// The required status update.
     pub change: AcknowledgementChange,
-    /// The annotation cannot be read, or is too far ahead.
+    /// The annotation is malformed or too far in the future.
     pub invalid: bool,
 }
 
-/// Compares the annotation with the record. `newest_pending` is the newest deletion time of this repository
-/// object's members that count.
+/// Compares the annotation with the recorded acknowledgement. `newest_pending` is the latest
+/// `deletionTimestamp` among this repository object's Snapshots that count toward the threshold.
 #[must_use]
 pub fn read(
     repository: &RepositoryFacts,
@@ -46,7 +48,8 @@ pub fn read(
     let Some(value) = repository.acknowledgement.as_deref() else {
         return without(false);
     };
-    // Parsed even when recorded: a record of something unreadable is not one of ours.
+    // Parse recorded values too: the operator never records a malformed value, so such a record is not
+    // trusted.
     let Some(parsed) = parse(value) else {
         return without(true);
     };
@@ -58,7 +61,7 @@ pub fn read(
         },
         Some(_) | None
             if is_ahead(parsed, newest_pending, now)
-                || repository.refused_acknowledgement.as_deref() == Some(value) =>
+                || repository.rejected_acknowledgement.as_deref() == Some(value) =>
         {
             without(true)
         }
@@ -74,21 +77,21 @@ pub fn read(
     }
 }
 
-/// `min(value, max(now, newest deletion time pending))`: whichever clock is ahead, what is pending now can be
-/// covered and what comes later cannot.
+/// Returns `min(value, max(now, newest_pending))`. Whichever clock is ahead, this can cover currently pending
+/// deletions but not later ones.
 #[must_use]
 pub fn clamp(value: Timestamp, newest_pending: Option<Timestamp>, now: Timestamp) -> Timestamp {
     value.min(newest_pending.map_or(now, |newest| newest.max(now)))
 }
 
-/// Whether a value is further ahead than clocks differ: nobody has seen what it would cover.
+/// Whether `value` is further in the future than clock skew explains.
 #[must_use]
 pub fn is_ahead(value: Timestamp, newest_pending: Option<Timestamp>, now: Timestamp) -> bool {
-    value.duration_since(clamp(value, newest_pending, now)) > AHEAD
+    value.duration_since(clamp(value, newest_pending, now)) > MAX_CLOCK_SKEW
 }
 
-/// Reads an RFC 3339 time: `YYYY-MM-DDTHH:MM:SS[.fraction](Z|±HH:MM)` and nothing else. A missing offset, a
-/// space, or a bracketed zone is not one: guessing what a person meant could cover too much.
+/// Parses exactly `YYYY-MM-DDTHH:MM:SS[.fraction](Z|±HH:MM)` (RFC 3339). A missing offset, a space or a
+/// bracketed zone is rejected, because a guess could approve too much.
 #[must_use]
 pub fn parse(value: &str) -> Option<Timestamp> {
     let bytes = value.as_bytes();
@@ -120,7 +123,7 @@ pub fn parse(value: &str) -> Option<Timestamp> {
     if zulu || signed { value.parse().ok() } else { None }
 }
 
-/// The value as it is to be copied: UTC, whole seconds, ending in `Z`.
+/// Formats a timestamp for the annotation: UTC, whole seconds, `Z` suffix.
 #[must_use]
 pub fn render(time: Timestamp) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()

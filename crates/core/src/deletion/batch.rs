@@ -1,11 +1,11 @@
-//! What rides, and when (`docs/design.md` 3.5, 3.6): eligibility, the quiet window, the cut.
+//! Selects the pending snapshot deletions that go into the next delete Job, called a batch (`docs/design.md`
+//! 3.5, 3.6).
 //!
-//! **Promises.** Only what is certainly eligible now rides. Members never tried nor acknowledged wait for others
-//! to arrive; an external member waits for external ones, so that a cascade which begins while an older prune is
-//! about to fire is still counted as a whole. Oldest deletion first, ties by UID.
-//!
-//! **Assumes.** Candidates come in that order, each once. First sights are by our own clock; one in the future
-//! (the clock was set back) only makes the wait longer.
+//! Only deletions known to be eligible are included, oldest first with ties broken by UID; callers pass
+//! candidates in that order, without duplicates. New, unacknowledged deletions first wait for a short quiet
+//! window. External deletions (those not requested by retention) have their own window, so a cascade that
+//! starts just before a prune is submitted is still counted in full. Setting the operator's clock back only
+//! lengthens the window.
 
 use super::facts::{MemberFacts, NamespaceState, Owner, RepositoryFacts, RepositoryKey};
 use super::guard;
@@ -17,11 +17,11 @@ use crate::backoff::{self, Backoff};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
-/// Why a member whose verdict is Delete does not ride although nothing but its own facts is looked at.
+/// Returns the missing fact, if any, that keeps a Snapshot with a Delete verdict out of a batch.
 #[must_use]
-pub fn not_certain(member: &MemberFacts) -> Option<Wait> {
+pub fn uncertainty(member: &MemberFacts) -> Option<Wait> {
     let namespace = match member.namespace_state {
-        // Terminating under Orphan never gets the verdict Delete.
+        // A terminating namespace under `onNamespaceDelete: Orphan` never yields a Delete verdict.
         NamespaceState::Live | NamespaceState::Terminating => None,
         NamespaceState::Unreadable => Some(Wait::NamespaceUnreadable),
     };
@@ -39,7 +39,7 @@ pub fn not_certain(member: &MemberFacts) -> Option<Wait> {
         .or(source)
 }
 
-/// Why nothing of the whole lane fires, or nothing of this repository object.
+/// Returns the reason, if any, that stops all deletions of the queue or of the repository object `own`.
 #[must_use]
 pub fn stopped(queue: &[&RepositoryFacts], own: &RepositoryFacts, settings: &Settings) -> Option<Wait> {
     if queue.iter().any(|repository| !repository.connected) {
@@ -53,7 +53,7 @@ pub fn stopped(queue: &[&RepositoryFacts], own: &RepositoryFacts, settings: &Set
     }
 }
 
-/// Why a member has to wait for its next try.
+/// Returns the backoff or size limit, if any, that delays this deletion.
 #[must_use]
 pub fn backing_off(
     member: &MemberFacts,
@@ -73,19 +73,19 @@ pub fn backing_off(
     }
 }
 
-/// A member that is eligible but for the quiet window and the room in a batch.
+/// A deletion that is eligible, subject to the quiet window and the batch size.
 #[derive(Debug, Clone, Copy)]
 pub struct Candidate<'a> {
-    /// The member.
+    /// The terminating Snapshot.
     pub member: &'a MemberFacts,
-    /// The repository object it belongs to.
+    /// The Snapshot's repository object.
     pub repository: &'a RepositoryKey,
-    /// Why it may be deleted.
+    /// Why the deletion is allowed.
     pub reason: DeleteReason,
 }
 
 impl Candidate<'_> {
-    /// Acknowledged and tried members do not wait for others.
+    /// Acknowledged and retried deletions skip the quiet window.
     fn waits(&self) -> bool {
         self.member.attempts == 0 && self.reason != DeleteReason::Acknowledged
     }
@@ -97,25 +97,25 @@ impl Candidate<'_> {
         }
     }
 
-    /// Without a pin it rides alone, through its own live resolution; so does one that no mover survives.
-    fn rides_alone(&self) -> bool {
-        self.member.pin.is_none() || self.member.rides_alone
+    /// A Snapshot gets its own Job if it has no recorded repository or keeps crashing the mover.
+    fn isolated(&self) -> bool {
+        self.member.pin.is_none() || self.member.isolated
     }
 }
 
-/// For each candidate, until when it still waits for others; none: it is ready.
+/// Returns the end of each candidate's quiet window, or `None` if the candidate is ready.
 #[must_use]
 pub fn quiet_window(
     candidates: &[Candidate<'_>],
     settings: &Settings,
     now: Timestamp,
 ) -> Vec<Option<Timestamp>> {
-    // Oldest first sight for each repository object, of externals and of all. Unpinned ones ride alone and so
-    // wait alone.
+    // Earliest `first_seen` per repository object, for external deletions and for all. Isolated deletions
+    // have their own window.
     let mut oldest: BTreeMap<(&RepositoryKey, bool), Timestamp> = BTreeMap::new();
     for candidate in candidates
         .iter()
-        .filter(|candidate| candidate.waits() && !candidate.rides_alone())
+        .filter(|candidate| candidate.waits() && !candidate.isolated())
     {
         let classes: &[bool] = if candidate.is_external() {
             &[true, false]
@@ -135,7 +135,7 @@ pub fn quiet_window(
             if !candidate.waits() {
                 return None;
             }
-            let since = if candidate.rides_alone() {
+            let since = if candidate.isolated() {
                 candidate.member.first_seen
             } else {
                 *oldest
@@ -148,23 +148,23 @@ pub fn quiet_window(
         .collect()
 }
 
-/// The batch that fires first: the oldest ready candidate, and what may ride with it. `most`: no more than so many.
+/// Builds the next batch from the oldest ready candidate and those that can share its Job, at most `limit`.
 #[must_use]
-pub fn cut(ready: &[Candidate<'_>], settings: &Settings, most: Option<usize>) -> Option<Batch> {
-    let most = most.unwrap_or(usize::MAX).min(settings.max_members).max(1);
+pub fn cut(ready: &[Candidate<'_>], settings: &Settings, limit: Option<usize>) -> Option<Batch> {
+    let limit = limit.unwrap_or(usize::MAX).min(settings.max_members).max(1);
     let first = ready.first()?;
     let mut members = Vec::new();
     let mut bytes = 0_usize;
     for candidate in ready {
-        let together = !candidate.rides_alone() && candidate.repository == first.repository;
-        if first.rides_alone() && members.len() == 1 {
+        let together = !candidate.isolated() && candidate.repository == first.repository;
+        if first.isolated() && members.len() == 1 {
             break;
         }
-        if !first.rides_alone() && !together {
+        if !first.isolated() && !together {
             continue;
         }
         bytes = bytes.saturating_add(candidate.member.document_bytes);
-        if members.len() >= most || bytes > settings.max_bytes {
+        if members.len() >= limit || bytes > settings.max_bytes {
             break;
         }
         members.push(candidate.member.uid.clone());
@@ -177,36 +177,39 @@ pub fn cut(ready: &[Candidate<'_>], settings: &Settings, most: Option<usize>) ->
     })
 }
 
-/// Why an eligible, ready member does not ride in the batch that fires.
+/// Why a ready candidate is not in the submitted batch.
 #[must_use]
 pub(crate) fn left_behind(candidate: &Candidate<'_>) -> Wait {
-    if candidate.rides_alone() {
+    if candidate.isolated() {
         Wait::RidesAlone
     } else {
         Wait::NextBatch
     }
 }
 
-/// A moment later, at most the end of time.
+/// Saturating timestamp addition.
 pub(crate) fn after(time: Timestamp, duration: SignedDuration) -> Timestamp {
     time.checked_add(duration).unwrap_or(Timestamp::MAX)
 }
 
 impl Plan {
-    /// What is left of an earlier plan's batch, this plan having been made from the same lane with the batch's
-    /// repository, owners, namespaces and members read live (the others as cached): only members that this plan would also delete now from the same repository object. The Job's name is that of what is
-    /// left. `None`: fire nothing.
+    /// Restricts an earlier plan's `batch` to the Snapshots that this plan would also delete from the same
+    /// repository object, and renames the Job accordingly. Returns `None` if none remain.
+    ///
+    /// `self` must be planned from uncached reads of the batch's repository, owners, namespaces and
+    /// Snapshots.
     #[must_use]
     pub fn confirm(&self, batch: &Batch) -> Option<Batch> {
-        let still: BTreeMap<&str, _> = self.decisions.iter().map(|d| (d.uid.as_str(), d)).collect();
+        let decisions: BTreeMap<&str, _> = self.decisions.iter().map(|d| (d.uid.as_str(), d)).collect();
         let alone = batch.members.len() == 1;
         let members: Vec<String> = batch
             .members
             .iter()
             .filter(|uid| {
-                still.get(uid.as_str()).is_some_and(|decision| {
-                    // Being left for a later batch is no doubt about the member: the live plan may cut elsewhere.
-                    let eligible = match decision.not_yet {
+                decisions.get(uid.as_str()).is_some_and(|decision| {
+                    // Deferral does not make a deletion unsafe: the second plan may split batches
+                    // differently.
+                    let eligible = match decision.deferred_by {
                         None => alone || decision.pinned,
                         Some(Wait::NextBatch) => true,
                         Some(Wait::RidesAlone) => alone,

@@ -1,44 +1,47 @@
-//! Rule 9 of `docs/design.md` 3.3: the breaker, its threshold and its latch (3.4).
+//! The mass-deletion circuit breaker: holds snapshot deletions for user approval when too many are pending
+//! (`docs/design.md` 3.3 rule 9, 3.4).
 //!
-//! **Promises.** Held iff the threshold is not 0, no acknowledgement covers the member, and the count is at the
-//! threshold, or with what was fired lately at that of a sliding window, or the member is latched. A smaller count, a
-//! higher threshold or a repository object that goes never ends a hold.
+//! An unacknowledged deletion is held if the threshold is not 0 and the pending count reaches the threshold,
+//! a sliding window is exceeded, or the deletion is latched (was already part of a hold). A lower count, a
+//! higher threshold or deleting a repository object never ends a hold.
 //!
-//! **Assumes.** Only external, destructive members get here; rules that keep data have had their say.
+//! Only deletions that would destroy data and were not requested by retention reach this rule.
 
-use super::facts::{Fired, HeldCondition, MemberFacts, RepositoryFacts, SlidingWindow};
+use super::facts::{HeldCondition, MemberFacts, RepositoryFacts, SlidingWindow, SubmittedDeletion};
 use super::guard::is_own_prune;
 use super::settings::Settings;
 use super::verdict::{DeleteReason, HeldReason, Verdict};
 use jiff::Timestamp;
 
-/// The state of a lane's breaker.
+/// Breaker state of one deletion queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Breaker {
-    /// Strictest threshold of the lane; 0: off.
+    /// Strictest threshold among the queue's repository objects; 0 disables the breaker.
     pub threshold: u32,
-    /// Members that count and are not covered.
+    /// Number of unacknowledged deletions that count toward the threshold.
     pub count: usize,
-    /// The threshold that binds what is latched: also of repository objects that went since; 0: off.
+    /// Threshold for latched deletions. Includes repository objects deleted during the hold; 0 disables the
+    /// latch.
     pub latch_threshold: u32,
-    /// The sliding window that is reached, if one is.
+    /// The exceeded sliding window, if any.
     pub window: Option<Reached>,
 }
 
 /// A sliding window whose threshold is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Reached {
-    /// The window.
+    /// The window's configuration.
     pub window: SlidingWindow,
-    /// External deletions fired in it without an acknowledgement.
+    /// Unacknowledged external deletions submitted within the window.
     pub fired: usize,
 }
 
-/// The first sliding window that pending and fired deletions reach together. What is pending is not counted twice.
+/// Returns the first sliding window that pending and submitted deletions reach together, counting each UID
+/// once.
 #[must_use]
 pub fn reached(
     windows: impl IntoIterator<Item = SlidingWindow>,
-    fired: &[Fired],
+    fired: &[SubmittedDeletion],
     is_pending: impl Fn(&str) -> bool,
     count: usize,
     now: Timestamp,
@@ -46,20 +49,23 @@ pub fn reached(
     windows.into_iter().find_map(|window| {
         let fired = fired
             .iter()
-            .filter(|one| now.duration_since(one.at) < window.duration && !is_pending(&one.uid))
+            .filter(|deletion| {
+                now.duration_since(deletion.at) < window.duration && !is_pending(&deletion.uid)
+            })
             .count();
         is_at(count.saturating_add(fired), window.threshold).then_some(Reached { window, fired })
     })
 }
 
-/// The smallest threshold that is not 0; 0 only when every object says 0. A lane without objects has the default.
+/// Returns the smallest non-zero threshold, 0 if all are 0, or the default if there are no repository
+/// objects.
 #[must_use]
 pub fn strictest_threshold(repositories: &[RepositoryFacts], settings: &Settings) -> u32 {
     let thresholds = repositories.iter().map(|repository| repository.threshold);
     strictest(thresholds, settings.default_threshold)
 }
 
-/// The same of what the objects say; absent is the default.
+/// Like [`strictest_threshold`] for raw spec values; `None` means `default`.
 #[must_use]
 pub fn strictest(thresholds: impl IntoIterator<Item = Option<u32>>, default: u32) -> u32 {
     let mut strictest = None;
@@ -73,7 +79,7 @@ pub fn strictest(thresholds: impl IntoIterator<Item = Option<u32>>, default: u32
     strictest.unwrap_or(default)
 }
 
-/// Rule 9.
+/// Applies rule 9. `covered` means that an acknowledgement approves the deletion.
 #[must_use]
 pub fn judge(breaker: Breaker, covered: bool, latched: bool) -> Verdict {
     if covered {
@@ -91,21 +97,22 @@ pub fn judge(breaker: Breaker, covered: bool, latched: bool) -> Verdict {
     Verdict::Delete(DeleteReason::BelowThreshold)
 }
 
-/// Whether the count, or a sliding window, is enough to hold.
+/// Whether the pending count or a sliding window has reached its threshold.
 #[must_use]
 pub fn is_tripped(breaker: Breaker) -> bool {
     breaker.threshold != 0 && (is_at(breaker.count, breaker.threshold) || breaker.window.is_some())
 }
 
-/// A count too large for the threshold's type is at any threshold.
+/// A count that overflows `u32` reaches every threshold.
 pub(super) fn is_at(count: usize, threshold: u32) -> bool {
     u32::try_from(count).map_or(true, |count| count >= threshold)
 }
 
-/// Whether a member was part of a hold: its own condition says so, or its deletion is not after the newest one
-/// ever judged held on an object of the lane (`held_through`, the latest of them and of the lane's own memory). The second witness does not
-/// bind a prune that was stamped before its deletion: retention goes on while a wave is held. The other stamps
-/// either keep the data or, in a namespace torn down, count as external: those it binds.
+/// Whether a deletion was part of a hold: either its `DeletionHeld` condition says so, or its
+/// `deletionTimestamp` is not after `held_through`, the latest held deletion of the queue.
+///
+/// `held_through` does not apply to prunes annotated before their deletion, so retention continues during a
+/// hold.
 #[must_use]
 pub fn is_latched(member: &MemberFacts, held_through: Option<Timestamp>) -> bool {
     let by_condition = match member.held {
@@ -114,12 +121,12 @@ pub fn is_latched(member: &MemberFacts, held_through: Option<Timestamp>) -> bool
     };
     by_condition
         || (held_through.is_some_and(|through| member.deleted_at <= through)
-            && !stamped_before_deletion(member))
+            && !annotated_before_deletion(member))
 }
 
-/// Deletion times are whole seconds, so a stamp in the same second was before it: stamps are only ever written to
-/// live objects, but for the re-stamp of an upgrade.
-fn stamped_before_deletion(member: &MemberFacts) -> bool {
+/// `deletionTimestamp` has second precision. An annotation from the same second came first, because only
+/// non-terminating objects are annotated (except during an upgrade).
+fn annotated_before_deletion(member: &MemberFacts) -> bool {
     is_own_prune(member, false)
         && !member.restamped
         && member

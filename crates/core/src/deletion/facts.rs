@@ -1,88 +1,87 @@
-//! What a decision rests on: the facts about one lane, its repository objects and its pending members.
+//! Inputs to the snapshot deletion decision: a repository's settings and the state of its terminating
+//! Snapshots.
 //!
-//! **Promises.** Every fact that can be unknown has a value that says so, and that value never makes a deletion
-//! more likely.
-//!
-//! **Assumes.** Deletion times are the API server's, cut to whole seconds; all other times are our own clock.
+//! Every input that can be unknown has an explicit value for that, which never makes a deletion more likely.
+//! Deletion timestamps come from the API server in whole seconds; other times use the operator's clock.
 
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The pending deletions of one physical repository, and the repository objects that share it
-/// (`docs/design.md` 3.1). A lane without any repository object holds members that resolve to none: they can
-/// only be released, orphaned or wait.
+/// The pending deletions (members) of one physical repository, and the repository objects that point to it
+/// (`docs/design.md` 3.1). A queue without repository objects contains Snapshots whose repository cannot be
+/// resolved; their data is never deleted.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DeletionQueue {
-    /// The repository objects with this physical unique id. An object whose id is unknown is a lane of its own.
+    /// Repository objects with the same unique ID. An object whose ID is unknown has its own queue.
     pub repositories: Vec<RepositoryFacts>,
-    /// Every Snapshot that is being deleted, still carries our finalizer, and belongs here.
+    /// Terminating Snapshots of this repository that still have the Holdfast finalizer.
     pub members: Vec<MemberFacts>,
-    /// Members without a pin that may still resolve to this lane but are decided in another one: they count
-    /// here (`docs/design.md` 3.4) and get no [`crate::deletion::Decision`].
+    /// Snapshots with no recorded repository that may belong here but are decided in another queue. They
+    /// count toward the threshold (`docs/design.md` 3.4) but get no [`crate::deletion::Decision`].
     pub unplaced: Vec<MemberFacts>,
-    /// The batch Job of this lane that is not yet reaped, if any.
+    /// The queue's delete Job, until it is cleaned up.
     pub live: Option<LiveBatch>,
-    /// What the lane itself remembers of a hold, beside its repository objects.
+    /// Hold state stored independently of the repository objects.
     pub latch: Option<QueueLatch>,
-    /// External deletions that batches of the last day fired without an acknowledgement, each at most once. Only read
-    /// when an object of the lane has a [`SlidingWindow`].
-    pub fired: Vec<Fired>,
-    /// Whether every cache these facts come from has been filled once.
+    /// Unacknowledged external deletions submitted in the last day, without duplicates. Used only by
+    /// [`SlidingWindow`].
+    pub fired: Vec<SubmittedDeletion>,
+    /// Whether the caches behind these facts have synced.
     pub cache: CacheSync,
-    /// Another manager of this API group is alive: nothing is decided (`docs/design.md` 3.8).
+    /// Another operator manages this API group, so nothing is decided (`docs/design.md` 3.8).
     pub foreign_manager: bool,
-    /// The CRD of Snapshot itself is being deleted (`docs/design.md` 3.3 rule 2).
-    pub api_going_away: bool,
-    /// Most members of the next batch, where delete Jobs ended without an answer ([`crate::deletion::split`]).
+    /// The Snapshot CRD is being deleted (`docs/design.md` 3.3 rule 2).
+    pub crd_terminating: bool,
+    /// Size limit of the next batch after delete Jobs crashed ([`crate::deletion::split`]).
     pub most_members: Option<usize>,
-    /// Who else writes to the repository; none: its engine does not mind ([`crate::deletion::silence`]).
-    pub writers: Option<super::silence::Writers>,
-    /// A maintenance Job is live: no batch fires beside it, whatever the engine ([`crate::maintenance`]).
+    /// Concurrent backups; `None` if the engine needs no exclusive access ([`crate::deletion::exclusive`]).
+    pub writers: Option<super::exclusive::Writers>,
+    /// A maintenance Job is running, which blocks delete Jobs for every engine ([`crate::maintenance`]).
     pub maintenance: bool,
-    /// Batch Jobs alive in the whole cluster, those of other lanes included; only read when a cap is set.
+    /// Number of active delete Jobs in the cluster. Used only when a limit is set.
     pub live_jobs_in_cluster: u32,
 }
 
-/// A lane's own memory while something in it is latched (`docs/design.md` 3.4): a repository object that is deleted
-/// takes neither the latch nor its threshold with it.
+/// Hold state that outlives repository objects, so deleting an object removes neither the latch nor its
+/// threshold (`docs/design.md` 3.4).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct QueueLatch {
-    /// The newest deletion time judged held on any object of the lane, gone ones included.
+    /// Latest held `deletionTimestamp` across the queue's repository objects, including deleted ones.
     pub held_through: Option<Timestamp>,
-    /// The threshold of each object of the lane, gone ones included.
+    /// Threshold of each repository object, including deleted ones.
     pub thresholds: BTreeMap<RepositoryKey, u32>,
 }
 
-/// One external deletion that a batch fired.
+/// An external deletion that was submitted to a delete Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fired {
+pub struct SubmittedDeletion {
     /// UID of the Snapshot.
     pub uid: String,
-    /// When its batch was created, by our own clock.
+    /// When the Job was created, by the operator's clock.
     pub at: Timestamp,
 }
 
-/// `spec.deletionProtection.slidingWindow`: the breaker also counts what was fired lately (`docs/design.md` 3.4).
+/// `spec.deletionProtection.slidingWindow`: makes recent deletions count too (`docs/design.md` 3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlidingWindow {
-    /// How far back fired deletions count; at most a day, because no longer is remembered.
+    /// Length of the window. At most one day, after which deletion records expire.
     pub duration: SignedDuration,
-    /// Pending and fired ones together are held from here on; at least 1.
+    /// Number of pending plus submitted deletions that starts a hold; at least 1.
     pub threshold: u32,
 }
 
-/// Whether the caches have been filled. A cold cache is unknown, never zero (`docs/design.md` 3.4).
+/// Cache sync state. An unsynced cache is treated as unknown, never as empty (`docs/design.md` 3.4).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum CacheSync {
-    /// Every watch the facts come from has delivered its first list.
+    /// Every watch has delivered its initial list.
     Synced,
-    /// At least one has not.
+    /// At least one initial list is outstanding.
     #[default]
     Cold,
 }
 
-/// Names one repository object. Two of the same name in different namespaces, or of different kinds, differ.
+/// Identifies a Repository or ClusterRepository by kind, namespace and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum RepositoryKey {
     /// The namespaced kind.
@@ -100,7 +99,7 @@ pub enum RepositoryKey {
 }
 
 impl RepositoryKey {
-    /// The kind as a manifest spells it.
+    /// The object's `kind`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
@@ -139,37 +138,37 @@ impl fmt::Display for RepositoryKey {
 /// Facts about one Repository or ClusterRepository object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepositoryFacts {
-    /// Which object.
+    /// Identity of the object.
     pub key: RepositoryKey,
-    /// `spec.deletionProtection.threshold`; absent means [`crate::deletion::Settings::default_threshold`], 0 switches the
-    /// breaker off (for the lane only when every object of it says 0).
+    /// `spec.deletionProtection.threshold`; `None` means [`crate::deletion::Settings::default_threshold`].
+    /// The breaker is disabled only if every object of the queue sets 0.
     pub threshold: Option<u32>,
     /// `spec.deletionProtection.slidingWindow`.
     pub sliding_window: Option<SlidingWindow>,
     /// `spec.onNamespaceDelete`.
     pub on_namespace_delete: OnNamespaceDelete,
-    /// `spec.suspend`. One suspended object stops the whole lane: it is one physical repository.
+    /// `spec.suspend`. One suspended object stops the whole queue, because they share storage.
     pub suspend: bool,
-    /// `status.uniqueId` is known. Until then nothing fires (`docs/design.md` 3.1).
+    /// `status.uniqueId` is set. No delete Job is created before that (`docs/design.md` 3.1).
     pub connected: bool,
     /// The annotation `…/allow-mass-deletion` as written, unparsed.
     pub acknowledgement: Option<String>,
     /// `status.deletionProtection.acknowledgement`.
     pub recorded_acknowledgement: Option<RecordedAcknowledgement>,
-    /// `status.deletionProtection.invalidAcknowledgement`: a value that was refused, and stays so.
-    pub refused_acknowledgement: Option<String>,
+    /// `status.deletionProtection.invalidAcknowledgement`: a rejected value, which stays rejected.
+    pub rejected_acknowledgement: Option<String>,
     /// `status.deletionProtection.heldThrough`: the latch.
     pub held_through: Option<Timestamp>,
-    /// No Job before this moment: it could not start or connect (`docs/design.md` 3.6).
+    /// Earliest time for the next Job after one failed to start or connect (`docs/design.md` 3.6).
     pub backoff_until: Option<Timestamp>,
 }
 
-/// `status.deletionProtection.acknowledgement`: what an acknowledgement was clamped to when first seen.
+/// `status.deletionProtection.acknowledgement`: an acknowledgement and its clamped timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordedAcknowledgement {
-    /// The annotation's value, to the letter.
+    /// The annotation value, verbatim.
     pub value: String,
-    /// Deletions up to and including this moment are released.
+    /// Deletions up to and including this time are approved.
     pub effective: Timestamp,
     /// When the value was first seen.
     pub seen_at: Timestamp,
@@ -178,11 +177,11 @@ pub struct RecordedAcknowledgement {
 /// `spec.onNamespaceDelete` of a repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum OnNamespaceDelete {
-    /// Keep the data of Snapshots whose namespace is torn down.
+    /// Keep the data when a Snapshot's namespace is deleted.
     Orphan,
-    /// The teardown was opted into: the breaker still applies.
+    /// Delete the data with the namespace, subject to the breaker.
     Delete,
-    /// Not readable, or a value of a newer version: as Orphan.
+    /// Unreadable or unrecognized; treated as Orphan.
     Unknown,
 }
 
@@ -191,78 +190,77 @@ pub enum OnNamespaceDelete {
 pub struct MemberFacts {
     /// UID of the object.
     pub uid: String,
-    /// Its namespace.
+    /// Namespace of the object.
     pub namespace: String,
-    /// Its name.
+    /// Name of the object.
     pub name: String,
     /// `metadata.deletionTimestamp`.
     pub deleted_at: Timestamp,
-    /// When this operator first saw it deleting, by its own clock. Starts the quiet window.
+    /// When this operator first saw the Snapshot terminating. Starts the quiet window.
     pub first_seen: Timestamp,
     /// The annotation `…/skip-snapshot-cleanup` is present, whatever its value.
     pub skip: bool,
     /// The annotation `…/pruned-by`.
-    pub stamp: Stamp,
+    pub stamp: PrunedBy,
     /// The annotation `…/pruned-at`, when readable.
     pub pruned_at: Option<Timestamp>,
-    /// The stamp was written to the already deleting, unheld object by the pass that would have pruned it
-    /// (upgrade, `docs/design.md` 3.7); it counts however old the deletion is, and never ends a latch.
+    /// Retention annotated the Snapshot while it was already terminating but not held (upgrade,
+    /// `docs/design.md` 3.7). Such an annotation never expires and never ends a latch.
     pub restamped: bool,
-    /// What becomes of the data: [`crate::deletion::guard::effective_policy`], not `spec.deletionPolicy`.
+    /// Result of [`crate::deletion::guard::effective_policy`]; may differ from `spec.deletionPolicy`.
     pub policy: Policy,
-    /// What the schedule's end means for the data: [`crate::deletion::guard::effective_cascade`], not
-    /// `spec.onScheduleDelete`.
+    /// Result of [`crate::deletion::guard::effective_cascade`]; may differ from `spec.onScheduleDelete`.
     pub cascade: Cascade,
-    /// The SnapshotSchedule that owns it.
+    /// State of the owning SnapshotSchedule.
     pub owner: Owner,
-    /// Its own namespace.
+    /// State of the Snapshot's namespace.
     pub namespace_state: NamespaceState,
     /// `status.resolved.repository`.
     pub pin: Option<RepositoryKey>,
-    /// Where it belongs: the pin if there is one, else the live resolution through its policy.
+    /// The recorded repository, or else the one that the Snapshot's policy currently refers to.
     pub repository: Resolution,
     /// `status.snapshot` with source and start time.
     pub snapshot: Option<RecordedSnapshot>,
-    /// Whether another Snapshot that is not being deleted records the same id (discovered rows apart).
+    /// Whether another non-terminating, non-discovered Snapshot records the same snapshot ID.
     pub sharing: Sharing,
-    /// Its own backup mover.
+    /// State of the Snapshot's backup Job.
     pub mover: OwnMover,
-    /// Its condition `DeletionHeld`: the second witness of a latch.
+    /// The `DeletionHeld` condition, which also latches a hold.
     pub held: HeldCondition,
-    /// The namespace in which its delete Job would run. Only looked at once the repository is resolved.
-    pub place: Place,
-    /// `status.deletion.attempts`: failed tries of this member.
+    /// State of the delete Job's namespace. Used only if the repository is resolved.
+    pub place: JobNamespace,
+    /// `status.deletion.attempts`: the number of failed attempts.
     pub attempts: u32,
     /// `status.deletion.nextAttemptAt`.
     pub next_attempt_at: Option<Timestamp>,
-    /// No delete Job that carried it ever answered: it rides alone ([`crate::deletion::split`]).
-    pub rides_alone: bool,
-    /// Bytes this member adds to the work document.
+    /// Every delete Job with this Snapshot crashed, so it gets its own Job ([`crate::deletion::split`]).
+    pub isolated: bool,
+    /// Bytes that this Snapshot adds to the job spec.
     pub document_bytes: usize,
 }
 
-/// `…/pruned-by`: who asked for the deletion.
+/// The `…/pruned-by` annotation, with which the operator marks deletions that it requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Stamp {
-    /// No stamp: external.
+pub enum PrunedBy {
+    /// Not annotated: an external deletion.
     None,
-    /// Our retention.
+    /// Pruned by retention.
     Retention,
-    /// Our retention, but what it kept instead is not in the repository (`docs/design.md` 3.7): the prune is void.
+    /// Pruned by retention, but the snapshots kept in its place are missing, so the prune is cancelled
+    /// (`docs/design.md` 3.7).
     Unjustified,
-    /// Our limit on failed runs.
+    /// Pruned by `failedJobsHistoryLimit`.
     FailedHistory,
-    /// Our own deletion of the children of a SnapshotPolicy that went with `onPolicyDelete: Retain`.
+    /// Deleted with a SnapshotPolicy that has `onPolicyDelete: Retain`.
     PolicyCascade,
-    /// Our own deletion of a run that concurrency `Replace` cancelled.
+    /// Cancelled by `concurrencyPolicy: Replace`.
     ReplacedRun,
-    /// A value we do not know: external.
+    /// An unrecognized value; treated as external.
     Unknown,
 }
 
-impl Stamp {
-    /// Reads the annotation's value. Whatever is not exactly one of ours is external. Whether a prune is void is not
-    /// in it: that is in the member's status.
+impl PrunedBy {
+    /// Parses the annotation value. Never returns `Unjustified`, which comes from the Snapshot's status.
     #[must_use]
     pub fn parse(value: Option<&str>) -> Self {
         match value {
@@ -276,27 +274,27 @@ impl Stamp {
     }
 }
 
-/// What a deletion means for the data.
+/// The effect of deleting a Snapshot on its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Policy {
     /// Delete the snapshot from the repository.
     Delete,
-    /// Keep it and let the object go.
+    /// Keep the data and remove the finalizer.
     Retain,
-    /// Keep it, never contact the repository, let the object go.
+    /// Keep the data and remove the finalizer without contacting the repository.
     Orphan,
-    /// A value of a newer version: hold, touch nothing.
+    /// An unrecognized value; the deletion waits.
     Unknown,
 }
 
 /// `spec.onScheduleDelete`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Cascade {
-    /// The schedule's deletion does not delete data. Also when absent.
+    /// Deleting the schedule keeps the data. The default.
     Retain,
-    /// It does; the breaker applies.
+    /// Deleting the schedule deletes the data, subject to the breaker.
     Delete,
-    /// A value of a newer version: hold, touch nothing.
+    /// An unrecognized value; the deletion waits.
     Unknown,
 }
 
@@ -305,83 +303,83 @@ pub enum Cascade {
 pub enum Owner {
     /// No owner reference to a SnapshotSchedule (others do not count).
     None,
-    /// It exists with the recorded UID and is not being deleted.
+    /// The schedule exists with the recorded UID and is not terminating.
     Alive,
-    /// It does not exist.
+    /// The schedule does not exist.
     Gone,
-    /// One of the same name with another UID exists.
+    /// A schedule with the same name but another UID exists.
     Replaced,
-    /// It is being deleted.
+    /// The schedule is terminating.
     Terminating,
-    /// It could not be read.
+    /// The schedule could not be read.
     Unknown,
 }
 
-/// State of a member's own namespace.
+/// State of a Snapshot's namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum NamespaceState {
-    /// It exists and is not being deleted.
+    /// The namespace is active.
     Live,
-    /// It is confirmed to be terminating.
+    /// The namespace is confirmed to be terminating.
     Terminating,
-    /// It could not be read: counts, never fires.
+    /// The namespace could not be read. The deletion counts toward the threshold but is not submitted.
     Unreadable,
 }
 
-/// Whether a member's repository object is known.
+/// Result of looking up a Snapshot's repository object.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Resolution {
-    /// It is this one; equal to the pin when there is a pin.
+    /// The repository object; equals `status.resolved.repository` if that is set.
     Resolved(RepositoryKey),
-    /// It is proven that none can be resolved any more.
+    /// Confirmed not to exist.
     Gone,
-    /// It could not be read now.
+    /// The lookup failed.
     Unreadable,
 }
 
-/// What a Snapshot recorded about its snapshot in the repository.
+/// The repository snapshot that a Snapshot object refers to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct RecordedSnapshot {
     /// `status.snapshot.kopiaSnapshotID`.
     pub id: String,
-    /// Its source, `username@hostname:path`. Without it the mover could not check what it deletes: no firing.
+    /// `username@hostname:path`. Required for deletion, because the mover verifies it first.
     pub source: Option<String>,
-    /// Its start time, when recorded.
+    /// Start time, if recorded.
     pub start: Option<Timestamp>,
 }
 
-/// Whether another live Snapshot records the same snapshot id.
+/// Whether another non-terminating Snapshot records the same snapshot ID.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Sharing {
-    /// No other does.
+    /// Not shared.
     Alone,
-    /// This one does (`namespace/name`).
+    /// Shared with this Snapshot (`namespace/name`).
     WithLive(String),
-    /// Not known now.
+    /// The lookup failed.
     Unknown,
 }
 
-/// The Snapshot's own backup mover.
+/// State of a Snapshot's backup Job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum OwnMover {
-    /// No Job of this UID, or its result has been recorded.
+    /// No Job exists, or its result has been recorded.
     None,
     /// A Job is running.
     Running,
     /// A Job has ended and its result has not been recorded.
     Unread,
-    /// Not known now.
+    /// The lookup failed.
     Unknown,
 }
 
-/// The condition `DeletionHeld` on a member.
+/// A Snapshot's `DeletionHeld` condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum HeldCondition {
     /// Absent, or status False.
     NotHeld,
     /// Status True.
     Held {
-        /// Its last transition.
+        /// `lastTransitionTime`.
         since: Timestamp,
     },
     /// Any other status: counts as held.
@@ -390,28 +388,28 @@ pub enum HeldCondition {
 
 /// The namespace in which a delete Job would run: the Repository's, or the operator's for a ClusterRepository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Place {
-    /// It exists and is not terminating.
-    Fine,
-    /// It is terminating: no Job can be created there.
+pub enum JobNamespace {
+    /// The namespace is active.
+    Active,
+    /// The namespace is terminating and rejects new Jobs.
     Terminating,
-    /// It could not be read now.
+    /// The namespace could not be read.
     Unknown,
     /// The operator's own namespace is not configured.
     NotSet,
 }
 
-/// The batch Job a lane has. It stays live until every member's outcome is recorded and it is reaped.
+/// A queue's delete Job. It stays active until every result is recorded and the Job is cleaned up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveBatch {
     /// Name of the Job.
     pub job: String,
-    /// The repository object it works for.
+    /// The Job's repository object.
     pub repository: RepositoryKey,
-    /// UIDs of its members.
+    /// UIDs of the Snapshots in the Job.
     pub members: Vec<String>,
-    /// A container of it may have started. Unknown counts as started.
+    /// A container may have started. Unknown counts as started.
     pub started: bool,
-    /// When it was created, by the API server's clock.
+    /// The Job's `creationTimestamp`.
     pub created_at: Timestamp,
 }

@@ -1,39 +1,40 @@
-//! Rules 1 to 8 of `docs/design.md` 3.3: what becomes of a member before the breaker is asked.
+//! Per-Snapshot rules that decide whether deleting a Snapshot object keeps or deletes its backup data
+//! (`docs/design.md` 3.3, rules 1 to 8).
 //!
-//! **Promises.** Each rule is a function of its own; they are tried in the design's order and the first that
-//! matches wins. A fact that is unknown leads to waiting or to keeping the data, never to deleting.
-//!
-//! **Assumes.** Members of a Job whose container may have started do not get here.
+//! The rules run in order, before the mass-deletion threshold is checked, and the first match wins. An
+//! unknown input leads to waiting or keeping the data. Snapshots in a delete Job that may have started bypass
+//! these rules.
 
 use super::facts::{
-    Cascade, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Place, Policy, Resolution,
-    Sharing, Stamp,
+    Cascade, JobNamespace, MemberFacts, NamespaceState, OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy,
+    Resolution, Sharing,
 };
 use super::verdict::{OrphanReason, ReleaseReason, RetainReason, Rule, Verdict, Wait};
 use jiff::SignedDuration;
 
-/// How far a stamp's time and the deletion may be apart, in either direction (`docs/design.md` 3.7).
-pub const STAMP_FRESH: SignedDuration = SignedDuration::from_secs(60);
+/// Maximum difference between `pruned-at` and `deletionTimestamp`, in either direction (`docs/design.md`
+/// 3.7).
+pub const PRUNE_ANNOTATION_TTL: SignedDuration = SignedDuration::from_secs(60);
 
-/// What the rules need to know beside the member itself.
+/// Rule inputs that do not come from the Snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Context {
-    /// The CRD of Snapshot is being deleted.
-    pub api_going_away: bool,
-    /// Of the repository object the member belongs to; Unknown when there is none in the lane.
+    /// The Snapshot CRD is being deleted.
+    pub crd_terminating: bool,
+    /// The setting of the Snapshot's repository object; Unknown if that object is not in the queue.
     pub on_namespace_delete: OnNamespaceDelete,
-    /// The repository object the member belongs to is one of the lane's.
+    /// The Snapshot's repository object belongs to this queue.
     pub in_queue: bool,
-    /// The member is latched ([`super::breaker::is_latched`]).
+    /// The deletion was part of a hold ([`super::breaker::is_latched`]).
     pub latched: bool,
 }
 
-/// What rules 1 to 8 leave.
+/// Result of rules 1 to 8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Guarded {
     /// A rule decided.
     Decided(Verdict, Rule),
-    /// Stamped by us and to be deleted without the breaker.
+    /// Pruned by the operator; bypasses the breaker.
     Prune,
     /// External and destructive: rule 9 decides.
     External,
@@ -43,19 +44,19 @@ pub enum Guarded {
 #[must_use]
 pub fn judge(member: &MemberFacts, context: &Context) -> Guarded {
     if let Some((verdict, rule)) = skip(member)
-        .or_else(|| api_going_away(context))
+        .or_else(|| crd_terminating(context))
         .or_else(|| nothing_recorded(member))
         .or_else(|| namespace(member, context))
     {
         return Guarded::Decided(verdict, rule);
     }
-    match own_stamp(member, context) {
-        Stamped::Decided(verdict, rule) => Guarded::Decided(verdict, rule),
-        Stamped::Prune => match shared_or_unknown(member, context) {
+    match operator_requested(member, context) {
+        AnnotationEffect::Decided(verdict, rule) => Guarded::Decided(verdict, rule),
+        AnnotationEffect::Prune => match shared_or_unknown(member, context) {
             Some((verdict, rule)) => Guarded::Decided(verdict, rule),
             None => Guarded::Prune,
         },
-        Stamped::External => {
+        AnnotationEffect::External => {
             match schedule_guard(member, context)
                 .or_else(|| policy(member))
                 .or_else(|| shared_or_unknown(member, context))
@@ -67,17 +68,17 @@ pub fn judge(member: &MemberFacts, context: &Context) -> Guarded {
     }
 }
 
-/// Rule 1: the annotation is absolute.
+/// Rule 1: the skip annotation overrides everything else.
 fn skip(member: &MemberFacts) -> Option<(Verdict, Rule)> {
     member
         .skip
         .then_some((Verdict::Orphan(OrphanReason::Skip), Rule::Skip))
 }
 
-/// Rule 2: uninstalling is not a wish to delete backups.
-fn api_going_away(context: &Context) -> Option<(Verdict, Rule)> {
+/// Rule 2: uninstalling Holdfast must not delete backups.
+fn crd_terminating(context: &Context) -> Option<(Verdict, Rule)> {
     context
-        .api_going_away
+        .crd_terminating
         .then_some((Verdict::Orphan(OrphanReason::ApiGoingAway), Rule::ApiGoingAway))
 }
 
@@ -93,7 +94,7 @@ fn nothing_recorded(member: &MemberFacts) -> Option<(Verdict, Rule)> {
     Some((verdict, Rule::NothingRecorded))
 }
 
-/// Why a member's own mover stands in the way, if it does.
+/// Returns the reason, if any, to wait for the Snapshot's backup Job.
 pub(crate) fn own_mover(member: &MemberFacts) -> Option<Wait> {
     match member.mover {
         OwnMover::None => None,
@@ -103,7 +104,7 @@ pub(crate) fn own_mover(member: &MemberFacts) -> Option<Wait> {
     }
 }
 
-/// Rule 4: teardown of the member's namespace, and the place where the Job would run.
+/// Rule 4: the Snapshot's namespace or the delete Job's namespace is terminating.
 fn namespace(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)> {
     match (member.namespace_state, context.on_namespace_delete) {
         (NamespaceState::Terminating, OnNamespaceDelete::Orphan | OnNamespaceDelete::Unknown) => {
@@ -116,35 +117,34 @@ fn namespace(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)>
         | (NamespaceState::Live | NamespaceState::Unreadable, _) => {}
     }
     match &member.repository {
-        // Without a repository there is no place; rule 8 has the answer.
+        // Without a repository there is no Job namespace; rule 8 handles this.
         Resolution::Gone | Resolution::Unreadable => None,
         Resolution::Resolved(_) => match member.place {
-            Place::Fine => None,
-            Place::Terminating | Place::NotSet => {
+            JobNamespace::Active => None,
+            JobNamespace::Terminating | JobNamespace::NotSet => {
                 Some((Verdict::Orphan(OrphanReason::NoPlaceToRun), Rule::Namespace))
             }
-            Place::Unknown => Some((Verdict::Wait(Wait::PlaceUnknown), Rule::Namespace)),
+            JobNamespace::Unknown => Some((Verdict::Wait(Wait::PlaceUnknown), Rule::Namespace)),
         },
     }
 }
 
-/// The member's namespace is torn down and the repository opted into deleting then.
+/// The Snapshot's namespace is terminating and the repository sets `onNamespaceDelete: Delete`.
 fn opted_in_teardown(member: &MemberFacts, context: &Context) -> bool {
     member.namespace_state == NamespaceState::Terminating
         && context.on_namespace_delete == OnNamespaceDelete::Delete
 }
 
-enum Stamped {
+enum AnnotationEffect {
     Decided(Verdict, Rule),
     Prune,
     External,
 }
 
-/// Rule 5: our own prunes. A latched member was judged external before; a stamp does not undo that, so it goes
-/// through every rule an external one goes through.
-fn own_stamp(member: &MemberFacts, context: &Context) -> Stamped {
-    if !stamp_is_fresh(member) {
-        return Stamped::External;
+/// Rule 5: deletions requested by the operator. A latched deletion stays external even if it is annotated.
+fn operator_requested(member: &MemberFacts, context: &Context) -> AnnotationEffect {
+    if !prune_annotation_is_fresh(member) {
+        return AnnotationEffect::External;
     }
     let by_policy = match member.policy {
         Policy::Delete => None,
@@ -153,30 +153,30 @@ fn own_stamp(member: &MemberFacts, context: &Context) -> Stamped {
         Policy::Unknown => Some(Verdict::Wait(Wait::PolicyUnreadable)),
     };
     match member.stamp {
-        Stamp::None | Stamp::Unknown => Stamped::External,
-        Stamp::Retention | Stamp::FailedHistory => match by_policy {
-            Some(verdict) => Stamped::Decided(verdict, Rule::OwnStamp),
-            None if context.latched => Stamped::External,
-            None => Stamped::Prune,
+        PrunedBy::None | PrunedBy::Unknown => AnnotationEffect::External,
+        PrunedBy::Retention | PrunedBy::FailedHistory => match by_policy {
+            Some(verdict) => AnnotationEffect::Decided(verdict, Rule::OwnStamp),
+            None if context.latched => AnnotationEffect::External,
+            None => AnnotationEffect::Prune,
         },
-        // Nothing is pruned on account of what vanished, held before or not.
-        Stamp::Unjustified => Stamped::Decided(
+        // A cancelled prune keeps the data, whether or not it was held.
+        PrunedBy::Unjustified => AnnotationEffect::Decided(
             by_policy.unwrap_or(Verdict::Retain(RetainReason::Unjustified)),
             Rule::OwnStamp,
         ),
-        Stamp::PolicyCascade if opted_in_teardown(member, context) => Stamped::External,
-        Stamp::PolicyCascade => Stamped::Decided(
+        PrunedBy::PolicyCascade if opted_in_teardown(member, context) => AnnotationEffect::External,
+        PrunedBy::PolicyCascade => AnnotationEffect::Decided(
             by_policy.unwrap_or(Verdict::Retain(RetainReason::PolicyDelete)),
             Rule::OwnStamp,
         ),
-        Stamp::ReplacedRun => Stamped::Decided(
+        PrunedBy::ReplacedRun => AnnotationEffect::Decided(
             by_policy.unwrap_or(Verdict::Retain(RetainReason::ReplacedRun)),
             Rule::OwnStamp,
         ),
     }
 }
 
-/// Rule 6: a schedule that went does not take the data with it unless that was asked for.
+/// Rule 6: deleting a schedule keeps the data unless `onScheduleDelete` is Delete.
 fn schedule_guard(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)> {
     if member.policy != Policy::Delete || opted_in_teardown(member, context) {
         return None;
@@ -208,7 +208,7 @@ fn policy(member: &MemberFacts) -> Option<(Verdict, Rule)> {
     Some((verdict, Rule::Policy))
 }
 
-/// Rule 8: somebody else still needs the snapshot, or there is nowhere to delete it from.
+/// Rule 8: another Snapshot still refers to the data, or the repository is unknown.
 fn shared_or_unknown(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)> {
     let verdict = match &member.sharing {
         Sharing::WithLive(_) => Verdict::Retain(RetainReason::SharedSnapshot),
@@ -227,26 +227,26 @@ fn shared_or_unknown(member: &MemberFacts, context: &Context) -> Option<(Verdict
     Some((verdict, Rule::SharedOrUnknown))
 }
 
-/// Whether a member could still turn out external and destructive, whatever is unknown about it now: then it
-/// counts (`docs/design.md` 3.4). Those that a rule is certain to keep do not.
+/// Whether the deletion is external and destructive for some value of its unknown inputs, and therefore
+/// counts toward the threshold (`docs/design.md` 3.4).
 #[must_use]
 pub fn could_be_destructive(member: &MemberFacts, context: &Context) -> bool {
     let certain = member.skip
-        || context.api_going_away
+        || context.crd_terminating
         || (member.snapshot.is_none() && member.mover == OwnMover::None)
         || matches!(member.policy, Policy::Retain | Policy::Orphan)
         || matches!(member.sharing, Sharing::WithLive(_))
         || member.repository == Resolution::Gone
         || (matches!(member.repository, Resolution::Resolved(_))
-            && matches!(member.place, Place::Terminating | Place::NotSet));
+            && matches!(member.place, JobNamespace::Terminating | JobNamespace::NotSet));
     if certain {
         return false;
     }
-    let torn_down =
-        context.on_namespace_delete == OnNamespaceDelete::Delete && !stamp_decides(member, context, true);
+    let torn_down = context.on_namespace_delete == OnNamespaceDelete::Delete
+        && !exempt_by_annotation(member, context, true);
     let kept_by_schedule = matches!(member.owner, Owner::Gone | Owner::Replaced | Owner::Terminating)
         && member.cascade == Cascade::Retain;
-    let stays = !kept_by_schedule && !stamp_decides(member, context, false);
+    let stays = !kept_by_schedule && !exempt_by_annotation(member, context, false);
     match member.namespace_state {
         NamespaceState::Live => stays,
         NamespaceState::Terminating => torn_down,
@@ -254,45 +254,47 @@ pub fn could_be_destructive(member: &MemberFacts, context: &Context) -> bool {
     }
 }
 
-/// Whether our own stamp takes the member out of the breaker's sight.
-fn stamp_decides(member: &MemberFacts, context: &Context, torn_down: bool) -> bool {
-    stamp_is_fresh(member)
+/// Whether the prune annotation exempts the deletion from the breaker.
+fn exempt_by_annotation(member: &MemberFacts, context: &Context, torn_down: bool) -> bool {
+    prune_annotation_is_fresh(member)
         && match member.stamp {
-            Stamp::None | Stamp::Unknown => false,
-            Stamp::Retention | Stamp::FailedHistory => !context.latched,
-            Stamp::PolicyCascade => !torn_down,
-            Stamp::Unjustified | Stamp::ReplacedRun => true,
+            PrunedBy::None | PrunedBy::Unknown => false,
+            PrunedBy::Retention | PrunedBy::FailedHistory => !context.latched,
+            PrunedBy::PolicyCascade => !torn_down,
+            PrunedBy::Unjustified | PrunedBy::ReplacedRun => true,
         }
 }
 
-/// Freshly stamped by retention or the history limit, and never part of a hold.
+/// Whether retention or the history limit just requested this deletion and it was never held.
 #[must_use]
 pub fn is_own_prune(member: &MemberFacts, latched: bool) -> bool {
-    !latched && stamp_is_fresh(member) && matches!(member.stamp, Stamp::Retention | Stamp::FailedHistory)
+    !latched
+        && prune_annotation_is_fresh(member)
+        && matches!(member.stamp, PrunedBy::Retention | PrunedBy::FailedHistory)
 }
 
-/// A stamp counts only near the deletion it was written for (`docs/design.md` 3.7): a live object that still
-/// carries an old one must not smuggle a later deletion past the breaker.
+/// Whether the prune annotation was written close to the deletion (`docs/design.md` 3.7). A stale annotation
+/// must not let a later deletion bypass the breaker.
 #[must_use]
-pub fn stamp_is_fresh(member: &MemberFacts) -> bool {
+pub fn prune_annotation_is_fresh(member: &MemberFacts) -> bool {
     let Some(pruned_at) = member.pruned_at else {
         return false;
     };
     match member.stamp {
-        Stamp::None | Stamp::Unknown => false,
-        Stamp::Retention
-        | Stamp::Unjustified
-        | Stamp::FailedHistory
-        | Stamp::PolicyCascade
-        | Stamp::ReplacedRun => {
-            member.restamped || member.deleted_at.duration_since(pruned_at).abs() <= STAMP_FRESH
+        PrunedBy::None | PrunedBy::Unknown => false,
+        PrunedBy::Retention
+        | PrunedBy::Unjustified
+        | PrunedBy::FailedHistory
+        | PrunedBy::PolicyCascade
+        | PrunedBy::ReplacedRun => {
+            member.restamped || member.deleted_at.duration_since(pruned_at).abs() <= PRUNE_ANNOTATION_TTL
         }
     }
 }
 
-/// The cascade that counts (`docs/design.md` 3.2): the stricter of what the Snapshot carries and of what its schedule
-/// says, so that an edit which has not reached its Snapshots yet keeps their data all the same. `schedule` is none
-/// where there is no schedule of the recorded UID to ask. Absent on the Snapshot is Retain.
+/// Returns the stricter of the Snapshot's and the schedule's `onScheduleDelete`, so that an edit protects
+/// data before it has propagated (`docs/design.md` 3.2). `own` defaults to Retain. `schedule` is `None` if no
+/// schedule has the recorded UID.
 #[must_use]
 pub fn effective_cascade(own: Option<Cascade>, schedule: Option<Cascade>) -> Cascade {
     match (own.unwrap_or(Cascade::Retain), schedule) {
@@ -307,11 +309,11 @@ pub fn effective_cascade(own: Option<Cascade>, schedule: Option<Cascade>) -> Cas
 pub enum Origin {
     /// Created by a schedule.
     Scheduled,
-    /// Created by a person.
+    /// Created by a user.
     Manual,
     /// Found in the repository.
     Discovered,
-    /// Found, and taken over by a policy.
+    /// Found in the repository and adopted by a policy.
     Adopted,
     /// Copied from another repository.
     Replicated,
@@ -320,7 +322,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// Reads a marker; none when there is none.
+    /// Parses the label or status value, if present.
     #[must_use]
     pub fn parse(value: Option<&str>) -> Option<Self> {
         value.map(|text| match text {
@@ -334,8 +336,8 @@ impl Origin {
     }
 }
 
-/// The policy that counts (`docs/design.md` 3.2): a discovered row, markers that differ, or one that cannot be
-/// read force Retain; without `spec.deletionPolicy` it is Delete.
+/// Returns the effective deletion policy (`docs/design.md` 3.2). A discovered, conflicting or unrecognized
+/// origin forces Retain; otherwise `spec` applies and defaults to Delete.
 #[must_use]
 pub fn effective_policy(spec: Option<Policy>, label: Option<Origin>, status: Option<Origin>) -> Policy {
     let forced = |origin: Option<Origin>| match origin {

@@ -1,32 +1,34 @@
-//! The sentences people read: what is held and how to release it, what was kept, what is waited for.
+//! Condition and event messages that explain why a snapshot deletion is held, waiting or keeps its data.
 //!
-//! **Promises.** A hold names count, threshold, repository, the command to copy with its value, and the way out
-//! for a single Snapshot. Every wait says what will end it. No sentence promises a rescan by a timer.
-//!
-//! **Assumes.** The literal annotation names come from the caller: they are contract and live in one place.
+//! A hold message gives the count, threshold and repository, and the commands to approve the deletions or
+//! keep the data. A wait message says how the wait ends. No message promises a periodic rescan.
 
-use super::ack::{AHEAD, parse, render};
+use super::ack::{MAX_CLOCK_SKEW, parse, render};
 use super::facts::{MemberFacts, Owner, RepositoryKey, Sharing};
-use super::look::{Again, Reappeared};
 use super::plan::{Decision, RepositoryPlan};
 use super::verdict::{OrphanReason, ReleaseReason, RetainReason, Verdict, Wait, Withdraw};
+use super::verification::{Reappeared, ReappearedAction};
 use jiff::Timestamp;
 
-/// Literal names a sentence needs.
+/// Annotation keys used in messages. The caller supplies them from the API crate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Words<'a> {
-    /// Annotation that acknowledges a wave, whole: `…/allow-mass-deletion`.
+pub struct AnnotationKeys<'a> {
+    /// Full key of `…/allow-mass-deletion`, which approves held deletions.
     pub allow_mass_deletion: &'a str,
-    /// Annotation that lets one Snapshot go without touching data, whole: `…/skip-snapshot-cleanup`.
+    /// Full key of `…/skip-snapshot-cleanup`, which removes a Snapshot but keeps its data.
     pub skip_snapshot_cleanup: &'a str,
 }
 
-/// Most namespaces a message lists.
+/// Maximum number of namespaces listed in a message.
 const LISTED_NAMESPACES: usize = 8;
 
 /// The command that acknowledges everything up to `newest`.
 #[must_use]
-pub fn acknowledge_command(words: Words<'_>, repository: &RepositoryKey, newest: Timestamp) -> String {
+pub fn acknowledge_command(
+    keys: AnnotationKeys<'_>,
+    repository: &RepositoryKey,
+    newest: Timestamp,
+) -> String {
     let (scope, object) = match repository {
         RepositoryKey::Repository { namespace, name } => {
             (format!("-n {namespace} "), format!("repository/{name}"))
@@ -35,40 +37,41 @@ pub fn acknowledge_command(words: Words<'_>, repository: &RepositoryKey, newest:
     };
     format!(
         "kubectl {scope}annotate {object} {}=\"{}\" --overwrite",
-        words.allow_mass_deletion,
+        keys.allow_mass_deletion,
         render(newest)
     )
 }
 
-/// The command that lets one Snapshot go and keeps its data.
+/// The command that removes one Snapshot object and keeps its data.
 #[must_use]
-pub fn skip_command(words: Words<'_>, namespace: &str, name: &str) -> String {
+pub fn skip_command(keys: AnnotationKeys<'_>, namespace: &str, name: &str) -> String {
     format!(
         "kubectl -n {namespace} annotate snapshot/{name} {}=\"\"",
-        words.skip_snapshot_cleanup
+        keys.skip_snapshot_cleanup
     )
 }
 
-/// The message of `DeletionHeld` and of the event `SnapshotDeletionHeld`; none when this object holds nothing.
+/// Message of the `DeletionHeld` condition and `SnapshotDeletionHeld` event; `None` if nothing is held.
 #[must_use]
-pub fn held(words: Words<'_>, repository: &RepositoryPlan, member: &MemberFacts) -> Option<String> {
+pub fn held(keys: AnnotationKeys<'_>, repository: &RepositoryPlan, member: &MemberFacts) -> Option<String> {
     let hold = repository.hold.as_ref()?;
     Some(format!(
-        "{}. Nothing is deleted until a person decides. To delete everything held so far on {}: {}. To keep the data of this Snapshot and let the object go: {}",
-        why_held(repository),
+        "{}. No backup data is deleted without approval. To approve all deletions held so far on {}: \
+         {}. To remove this Snapshot but keep its data: {}",
+        hold_cause(repository),
         repository.key,
-        acknowledge_command(words, &repository.key, hold.newest),
-        skip_command(words, &member.namespace, &member.name),
+        acknowledge_command(keys, &repository.key, hold.newest),
+        skip_command(keys, &member.namespace, &member.name),
     ))
 }
 
-/// The message of `MassDeletionHeld` on the repository, held or not; none while nothing is known.
+/// Message of the repository's `MassDeletionHeld` condition; `None` while the state is unknown.
 #[must_use]
-pub fn mass_deletion(words: Words<'_>, repository: &RepositoryPlan) -> Option<String> {
+pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> Option<String> {
     let threshold = repository.threshold?;
     let Some(hold) = &repository.hold else {
         return Some(match threshold {
-            0 => "The breaker is switched off: threshold is 0.".to_owned(),
+            0 => "Mass-deletion protection is disabled: the threshold is 0.".to_owned(),
             _ => format!(
                 "{} pending deletions, threshold {threshold}; nothing is held.",
                 repository.count
@@ -90,17 +93,18 @@ pub fn mass_deletion(words: Words<'_>, repository: &RepositoryPlan) -> Option<St
         list.push(format!("{} more", namespaces.len() - LISTED_NAMESPACES));
     }
     Some(format!(
-        "{}. {} held here since {}, in namespaces: {}. To delete all of them: {}. To keep the data of a Snapshot and let the object go, put the annotation {} on it.",
-        why_held(repository),
+        "{}. {} held for approval since {}, in namespaces: {}. To delete all of them: {}. To remove a \
+         Snapshot but keep its data, annotate it with {}.",
+        hold_cause(repository),
         hold.held,
         render(hold.since),
         list.join(", "),
-        acknowledge_command(words, &repository.key, hold.newest),
-        words.skip_snapshot_cleanup,
+        acknowledge_command(keys, &repository.key, hold.newest),
+        keys.skip_snapshot_cleanup,
     ))
 }
 
-fn why_held(repository: &RepositoryPlan) -> String {
+fn hold_cause(repository: &RepositoryPlan) -> String {
     let threshold = repository.threshold.unwrap_or_default();
     if repository.is_at_threshold() {
         format!(
@@ -118,7 +122,9 @@ fn why_held(repository: &RepositoryPlan) -> String {
         )
     } else {
         format!(
-            "{} deletions are pending on {}, below the threshold of {threshold}, but they belong to a wave that was held; a hold does not end because others were rescued or a repository object went",
+            "{} deletions are pending on {}, below the threshold of {threshold}, but they are part of \
+             a mass deletion that is already held; the hold remains when the count drops or a \
+             repository object is deleted",
             repository.count, repository.key
         )
     }
@@ -126,26 +132,29 @@ fn why_held(repository: &RepositoryPlan) -> String {
 
 /// The message of the event `InvalidMassDeletionAck`.
 #[must_use]
-pub fn invalid_acknowledgement(words: Words<'_>, value: &str) -> String {
+pub fn invalid_acknowledgement(keys: AnnotationKeys<'_>, value: &str) -> String {
     let shown: String = value.chars().take(64).collect();
     if parse(value).is_some() {
         return format!(
-            "the annotation {} has the value {shown:?}, which was more than {} minutes ahead when it was first seen: it would cover deletions that nobody has seen. It is ignored and the breaker stays armed; write the time that the message of MassDeletionHeld shows",
-            words.allow_mass_deletion,
-            AHEAD.as_mins()
+            "the annotation {} has the value {shown:?}, which was more than {} minutes in the future \
+             when first seen and would approve later deletions too. The value is ignored and \
+             mass-deletion protection stays active; use the timestamp from the MassDeletionHeld \
+             condition",
+            keys.allow_mass_deletion,
+            MAX_CLOCK_SKEW.as_mins()
         );
     }
     format!(
-        "the annotation {} has the value {shown:?}, which is not an RFC 3339 time such as 2026-01-02T03:04:05Z; it is ignored and the breaker stays armed",
-        words.allow_mass_deletion
+        "the annotation {} has the value {shown:?}, which is not an RFC 3339 time such as \
+         2026-01-02T03:04:05Z; the value is ignored and mass-deletion protection stays active",
+        keys.allow_mass_deletion
     )
 }
 
-/// What is written about a member: condition and event message of its decision. `wave` is the plan of its
-/// repository object.
+/// Condition and event message for a Snapshot's decision. `wave` is the plan of its repository object.
 #[must_use]
 pub fn describe(
-    words: Words<'_>,
+    keys: AnnotationKeys<'_>,
     member: &MemberFacts,
     decision: &Decision,
     wave: Option<&RepositoryPlan>,
@@ -155,17 +164,20 @@ pub fn describe(
     }
     match decision.verdict {
         Verdict::InFlight if member.skip => format!(
-            "A delete Job that may have started includes this Snapshot; {} came too late for it, the Job's result decides.",
-            words.skip_snapshot_cleanup
+            "The annotation {} was set too late: a delete Job that includes this Snapshot may already \
+             have started, so the data may be deleted.",
+            keys.skip_snapshot_cleanup
         ),
-        Verdict::InFlight => "A delete Job includes this Snapshot; its result decides.".to_owned(),
+        Verdict::InFlight => "A delete Job includes this Snapshot; waiting for the Job's result.".to_owned(),
         Verdict::Release(reason) => released(reason).to_owned(),
-        Verdict::Orphan(reason) => orphaned(words, reason),
+        Verdict::Orphan(reason) => orphaned(keys, reason),
         Verdict::Retain(reason) => retained(member, reason),
         Verdict::Wait(wait) => waiting(wait),
-        Verdict::Held(_) => wave
-            .and_then(|wave| held(words, wave, member))
-            .unwrap_or_else(|| "Held by the breaker; its repository shows how to release it.".to_owned()),
+        Verdict::Held(_) => wave.and_then(|wave| held(keys, wave, member)).unwrap_or_else(|| {
+            "Held by mass-deletion protection; see the repository's MassDeletionHeld condition for \
+             how to approve the deletion."
+                .to_owned()
+        }),
         Verdict::Delete(reason) => {
             format!(
                 "The snapshot is being deleted from the repository ({}).",
@@ -178,181 +190,205 @@ pub fn describe(
 fn released(reason: ReleaseReason) -> &'static str {
     match reason {
         ReleaseReason::NothingRecorded => {
-            "No snapshot was completed for this object, so nothing was deleted and nothing is kept."
+            "This Snapshot never completed a backup, so there is no data to delete."
         }
     }
 }
 
-fn orphaned(words: Words<'_>, reason: OrphanReason) -> String {
-    let why = match reason {
+fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
+    let cause = match reason {
         OrphanReason::Skip => {
             return format!(
-                "{} is set: the object is let go, the repository was not contacted.",
-                words.skip_snapshot_cleanup
+                "{} is set: the Snapshot is removed and its data is kept; the repository was not \
+                 contacted.",
+                keys.skip_snapshot_cleanup
             );
         }
         OrphanReason::ApiGoingAway => {
-            "the Snapshot CRD itself is being deleted, which is no wish to delete backups"
+            "the Snapshot CRD is being deleted, and uninstalling Holdfast never deletes backups"
         }
         OrphanReason::NamespaceTerminating => {
             "its namespace is being deleted and the repository's onNamespaceDelete is not Delete; set onNamespaceDelete: Delete to delete data with the namespace"
         }
         OrphanReason::NoPlaceToRun => {
-            "there is no namespace in which a delete Job could run: the repository's is being deleted, or the operator's is not set; delete the snapshot with the repository's own tool if it is not wanted"
+            "cannot create a delete Job because the repository's namespace is terminating or the \
+             operator's namespace is not configured; delete the snapshot with kopia or restic if you \
+             no longer need it"
         }
         OrphanReason::Policy => "deletionPolicy is Orphan",
         OrphanReason::RepositoryUnknown => {
-            "the repository object it belongs to no longer exists, or nothing records which one that is; once there is one for that repository, its catalog finds the snapshot"
+            "its Repository or ClusterRepository no longer exists or was never recorded; recreate \
+             that object to rediscover the snapshot"
         }
     };
-    format!("The object is let go and the data stays where it is: {why}.")
+    format!("The Snapshot is removed and its data is kept: {cause}.")
 }
 
-/// The message of a kept snapshot; for the loud ones also that of the Warning event.
+/// Condition and event message for a deleted Snapshot whose data is retained.
 #[must_use]
 pub fn retained(member: &MemberFacts, reason: RetainReason) -> String {
-    let again = "The next catalog scan of the repository lists it as origin: discovered";
+    let next_step = "The next catalog scan of the repository lists it as origin: discovered";
     match reason {
         RetainReason::ScheduleDelete => {
             let schedule = match member.owner {
-                Owner::Replaced => "was deleted and created anew",
+                Owner::Replaced => "was deleted and recreated",
                 Owner::Terminating => "is being deleted",
                 Owner::None | Owner::Alive | Owner::Gone | Owner::Unknown => "is gone",
             };
             format!(
-                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: the snapshot was kept in the repository. {again}. To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
+                "The SnapshotSchedule that owns this Snapshot {schedule}, and onScheduleDelete is Retain: the snapshot was kept in the repository. {next_step}. To delete data with a schedule, set spec.deletion.onScheduleDelete: Delete on it first."
             )
         }
         RetainReason::PolicyDelete => format!(
-            "The SnapshotPolicy of this Snapshot was deleted, and onPolicyDelete is Retain: the snapshot was kept in the repository. {again}. To delete data with a policy, set spec.deletion.onPolicyDelete: Delete on it first."
+            "The SnapshotPolicy of this Snapshot was deleted, and onPolicyDelete is Retain: the snapshot was kept in the repository. {next_step}. To delete data with a policy, set spec.deletion.onPolicyDelete: Delete on it first."
         ),
         RetainReason::Policy => {
             format!(
-                "The snapshot was kept in the repository: its effective deletionPolicy is Retain. {again}."
+                "The snapshot was kept in the repository: its effective deletionPolicy is Retain. {next_step}."
             )
         }
         RetainReason::Unjustified => format!(
-            "Retention had pruned this Snapshot, and the prune is void: what it kept instead is not in the repository any more (condition Vanished), or the snapshot is pinned in the repository itself. It was kept there. {again}."
+            "Pruning was cancelled and the snapshot was kept in the repository: either it is pinned \
+             there, or snapshots that retention meant to keep are missing (condition Vanished). \
+             {next_step}."
         ),
         RetainReason::ReplacedRun => format!(
-            "The run was cancelled by concurrencyPolicy Replace but had completed its snapshot, which was kept in the repository. {again}."
+            "The run was cancelled by concurrencyPolicy Replace but had completed its snapshot, which was kept in the repository. {next_step}."
         ),
         RetainReason::SharedSnapshot => match &member.sharing {
-            Sharing::WithLive(other) => format!(
-                "The snapshot was kept in the repository: Snapshot {other} records the same one and now decides about it."
-            ),
+            Sharing::WithLive(other) => {
+                format!("The snapshot was kept in the repository: Snapshot {other} still refers to it.")
+            }
             Sharing::Alone | Sharing::Unknown => {
-                "The snapshot was kept in the repository: another Snapshot records the same one.".to_owned()
+                "The snapshot was kept in the repository: another Snapshot still refers to it.".to_owned()
             }
         },
     }
 }
 
-/// Why a live batch is withdrawn.
+/// Message for a cancelled delete Job.
 #[must_use]
 pub fn withdrawn(reason: Withdraw) -> &'static str {
     match reason {
         Withdraw::NotStarted => {
-            "no container of the delete Job started in time; it is withdrawn and planned anew"
+            "the delete Job did not start in time; the Job is cancelled and its deletions are \
+             re-evaluated"
         }
         Withdraw::MemberNotDeletable => {
-            "a Snapshot of the delete Job may no longer be deleted and no container has started; the Job is withdrawn and planned anew"
+            "a Snapshot in the delete Job is no longer eligible for deletion and the Job has not \
+             started; the Job is cancelled and its deletions are re-evaluated"
         }
     }
 }
 
-/// The message of `DeletionBlocked`: what is waited for, and what ends it.
+/// Message of the `DeletionBlocked` condition: why the deletion waits and how the wait ends.
 #[must_use]
 pub fn waiting(wait: Wait) -> String {
     let text = match wait {
         Wait::ForeignManager => {
-            "another manager of this API group is running; nothing is decided until it is stopped"
+            "another operator is managing this API group; deletions are blocked until that operator \
+             is stopped"
         }
         Wait::CacheCold => {
-            "the operator has not yet read every object; ends by itself within seconds of its start"
+            "the operator's cache has not synced yet; this normally takes a few seconds after startup"
         }
         Wait::OwnMoverRunning => {
-            "the Snapshot's own backup Job is running; it is stopped first and its result is read"
+            "the Snapshot's backup Job is still running; deletion continues once the Job is stopped \
+             and its result is recorded"
         }
-        Wait::OwnResultUnread => "the Snapshot's own backup Job has ended; its result is read first",
-        Wait::OwnMoverUnknown => "whether the Snapshot's own backup Job runs cannot be read now; tried again",
-        Wait::PlaceUnknown => {
-            "the namespace in which the delete Job would run cannot be read now; tried again"
+        Wait::OwnResultUnread => {
+            "the Snapshot's backup Job has finished; deletion continues once its result is recorded"
         }
+        Wait::OwnMoverUnknown => "cannot determine whether the Snapshot's backup Job is running; retrying",
+        Wait::PlaceUnknown => "cannot read the namespace in which the delete Job would run; retrying",
         Wait::PolicyUnreadable => {
-            "spec.deletionPolicy has a value this release does not know; set Delete, Retain or Orphan, or upgrade"
+            "spec.deletionPolicy has an unrecognized value; set Delete, Retain or Orphan, or upgrade \
+             Holdfast"
         }
         Wait::CascadeUnreadable => {
-            "spec.onScheduleDelete has a value this release does not know; set Retain or Delete, or upgrade"
+            "spec.onScheduleDelete has an unrecognized value; set Retain or Delete, or upgrade Holdfast"
         }
-        Wait::OwnerUnknown => {
-            "the SnapshotSchedule that owns it cannot be read now; tried again, never guessed"
-        }
-        Wait::SharingUnknown => {
-            "whether another Snapshot records the same snapshot cannot be read now; tried again"
-        }
+        Wait::OwnerUnknown => "cannot read the SnapshotSchedule that owns this Snapshot; retrying",
+        Wait::SharingUnknown => "cannot determine whether another Snapshot refers to the same data; retrying",
         Wait::SharedWithPending => {
-            "another Snapshot that is held or waits records the same snapshot; ends when that one is decided"
+            "another Snapshot refers to the same data and its deletion is held or blocked; resolve \
+             that deletion first"
         }
-        Wait::RepositoryUnreadable => "its repository object cannot be read now; tried again",
+        Wait::RepositoryUnreadable => "cannot read the Snapshot's Repository or ClusterRepository; retrying",
         Wait::RepositoryMismatch => {
-            "the repository it is pinned to is not the one it resolves to; ends when both agree, or with the skip annotation"
+            "status.resolved.repository differs from the repository that the Snapshot now resolves \
+             to; make them match, or set the skip-snapshot-cleanup annotation to remove the Snapshot \
+             and keep its data"
         }
-        Wait::NamespaceUnreadable => "its own namespace cannot be read now; tried again",
+        Wait::NamespaceUnreadable => "cannot read the Snapshot's namespace; retrying",
         Wait::SourceNotRecorded => {
-            "the Snapshot records no source to compare with, so nothing is deleted; ends when its status carries one, or with the skip annotation"
+            "the Snapshot's status has no source identity, so the data to delete cannot be verified; \
+             restore the status, or set the skip-snapshot-cleanup annotation to remove the Snapshot \
+             and keep its data"
         }
         Wait::RepositoryNotConnected => {
-            "the repository has not been connected yet; ends when its unique id is known"
+            "the repository has not been connected yet; deletion continues once its status.uniqueId \
+             is set"
         }
         Wait::RepositorySuspended => {
-            "the repository is suspended; ends when spec.suspend is false on every object of it"
+            "the repository is suspended; set spec.suspend to false on every Repository and \
+             ClusterRepository that uses this storage"
         }
         Wait::DeletionsPaused => {
-            "deletions are paused for the whole operator; ends when deletions.paused is false"
+            "deletions are paused for the whole operator; set the Helm value deletions.paused to \
+             false to resume"
         }
         Wait::RepositoryBackingOff(until) => {
             return format!(
-                "the repository could not be reached by the last delete Job; tried again at {}",
+                "the last delete Job could not reach the repository; retrying at {}",
                 render(until)
             );
         }
         Wait::BackingOff(until) => {
             return format!(
-                "the last try failed, see status.deletion.lastError; tried again at {}",
+                "the last deletion attempt failed, see status.deletion.lastError; retrying at {}",
                 render(until)
             );
         }
         Wait::MemberTooLarge => {
-            "what this Snapshot records does not fit a delete Job's work document; use the skip annotation"
+            "the Snapshot's recorded metadata is too large to pass to a delete Job; set the \
+             skip-snapshot-cleanup annotation to remove the Snapshot and keep its data"
         }
         Wait::QuietWindow(until) => {
-            return format!("waits for other deletions to arrive, until {}", render(until));
+            return format!(
+                "waiting until {} to group this deletion with others",
+                render(until)
+            );
         }
-        Wait::BatchLive => "another delete Job of this repository is running; ends with it",
-        Wait::JobNotStarted => "its delete Job is created and no container has started yet",
-        Wait::Withdrawing => "its delete Job is being withdrawn; decided anew when no pod of it is left",
+        Wait::BatchLive => "waiting for another delete Job of this repository to finish",
+        Wait::JobNotStarted => "waiting for the delete Job's container to start",
+        Wait::Withdrawing => {
+            "the delete Job is being cancelled; the deletion is re-evaluated once the Job's pods are gone"
+        }
         Wait::JobCapReached => {
-            "as many delete Jobs as maxConcurrentDeleteJobs allows are running; tried again"
+            "the maxConcurrentDeleteJobs limit is reached; waiting for a delete Job to finish"
         }
         Wait::WritersRunning(until) => {
             return format!(
-                "backups run on this repository and its engine deletes safely only alone; the delete Job waits for them, until {} at the latest",
+                "deleting needs exclusive access to this repository; waiting for running backups to \
+                 finish, until {} at the latest",
                 render(until)
             );
         }
         Wait::WritersFirst(until) => {
             return format!(
-                "backups that the last delete Job held back go first, until {} at the latest",
+                "waiting for backups that the previous delete Job delayed, until {} at the latest",
                 render(until)
             );
         }
         Wait::MaintenanceRunning => {
-            "a maintenance Job frees space in this repository, or a Job pins a snapshot there, and no delete Job runs beside one; ends with it, or at its deadline"
+            "waiting for a maintenance Job or pin Job on this repository to finish or reach its \
+             deadline"
         }
-        Wait::NextBatch => "rides in the next delete Job of this repository",
+        Wait::NextBatch => "waiting for the next delete Job of this repository",
         Wait::RidesAlone => {
-            "rides alone, in one of the next delete Jobs: it has no recorded repository, or no delete Job with it ever answered"
+            "waiting for a separate delete Job: the Snapshot has no recorded repository, or every \
+             delete Job that included it exited without a result"
         }
     };
     text.to_owned()
@@ -360,17 +396,27 @@ pub fn waiting(wait: Wait) -> String {
 
 /// The message of `DeletedSnapshotsReappeared`.
 #[must_use]
-pub fn reappeared(words: Words<'_>, repository: &RepositoryKey, found: &Reappeared, again: Again) -> String {
-    let what = format!(
-        "{} snapshots that a delete Job had proven gone are in {repository} again, found {}",
+pub fn reappeared(
+    keys: AnnotationKeys<'_>,
+    repository: &RepositoryKey,
+    found: &Reappeared,
+    next_step: ReappearedAction,
+) -> String {
+    let summary = format!(
+        "{} previously deleted snapshots have reappeared in {repository}, detected at {}",
         found.count,
         render(found.found_at)
     );
-    match again {
-        Again::Delete(_) | Again::Later(_) => format!("{what}. They are deleted again."),
-        Again::Held => format!(
-            "{what}. Someone may have rolled the bucket back, so nothing is deleted until a person decides. To delete them again, and everything else that is held on it up to that moment: {}. Without that they are forgotten a day after they were found, and the catalog lists them as origin: discovered.",
-            acknowledge_command(words, repository, found.found_at)
+    match next_step {
+        ReappearedAction::Delete(_) | ReappearedAction::Later(_) => {
+            format!("{summary}. They will be deleted again.")
+        }
+        ReappearedAction::Held => format!(
+            "{summary}. The bucket may have been rolled back on purpose, so they are not deleted without \
+             approval. To delete them again and approve all other deletions held up to that time: {}. \
+             Otherwise they are kept, and one day after detection they are listed as Snapshots with \
+             origin: discovered.",
+            acknowledge_command(keys, repository, found.found_at)
         ),
     }
 }

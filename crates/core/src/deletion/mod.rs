@@ -1,33 +1,30 @@
-//! How a deletion is decided (`docs/design.md` 3.1 to 3.6): one function, [`wave()`], for one lane.
+//! Decides whether deleting Snapshot objects also deletes their backup data, and holds mass deletions for
+//! user approval (`docs/design.md` 3.1 to 3.6).
 //!
-//! **Promises.** Count wide, fire narrow: doubt makes the breaker's count larger and the set that fires smaller.
-//! Records come before acts: a plan never fires on an acknowledgement that is not yet recorded.
+//! The entry point, [`wave()`], plans all pending deletions of one physical repository (a deletion queue).
+//! When an input is unknown, the deletion counts toward the threshold but is not carried out. The caller
+//! applies the [`Plan`] in its documented order. Before creating a delete Job, it plans again from uncached
+//! reads and submits only the result of [`Plan::confirm`].
 //!
-//! **Assumes.** The caller applies a [`Plan`] in the order its documentation gives, and before a Job is created
-//! calls [`wave()`] a second time with facts read live and fires only what [`Plan::confirm`] leaves.
-//!
-//! Where to look: [`guard`] has rules 1 to 8 of 3.3, [`breaker`] rule 9 and the latch, [`ack`] the
-//! acknowledgement, [`batch`] what rides and when, [`silence`]
-//! whose turn it is, [`split`] what follows when no answer comes, [`look`] what follows when the data comes back,
-//! [`messages`] the sentences people read, [`table`] all of it as
-//! rows.
+//! - [`guard`]: per-Snapshot rules 1 to 8; [`breaker`]: rule 9, the threshold; [`ack`]: user approval.
+//! - [`batch`]: Job contents; [`exclusive`]: ordering with backups; [`split`]: crashing Jobs.
+//! - [`verification`]: snapshots that reappear; [`messages`]: condition and event text.
 
 pub mod ack;
 pub mod batch;
 pub mod breaker;
+pub mod exclusive;
 pub mod facts;
 pub mod guard;
-pub mod look;
 pub mod messages;
 pub mod names;
 pub mod plan;
 mod report;
+mod requeue;
 pub mod settings;
-pub mod silence;
 pub mod split;
-pub mod table;
 pub mod verdict;
-mod wake;
+pub mod verification;
 pub mod wave;
 
 pub use facts::*;

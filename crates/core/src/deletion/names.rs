@@ -1,19 +1,16 @@
-//! Names derived from what is protected: batch Jobs, the lane's lock, label values.
+//! Deterministic names for delete Jobs, repository lock Leases and repository label values.
 //!
-//! **Promises.** Every name is a DNS label of at most 63 characters, and the same input has the same name in
-//! every process and release.
-//!
-//! **Assumes.** UIDs are unique in a cluster.
+//! Every name is a DNS label of at most 63 characters and is stable across processes and releases.
 
 use super::facts::RepositoryKey;
 use sha2::{Digest, Sha256};
 
-/// Longest Kubernetes label value, and longest Job name whose pods can still be named after it.
+/// Maximum length of a label value, and therefore of a Job name.
 pub const MAX_NAME: usize = 63;
 
-/// A batch without members was to be named: a programming error.
+/// A Job name was requested for an empty batch, which is a programming error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a batch without members has no name; this is a bug in Holdfast")]
+#[error("cannot name a delete Job that has no Snapshots; this is a bug in Holdfast")]
 pub struct EmptyBatch;
 
 /// `snapdel-<repository>-<hash of the sorted UIDs>` (`docs/design.md` 3.6).
@@ -28,12 +25,15 @@ pub fn job_name<S: AsRef<str>>(repository: &RepositoryKey, members: &[S]) -> Res
     uids.sort_unstable();
     uids.dedup();
     let hash = short_hash(uids.iter().copied(), 8);
-    let room = MAX_NAME - "snapdel-".len() - 1 - hash.len();
-    Ok(format!("snapdel-{}-{hash}", label_part(repository.name(), room)))
+    let max_len = MAX_NAME - "snapdel-".len() - 1 - hash.len();
+    Ok(format!(
+        "snapdel-{}-{hash}",
+        label_part(repository.name(), max_len)
+    ))
 }
 
-/// The value of a label that selects objects of one repository object: at most 40 characters of its name, then
-/// eight hex digits of a hash of the whole key.
+/// Label value that identifies a repository object: up to 40 characters of its name and an 8-digit hex hash
+/// of its key.
 #[must_use]
 pub fn repository_label(repository: &RepositoryKey) -> String {
     let parts = [
@@ -48,14 +48,14 @@ pub fn repository_label(repository: &RepositoryKey) -> String {
     )
 }
 
-/// `holdfast-lane-<hash>`: the Lease that is the lock of one physical repository (`docs/design.md` 3.6).
+/// `holdfast-lane-<hash>`: the Lease that locks one physical repository (`docs/design.md` 3.6).
 #[must_use]
 pub fn queue_lease_name(engine: &str, unique_id: &str) -> String {
     format!("holdfast-lane-{}", short_hash([engine, unique_id].into_iter(), 8))
 }
 
-/// Hex of the first `bytes` bytes of SHA-256 over the parts, each ended by a zero byte so that no two different
-/// lists look alike.
+/// Hex SHA-256 of the parts, truncated to `bytes` bytes. Parts are NUL-terminated to keep the input
+/// unambiguous.
 fn short_hash<'a>(parts: impl Iterator<Item = &'a str>, bytes: usize) -> String {
     let mut hasher = Sha256::new();
     for part in parts {
@@ -70,8 +70,8 @@ fn short_hash<'a>(parts: impl Iterator<Item = &'a str>, bytes: usize) -> String 
         .collect()
 }
 
-/// Lower-case letters, digits and dashes only, at most `room`, neither starting nor ending with a dash.
-pub(crate) fn label_part(name: &str, room: usize) -> String {
+/// Converts `name` to a DNS label of at most `max_len` characters.
+pub(crate) fn label_part(name: &str, max_len: usize) -> String {
     let clean: String = name
         .chars()
         .map(|c| {
@@ -81,7 +81,7 @@ pub(crate) fn label_part(name: &str, room: usize) -> String {
                 '-'
             }
         })
-        .take(room)
+        .take(max_len)
         .collect();
     let trimmed = clean.trim_matches('-');
     if trimmed.is_empty() {

@@ -1,14 +1,14 @@
-//! What is to be done for one lane: the answer of [`crate::deletion::wave()`].
+//! The output of the deletion decision: status updates, finalizer removals and at most one new delete Job for
+//! a repository.
 //!
-//! **Promises.** One [`Decision`] for each member, each with the rule that made it and a reason whose one word is
-//! the same everywhere. At most one batch fires, none while another is live.
-//!
-//! **Assumes** that it is applied in this order, and that a failed step ends the pass (the next plan starts over):
-//! 1. write the lane's own latch; for each repository: record or forget the acknowledgement, then *raise* the latch
-//!    (`heldThrough`);
-//! 2. members: mark held ones (one event per transition), write `DeletionBlocked`, release finalizers;
-//! 3. withdraw the live batch, or fire: read live, plan again, [`Plan::confirm`], claim, create;
-//! 4. forget the lane's own latch, clear those of the repositories, write the repositories' conditions.
+//! The caller applies a plan in this order and ends the reconcile at the first failure:
+//! 1. Store the latch (the persistent record that deletions are held). For each repository object, update the
+//!    recorded acknowledgement, then raise `heldThrough`.
+//! 2. For each Snapshot, set `DeletionHeld` (one event per transition) or `DeletionBlocked`, or remove the
+//!    finalizer.
+//! 3. Cancel the active Job, or submit a new one: read uncached, plan again, [`Plan::confirm`], assign,
+//!    create.
+//! 4. Clear latches that are no longer needed and update the repositories' conditions.
 
 use super::breaker::{Reached, is_at};
 use super::facts::{QueueLatch, RecordedAcknowledgement, RepositoryKey};
@@ -16,38 +16,38 @@ use super::verdict::{DeleteReason, Rule, Verdict, Wait, Withdraw};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-/// The plan for one lane at one moment.
+/// The actions for one deletion queue at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// One for each member of the lane, oldest deletion first, ties by UID.
+    /// One decision per Snapshot, ordered by `deletionTimestamp`, then UID.
     pub decisions: Vec<Decision>,
-    /// One for each repository object of the lane, in the order of their keys.
+    /// One plan per repository object, ordered by key.
     pub repositories: Vec<RepositoryPlan>,
-    /// What to do with the lane's own memory of a hold.
+    /// Update to the queue's stored latch.
     pub latch: QueueLatchChange,
-    /// The batch to fire now.
-    pub fire: Option<Batch>,
-    /// The live batch must be withdrawn (Foreground deletion, until no pod is left) for this reason.
+    /// The batch to submit now. Always `None` while another batch is active.
+    pub submit: Option<Batch>,
+    /// If set, cancel the active Job with foreground deletion and wait until its pods are gone.
     pub withdraw: Option<Withdraw>,
-    /// The earliest moment at which the answer could change by time alone, or at which something unknown is
-    /// worth reading again. Always after the plan's `now`.
+    /// When to requeue, because a timer expires or a failed read should be retried. Always after `now`.
     pub wake_at: Option<Timestamp>,
 }
 
 impl Plan {
-    /// The decision on one member.
+    /// The decision for the Snapshot with this UID.
     #[must_use]
     pub fn decision(&self, uid: &str) -> Option<&Decision> {
         self.decisions.iter().find(|decision| decision.uid == uid)
     }
 
-    /// The lane's threshold; none while nothing is decided.
+    /// The queue's threshold; `None` while nothing can be decided.
     #[must_use]
     pub fn threshold(&self) -> Option<u32> {
         self.repositories.first()?.threshold
     }
 
-    /// Whether a batch would fire now if nobody else wrote to the repository: its wait is to be recorded.
+    /// Whether a batch is blocked only by other Jobs on the repository. The caller records when the wait
+    /// began.
     #[must_use]
     pub fn waits_for_writers(&self) -> bool {
         let waits = |wait| {
@@ -56,13 +56,13 @@ impl Plan {
                 Some(Wait::WritersRunning(_) | Wait::WritersFirst(_) | Wait::MaintenanceRunning)
             )
         };
-        self.decisions.iter().any(|d| waits(d.not_yet))
+        self.decisions.iter().any(|d| waits(d.deferred_by))
     }
 
-    /// Whether nothing has to be written, released, withdrawn or created.
+    /// Whether the plan requires no writes.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        self.fire.is_none()
+        self.submit.is_none()
             && self.withdraw.is_none()
             && self.latch == QueueLatchChange::Keep
             && self.repositories.iter().all(RepositoryPlan::is_settled)
@@ -73,46 +73,45 @@ impl Plan {
     }
 }
 
-/// What is decided about one member.
+/// The decision for one terminating Snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Decision {
-    /// UID of the member.
+    /// UID of the Snapshot.
     pub uid: String,
-    /// The repository object it belongs to, when it is one of this lane.
+    /// The Snapshot's repository object, if it belongs to this queue.
     pub repository: Option<RepositoryKey>,
-    /// It is pinned; one without a pin never shares a batch.
+    /// `status.resolved.repository` is set. Otherwise the Snapshot never shares a batch.
     pub pinned: bool,
-    /// What becomes of it.
+    /// Whether the data is deleted, kept or held.
     pub verdict: Verdict,
     /// The rule of `docs/design.md` 3.3 that matched.
     pub rule: Rule,
-    /// Why the verdict is not acted on in this plan; `None`: act now (a Delete without it rides in `fire`).
-    pub not_yet: Option<Wait>,
-    /// What to do with the condition `DeletionHeld`.
+    /// Why the verdict is deferred. `None` means act now; for Delete, the Snapshot is in the submitted batch.
+    pub deferred_by: Option<Wait>,
+    /// Update to the `DeletionHeld` condition.
     pub held_change: HeldChange,
 }
 
 impl Decision {
-    /// The finalizer is to be released now, without deleting anything.
+    /// Whether to remove the finalizer now without deleting data.
     #[must_use]
     pub fn releases(&self) -> bool {
-        self.not_yet.is_none() && self.verdict.keeps_data_and_ends()
+        self.deferred_by.is_none() && self.verdict.finalizes_without_deleting()
     }
 
-    /// What it waits for, to be written as `DeletionBlocked`; none for an end, for a held member (`DeletionHeld`
-    /// is the breaker's alone) and for one that rides.
+    /// The wait to report as `DeletionBlocked`. `None` if the deletion is finished, held or submitted.
     #[must_use]
     pub fn waits_for(&self) -> Option<Wait> {
         match self.verdict {
             Verdict::Wait(wait) => Some(wait),
             Verdict::Held(_) | Verdict::InFlight => None,
             Verdict::Release(_) | Verdict::Orphan(_) | Verdict::Retain(_) | Verdict::Delete(_) => {
-                self.not_yet
+                self.deferred_by
             }
         }
     }
 
-    /// The word for condition, event, metric and docs: what it waits for if it waits, else the verdict's.
+    /// The reason for conditions, events and metrics: that of the wait, if any, or else of the verdict.
     #[must_use]
     pub fn reason(&self) -> &'static str {
         self.waits_for()
@@ -120,39 +119,39 @@ impl Decision {
     }
 }
 
-/// What to do with a member's condition `DeletionHeld`.
+/// Update to a Snapshot's `DeletionHeld` condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum HeldChange {
-    /// It is right as it is. The message tells the state when it was marked; the current one stands on the
-    /// repository, or a growing wave would rewrite every member at every arrival.
+    /// No change. The message is not refreshed, or each new deletion would rewrite every held Snapshot; the
+    /// repository's condition has the current count.
     Keep,
-    /// Set it to True, with the event `SnapshotDeletionHeld`. Only after the latch is recorded.
+    /// Set to True and emit `SnapshotDeletionHeld`, after the latch is stored.
     Set,
-    /// The member rides: set it to False with this reason, together with its claim (a member that
-    /// [`Plan::confirm`] drops keeps it).
+    /// Set to False with this reason, in the write that assigns the Snapshot to a batch. Skipped if
+    /// [`Plan::confirm`] drops the Snapshot.
     Clear(DeleteReason),
 }
 
-/// What is to be written to one repository object.
+/// Status updates for one repository object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepositoryPlan {
-    /// Which object.
+    /// Identity of the object.
     pub key: RepositoryKey,
-    /// What to do with `status.deletionProtection.acknowledgement`.
+    /// Update to `status.deletionProtection.acknowledgement`.
     pub acknowledgement: AcknowledgementChange,
-    /// The annotation is not an RFC 3339 time, or too far ahead: event `InvalidMassDeletionAck` (once for each value), the
-    /// breaker stays armed.
+    /// An ignored annotation value: malformed or too far in the future. Reported once as
+    /// `InvalidMassDeletionAck`.
     pub invalid_acknowledgement: Option<String>,
-    /// What to do with `status.deletionProtection.heldThrough`.
+    /// Update to `status.deletionProtection.heldThrough`.
     pub held_through: LatchChange,
-    /// The lane's threshold: the smallest that is not 0; 0 if the breaker is off. `None` while the caches are
-    /// cold or another manager is alive: then no condition is written either.
+    /// The queue's strictest threshold; 0 if the breaker is disabled. `None` while caches are unsynced or
+    /// another operator is running, in which case no condition is written.
     pub threshold: Option<u32>,
-    /// The sliding window that is reached, if one is.
+    /// The exceeded sliding window, if any.
     pub window: Option<Reached>,
-    /// Pending deletions of the lane that count against the threshold.
+    /// Number of pending deletions in the queue that count toward the threshold.
     pub count: usize,
-    /// What is held on this object; none: `MassDeletionHeld` is False.
+    /// The deletions held on this object; `None` means `MassDeletionHeld` is False.
     pub hold: Option<Hold>,
 }
 
@@ -163,14 +162,14 @@ impl RepositoryPlan {
         self.acknowledgement == AcknowledgementChange::Keep && self.held_through == LatchChange::Keep
     }
 
-    /// Whether what is pending is at the threshold by itself.
+    /// Whether pending deletions alone reach the threshold.
     #[must_use]
     pub fn is_at_threshold(&self) -> bool {
         self.threshold
             .is_some_and(|threshold| is_at(self.count, threshold))
     }
 
-    /// Status and reason of the condition `MassDeletionHeld`; none: leave it as it is.
+    /// Status and reason of the `MassDeletionHeld` condition; `None` leaves it unchanged.
     #[must_use]
     pub fn condition(&self) -> Option<(bool, &'static str)> {
         self.threshold?;
@@ -182,56 +181,56 @@ impl RepositoryPlan {
     }
 }
 
-/// What to do with the record of an acknowledgement. It is in force only once recorded.
+/// Update to the recorded acknowledgement, which takes effect only once stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AcknowledgementChange {
-    /// It is right as it is.
+    /// No change.
     Keep,
-    /// Write this one, before anything depends on it.
+    /// Store this acknowledgement before acting on it.
     Record(RecordedAcknowledgement),
     /// The annotation is gone or unreadable: remove the record.
     Forget,
 }
 
-/// What to do with the lane's own memory of a hold.
+/// Update to the queue's stored latch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QueueLatchChange {
-    /// It is right as it is.
+    /// No change.
     Keep,
-    /// Write this one, before the first member is marked.
+    /// Store this latch before marking any Snapshot as held.
     Write(QueueLatch),
-    /// No latched member is pending: remove it, last.
+    /// No latched deletion remains: remove the latch as the last step.
     Forget,
 }
 
-/// What to do with the latch.
+/// Update to a repository object's `heldThrough`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LatchChange {
-    /// It is right as it is.
+    /// No change.
     Keep,
-    /// Write this time before the first member is marked.
+    /// Store this time before marking any Snapshot as held.
     Raise(Timestamp),
-    /// No latched member is pending: remove it, last.
+    /// No latched deletion remains: remove the field as the last step.
     Clear,
 }
 
-/// What a repository object holds back: the stuff of conditions and messages.
+/// Summary of a repository object's held deletions, for conditions and messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hold {
-    /// Members held that belong to this object.
+    /// Number of held Snapshots.
     pub held: usize,
     /// The newest deletion time among them: the value to acknowledge.
     pub newest: Timestamp,
-    /// Namespaces of the held members, with how many each.
+    /// Number of held Snapshots per namespace.
     pub namespaces: BTreeMap<String, usize>,
-    /// Since when.
+    /// When the hold began.
     pub since: Timestamp,
 }
 
-/// A batch that may become one Job.
+/// The deletions for one delete Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// The repository object all members belong to.
+    /// The repository object of every Snapshot in the batch.
     pub repository: RepositoryKey,
     /// UIDs, oldest deletion first, ties by UID; never empty.
     pub members: Vec<String>,

@@ -1,9 +1,7 @@
-//! Turns what was judged into what is to be written.
+//! Converts per-Snapshot deletion verdicts into status updates for Snapshots and repositories.
 //!
-//! **Promises.** The latch is raised to the newest deletion judged held before any member is marked, and cleared
-//! only when no latched member that could still be destructive is pending.
-//!
-//! **Assumes.** The caller applies a plan in the order [`super::plan`] gives.
+//! `heldThrough` is raised to the latest held deletion, and cleared only when no previously held deletion
+//! that could destroy data is pending.
 
 use super::ack::Acknowledgement;
 use super::breaker::Breaker;
@@ -12,11 +10,11 @@ use super::plan::{
     AcknowledgementChange, Decision, HeldChange, Hold, LatchChange, Plan, QueueLatchChange, RepositoryPlan,
 };
 use super::verdict::{Rule, Verdict, Wait};
-use super::wave::{Judged, QueueFacts};
+use super::wave::{Evaluation, QueueFacts};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-/// The plan that touches nothing.
+/// A plan in which every deletion waits and nothing is written.
 pub(super) fn undecided(
     members: &[&MemberFacts],
     repositories: &[&RepositoryFacts],
@@ -29,7 +27,7 @@ pub(super) fn undecided(
         pinned: member.pin.is_some(),
         verdict: Verdict::Wait(wait),
         rule: Rule::DeletionQueue,
-        not_yet: Some(wait),
+        deferred_by: Some(wait),
         held_change: HeldChange::Keep,
     };
     let plan = |repository: &&RepositoryFacts| RepositoryPlan {
@@ -46,7 +44,7 @@ pub(super) fn undecided(
         decisions: members.iter().map(decide).collect(),
         repositories: repositories.iter().map(plan).collect(),
         latch: QueueLatchChange::Keep,
-        fire: None,
+        submit: None,
         withdraw: None,
         wake_at: Some(wake_at),
     }
@@ -56,14 +54,14 @@ impl QueueFacts<'_> {
     /// One plan for each repository object.
     pub(super) fn repository_plans(
         &self,
-        judged: &[Judged<'_>],
+        evaluations: &[Evaluation<'_>],
         acknowledgements: Vec<Acknowledgement>,
         breaker: Breaker,
         latch_needed: bool,
         now: Timestamp,
     ) -> Vec<RepositoryPlan> {
         let mut holds: Vec<Option<Hold>> = vec![None; self.repositories.len()];
-        for member in judged.iter().filter(|member| member.verdict.is_held()) {
+        for member in evaluations.iter().filter(|member| member.verdict.is_held()) {
             let Some(slot) = member.repository.and_then(|index| holds.get_mut(index)) else {
                 continue;
             };
@@ -104,7 +102,7 @@ impl QueueFacts<'_> {
                     Some(_) | None => LatchChange::Keep,
                 },
                 threshold: Some(match (&hold, breaker.threshold) {
-                    // Held by the threshold of an object that went.
+                    // Held under the threshold of a deleted repository object.
                     (Some(_), 0) => breaker.latch_threshold,
                     (_, threshold) => threshold,
                 }),
@@ -115,15 +113,15 @@ impl QueueFacts<'_> {
             .collect()
     }
 
-    /// What the lane itself has to remember beside the objects it may lose.
+    /// Computes the hold state that must survive the deletion of repository objects.
     pub(super) fn queue_latch(
         &self,
         plans: &[RepositoryPlan],
         latch_needed: bool,
-        known: Option<&QueueLatch>,
+        stored: Option<&QueueLatch>,
     ) -> QueueLatchChange {
         if !latch_needed && plans.iter().all(|plan| plan.hold.is_none()) {
-            return match known {
+            return match stored {
                 Some(_) => QueueLatchChange::Forget,
                 None => QueueLatchChange::Keep,
             };
@@ -132,20 +130,19 @@ impl QueueFacts<'_> {
             LatchChange::Raise(through) => Some(through),
             LatchChange::Keep | LatchChange::Clear => None,
         });
-        let wanted = QueueLatch {
+        let desired = QueueLatch {
             held_through: raised.chain(self.held_through).max(),
             thresholds: self.thresholds.clone(),
         };
-        if known == Some(&wanted) {
+        if stored == Some(&desired) {
             QueueLatchChange::Keep
         } else {
-            QueueLatchChange::Write(wanted)
+            QueueLatchChange::Write(desired)
         }
     }
 }
 
-impl Judged<'_> {
-    /// The decision as the plan tells it.
+impl Evaluation<'_> {
     pub(super) fn decide(self, repositories: &[&RepositoryFacts]) -> Decision {
         let marked = match self.member.held {
             HeldCondition::Held { .. } => true,
@@ -153,7 +150,7 @@ impl Judged<'_> {
         };
         let held_change = match self.verdict {
             Verdict::Held(_) if !marked => HeldChange::Set,
-            Verdict::Delete(reason) if self.not_yet.is_none() && marked => HeldChange::Clear(reason),
+            Verdict::Delete(reason) if self.deferred_by.is_none() && marked => HeldChange::Clear(reason),
             Verdict::Held(_)
             | Verdict::Delete(_)
             | Verdict::InFlight
@@ -168,7 +165,7 @@ impl Judged<'_> {
             pinned: self.member.pin.is_some(),
             verdict: self.verdict,
             rule: self.rule,
-            not_yet: self.verdict.wait().or(self.not_yet),
+            deferred_by: self.verdict.wait().or(self.deferred_by),
             held_change,
         }
     }

@@ -1,29 +1,25 @@
-//! Limits and switches that come from the operator's configuration, not from the lane.
-//!
-//! **Promises.** [`Default`] is what `docs/design.md` 3.6 says.
-//!
-//! **Assumes.** Values of 0 where 0 has no meaning (members, bytes) are read as the smallest that has one.
+//! Operator-wide settings for snapshot deletion: batch limits, timers and the pause switch.
 
 use jiff::SignedDuration;
 
-/// Limits and switches. Durations are exact; [`Default`] gives the values of `docs/design.md`.
+/// Deletion settings. [`Default`] gives the values of `docs/design.md` 3.6.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// How long a deletion waits for others (3.6).
+    /// How long a new deletion waits to be grouped with others.
     pub quiet_window: SignedDuration,
-    /// Most members of a batch.
+    /// Maximum number of Snapshots per batch; 0 is treated as 1.
     pub max_members: usize,
-    /// Most bytes of all [`crate::deletion::MemberFacts::document_bytes`] of a batch.
+    /// Maximum sum of [`crate::deletion::MemberFacts::document_bytes`] per batch.
     pub max_bytes: usize,
-    /// `maxConcurrentDeleteJobs`: most batch Jobs in the cluster; 0 is no cap.
+    /// `maxConcurrentDeleteJobs`: cluster-wide limit on delete Jobs; 0 is unlimited.
     pub max_jobs: u32,
-    /// `deletions.paused`: nothing fires anywhere.
+    /// `deletions.paused`: no delete Jobs are created.
     pub paused: bool,
-    /// Threshold of a repository that names none.
+    /// Threshold for repositories that do not set one.
     pub default_threshold: u32,
-    /// How long a Job may take to start before it is withdrawn.
+    /// How long a Job may take to start before it is cancelled.
     pub start_within: SignedDuration,
-    /// When something unknown is looked at again at the latest.
+    /// Requeue interval while an input is unknown.
     pub recheck: SignedDuration,
 }
 
@@ -32,7 +28,7 @@ impl Default for Settings {
         Self {
             quiet_window: SignedDuration::from_secs(10),
             max_members: 200,
-            // Of the 128 KiB of a batch's work document, 16 KiB are for what is not a member.
+            // The job spec is limited to 128 KiB, of which 16 KiB are reserved for other fields.
             max_bytes: 112 * 1024,
             max_jobs: 0,
             paused: false,

@@ -1,76 +1,75 @@
-//! A delete Job that ends without an answer (`docs/design.md` 3.6): one Snapshot that no mover survives is found by
-//! halving, so that it does not keep the others of its batch waiting for ever.
+//! Bisects delete Jobs that crash without a result, so that one bad Snapshot cannot block the deletion of
+//! others (`docs/design.md` 3.6).
 //!
-//! **Promises.** After two silent ends in a row at one size the next batches are half as large, until two of them in a
-//! row were answered: the one that is looked for is among the oldest, so it is in the first or in the second of them.
-//! A Snapshot that was alone in a batch twice answers for itself from then on: it rides alone, and its failure is its
-//! own.
+//! After two consecutive crashes the number of Snapshots per Job is halved, until two consecutive Jobs report
+//! a result. Jobs take the oldest deletions first, so the cause is in one of those two halves. A Snapshot
+//! that crashes a Job twice on its own is isolated from then on.
 //!
-//! **Assumes.** Only Jobs whose container ran and left nothing to read are told here; one that could not start says
-//! nothing about its members. An answer is an answer, whatever it says.
+//! Jobs that never started do not count as crashes. A reported failure counts as a result.
 
-/// Silent ends in a row at one size, after which the size is halved.
-const PATIENCE: u32 = 2;
+/// Consecutive crashes after which the batch size is halved.
+const CRASHES_BEFORE_SPLIT: u32 = 2;
 
-/// What is remembered of silent ends: `status.deletionProtection.jobs {unanswered, mostMembers}`.
+/// Bisection state, stored in `status.deletionProtection.jobs.{unanswered,mostMembers}`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Silent {
-    /// In a row, at the present size.
+pub struct SplitState {
+    /// Consecutive crashes at the current size.
     pub times: u32,
-    /// Most members of the next batch; none: as many as the settings allow.
+    /// Size limit of the next batch; `None` uses the configured limit.
     pub most_members: Option<u32>,
 }
 
-/// What follows from a silent end.
+/// The next step after a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Follows {
-    /// The same size is tried again.
-    Again(Silent),
-    /// Smaller batches are tried.
-    Halved(Silent),
-    /// It was one member alone: the failure is that member's as well.
-    Alone(Silent),
+pub enum SplitStep {
+    /// Retry with the same size.
+    Retry(SplitState),
+    /// Retry with smaller batches.
+    Halved(SplitState),
+    /// The batch had one Snapshot, so the failure is attributed to that Snapshot too.
+    Alone(SplitState),
 }
 
-impl Follows {
-    /// What is to be remembered.
+impl SplitStep {
+    /// The state to store.
     #[must_use]
-    pub fn record(self) -> Silent {
+    pub fn record(self) -> SplitState {
         match self {
-            Self::Again(silent) | Self::Halved(silent) | Self::Alone(silent) => silent,
+            Self::Retry(state) | Self::Halved(state) | Self::Alone(state) => state,
         }
     }
 }
 
-/// A Job of so many members ended silently. `known` says that its one member is known to ride alone.
+/// Handles a Job of `members` Snapshots that exited without a result. `isolated` means that its only Snapshot
+/// was already isolated.
 #[must_use]
-pub fn silent(before: Silent, members: usize, known: bool) -> Follows {
+pub fn after_no_result(before: SplitState, members: usize, isolated: bool) -> SplitStep {
     let times = before.times.saturating_add(1);
     let members = u32::try_from(members).unwrap_or(u32::MAX);
     if members <= 1 {
-        return if known || times >= PATIENCE {
-            // Found: the others need no small batches any more.
-            Follows::Alone(Silent::default())
+        return if isolated || times >= CRASHES_BEFORE_SPLIT {
+            // The cause is found, so other Snapshots can use full batches again.
+            SplitStep::Alone(SplitState::default())
         } else {
-            Follows::Again(Silent { times, ..before })
+            SplitStep::Retry(SplitState { times, ..before })
         };
     }
-    if times < PATIENCE {
-        return Follows::Again(Silent { times, ..before });
+    if times < CRASHES_BEFORE_SPLIT {
+        return SplitStep::Retry(SplitState { times, ..before });
     }
-    Follows::Halved(Silent {
+    SplitStep::Halved(SplitState {
         times: 0,
-        // Two of them cover the whole.
+        // Round up so that two batches cover the original.
         most_members: Some(members.div_ceil(2)),
     })
 }
 
-/// A Job was answered; `first`: the first since a silent end.
+/// Handles a Job that reported a result. `first` marks the first result since a crash.
 #[must_use]
-pub fn answered(before: Silent, first: bool) -> Silent {
+pub fn after_result(before: SplitState, first: bool) -> SplitState {
     if first {
-        Silent { times: 0, ..before }
+        SplitState { times: 0, ..before }
     } else {
-        Silent::default()
+        SplitState::default()
     }
 }

@@ -1,32 +1,31 @@
-//! Verdicts, rules and reasons: the words in which a decision is told.
+//! The possible outcomes of deleting a Snapshot, and their CamelCase reasons for conditions, events and
+//! metrics.
 //!
-//! **Promises.** Each reason has exactly one CamelCase word, and no two mean the same.
-//!
-//! **Assumes.** Words are contract once released: they are in people's alerts.
+//! Reason strings are public API: users' alerts match on them.
 
 use jiff::Timestamp;
 
-/// What becomes of a member.
+/// The outcome for a terminating Snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Verdict {
-    /// It rides in a Job whose container may have started; the result decides.
+    /// The Snapshot is in a delete Job that may have started; wait for the result.
     InFlight,
-    /// There is nothing to delete: release the finalizer.
+    /// There is no data to delete: remove the finalizer.
     Release(ReleaseReason),
-    /// Release the finalizer and never contact the repository.
+    /// Remove the finalizer without contacting the repository.
     Orphan(OrphanReason),
-    /// Release the finalizer; the data stays and will be found again.
+    /// Remove the finalizer and keep the data, which the next scan rediscovers.
     Retain(RetainReason),
-    /// Nothing can be decided yet: touch nothing.
+    /// No decision is possible yet.
     Wait(Wait),
-    /// The breaker holds it: touch nothing until a person says so.
+    /// The breaker holds the deletion until a user approves or rejects it.
     Held(HeldReason),
     /// Delete the snapshot from the repository.
     Delete(DeleteReason),
 }
 
 impl Verdict {
-    /// The verdict's one word.
+    /// The CamelCase reason.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -54,9 +53,9 @@ impl Verdict {
         }
     }
 
-    /// Whether it lets the finalizer go without deleting anything.
+    /// Whether the finalizer is removed without deleting data.
     #[must_use]
-    pub fn keeps_data_and_ends(self) -> bool {
+    pub fn finalizes_without_deleting(self) -> bool {
         match self {
             Self::Release(_) | Self::Orphan(_) | Self::Retain(_) => true,
             Self::InFlight | Self::Wait(_) | Self::Held(_) | Self::Delete(_) => false,
@@ -77,7 +76,7 @@ impl Verdict {
         }
     }
 
-    /// Whether the breaker holds it.
+    /// Whether the breaker holds the deletion.
     #[must_use]
     pub fn is_held(self) -> bool {
         match self {
@@ -91,7 +90,7 @@ impl Verdict {
         }
     }
 
-    /// What it waits for, if nothing can be decided yet.
+    /// The cause, if the verdict is Wait.
     #[must_use]
     pub fn wait(self) -> Option<Wait> {
         match self {
@@ -106,7 +105,7 @@ impl Verdict {
     }
 }
 
-/// Gives each variant of a reason its one word.
+/// Defines an enum with one reason string per variant.
 macro_rules! reasons {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident => $word:literal,)* }) => {
         $(#[$doc])*
@@ -117,7 +116,7 @@ macro_rules! reasons {
             /// Every variant, for tests and the docs.
             pub const ALL: &'static [Self] = &[$(Self::$variant),*];
 
-            /// The reason's one word: condition reason, event reason, metric label and docs anchor.
+            /// The string used as condition reason, event reason, metric label and docs anchor.
             #[must_use]
             pub fn reason(self) -> &'static str {
                 match self { $(Self::$variant => $word,)* }
@@ -140,7 +139,7 @@ reasons! {
         Skip => "SkipSnapshotCleanup",
         /// The CRD itself is being deleted.
         ApiGoingAway => "APIGoingAway",
-        /// The namespace is torn down and `onNamespaceDelete` is Orphan or unknown.
+        /// The namespace is terminating and `onNamespaceDelete` is Orphan or unknown.
         NamespaceTerminating => "NamespaceTerminating",
         /// The namespace in which the Job would run is terminating, or the operator's is not set.
         NoPlaceToRun => "NoPlaceToRun",
@@ -155,117 +154,118 @@ reasons! {
     RetainReason {
         /// Effective policy Retain.
         Policy => "RetainPolicy",
-        /// The schedule went with `onScheduleDelete: Retain`. Loud: a Warning event.
+        /// The schedule was deleted with `onScheduleDelete: Retain`. Emits a Warning event.
         ScheduleDelete => "RetainOnScheduleDelete",
-        /// The policy went with `onPolicyDelete: Retain`. Loud: a Warning event.
+        /// The policy was deleted with `onPolicyDelete: Retain`. Emits a Warning event.
         PolicyDelete => "RetainOnPolicyDelete",
-        /// Pruned in favour of snapshots that are not in the repository, or pinned there. Loud: a Warning event.
+        /// The snapshot is pinned in the repository, or the snapshots kept in its place are missing. Emits a
+        /// Warning event.
         Unjustified => "PruneUnjustified",
-        /// A run that `concurrencyPolicy: Replace` cancelled had finished all the same.
+        /// A backup cancelled by `concurrencyPolicy: Replace` had already completed.
         ReplacedRun => "ReplacedRun",
-        /// Another live Snapshot records the same snapshot id.
+        /// Another non-terminating Snapshot records the same snapshot ID.
         SharedSnapshot => "SharedSnapshot",
     }
 }
 reasons! {
-    /// Why a person has to look first.
+    /// Why a deletion needs user approval.
     HeldReason {
-        /// The wave is at the threshold, or was when this member was judged.
+        /// Pending deletions reached the threshold, now or earlier in this hold.
         MassDeletionBreaker => "MassDeletionBreaker",
     }
 }
 reasons! {
     /// Why deleting is allowed.
     DeleteReason {
-        /// Freshly stamped by our own retention or history limit.
+        /// Requested by retention or the failed-run history limit.
         OwnPrune => "OwnPrune",
         /// Fewer external deletions are pending than the threshold.
         BelowThreshold => "BelowThreshold",
-        /// Threshold 0 on every repository object of the lane.
+        /// Every repository object of the queue sets threshold 0.
         BreakerDisabled => "BreakerDisabled",
-        /// A recorded acknowledgement covers it.
+        /// A recorded acknowledgement covers the deletion.
         Acknowledged => "Acknowledged",
     }
 }
 reasons! {
-    /// Why the live batch is withdrawn.
+    /// Why the active delete Job is cancelled.
     Withdraw {
-        /// It has not started in time.
+        /// The Job did not start in time.
         NotStarted => "BatchNotStarted",
-        /// A member of it may no longer be deleted.
+        /// A Snapshot in the Job is no longer eligible for deletion.
         MemberNotDeletable => "MemberNoLongerDeletable",
     }
 }
 
-/// What a member waits for.
+/// Why a deletion is blocked or deferred.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Wait {
-    /// Another manager of the API group is alive.
+    /// Another operator manages the API group.
     ForeignManager,
-    /// The caches are not filled.
+    /// The caches have not synced.
     CacheCold,
-    /// Its own backup mover runs; it is stopped first.
+    /// The Snapshot's backup Job must be stopped first.
     OwnMoverRunning,
-    /// Its own backup mover's result is not recorded.
+    /// The backup Job's result is not recorded yet.
     OwnResultUnread,
-    /// Whether it has a mover is not known.
+    /// The backup Job's state is unknown.
     OwnMoverUnknown,
     /// The namespace for the Job cannot be read.
     PlaceUnknown,
-    /// `spec.deletionPolicy` has a value of a newer version.
+    /// `spec.deletionPolicy` has an unrecognized value.
     PolicyUnreadable,
-    /// `spec.onScheduleDelete` has a value of a newer version.
+    /// `spec.onScheduleDelete` has an unrecognized value.
     CascadeUnreadable,
     /// The owning schedule cannot be read.
     OwnerUnknown,
     /// Whether another Snapshot records the same id is not known.
     SharingUnknown,
-    /// A pending Snapshot that is held or waits records the same id.
+    /// A held or blocked Snapshot records the same ID.
     SharedWithPending,
-    /// Its repository cannot be read now.
+    /// The repository object cannot be read.
     RepositoryUnreadable,
-    /// Its pin and its resolved repository differ, or the repository is not of this lane.
+    /// The recorded and resolved repositories differ, or the repository belongs to another queue.
     RepositoryMismatch,
-    /// Its own namespace cannot be read.
+    /// The Snapshot's namespace cannot be read.
     NamespaceUnreadable,
-    /// It recorded no source for the mover to compare.
+    /// The Snapshot has no source identity for the mover to verify.
     SourceNotRecorded,
     /// The repository's unique id is not known.
     RepositoryNotConnected,
-    /// A repository object of the lane is suspended.
+    /// A repository object of the queue is suspended.
     RepositorySuspended,
     /// Deletions are paused for the whole operator.
     DeletionsPaused,
-    /// The repository could not be reached; tried again then.
+    /// The repository was unreachable; retry at this time.
     RepositoryBackingOff(Timestamp),
-    /// This member failed; tried again then.
+    /// This deletion failed; retry at this time.
     BackingOff(Timestamp),
-    /// It alone does not fit a work document.
+    /// This Snapshot alone exceeds the job spec's size limit.
     MemberTooLarge,
-    /// Waits for others to arrive, until then.
+    /// Collecting further deletions until this time.
     QuietWindow(Timestamp),
-    /// Another batch of the lane is live.
+    /// The queue already has an active delete Job.
     BatchLive,
-    /// It rides in a Job whose container has not started.
+    /// The Snapshot's delete Job has not started.
     JobNotStarted,
-    /// It is bound to a batch that is being withdrawn.
+    /// The Snapshot's delete Job is being cancelled.
     Withdrawing,
-    /// As many batch Jobs as allowed run in the cluster.
+    /// The cluster-wide limit on delete Jobs is reached.
     JobCapReached,
-    /// Others write to the repository, whose deletions need silence; it fires then at the latest.
+    /// Waiting for exclusive access, at most until this time.
     WritersRunning(Timestamp),
-    /// Writers that the last batch held back go first, until then at the latest.
+    /// Backups deferred by the last batch have priority, at most until this time.
     WritersFirst(Timestamp),
-    /// A maintenance or a pin Job runs on the repository; no delete Job ever runs beside one.
+    /// A maintenance or pin Job is running; delete Jobs never overlap with these.
     MaintenanceRunning,
-    /// It is eligible, and rides in a later batch.
+    /// Eligible, but deferred to a later batch.
     NextBatch,
-    /// It is eligible, but rides alone, in a later batch: it has no pin, or no mover survived it.
+    /// Eligible, but needs its own Job: it has no recorded repository or keeps crashing the mover.
     RidesAlone,
 }
 
 impl Wait {
-    /// The reason's one word.
+    /// The CamelCase reason.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
@@ -307,7 +307,7 @@ impl Wait {
 /// The rule that decided (`docs/design.md` 3.3).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rule {
-    /// Before all: another manager is alive, or the caches are cold.
+    /// Precondition: another operator is running, or the caches have not synced.
     DeletionQueue,
     /// Before rule 1: a container may have started.
     InFlight,
@@ -332,7 +332,7 @@ pub enum Rule {
 }
 
 impl Rule {
-    /// Its name.
+    /// The rule's name in CLI output and docs.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -350,7 +350,7 @@ impl Rule {
         }
     }
 
-    /// Its number in `docs/design.md` 3.3; 0 for what comes before rule 1.
+    /// The rule's number in `docs/design.md` 3.3; 0 for preconditions.
     #[must_use]
     pub fn number(self) -> u8 {
         match self {

@@ -1,14 +1,14 @@
-//! One decision for one lane: facts in, [`Plan`] out.
+//! Plans all pending snapshot deletions of one repository: applies the per-Snapshot rules, checks the
+//! mass-deletion threshold and selects the next delete Job.
 //!
-//! **Promises.** The plan is a function of its arguments and does not depend on the order of members or
-//! repositories. Its cost is that of sorting the pending members. With cold caches, or while another manager is
-//! alive, it decides nothing and writes nothing.
-//!
-//! **Assumes.** A member listed twice is the same object; its first listing counts.
+//! The [`Plan`] is independent of input order and takes O(n log n) in the number of pending deletions.
+//! Duplicate UIDs are ignored. While caches are unsynced or another operator is running, every deletion
+//! waits.
 
 use super::ack::{self, Acknowledgement};
 use super::batch::{self, Candidate, after};
 use super::breaker::{self, Breaker};
+use super::exclusive::{self, Turn, Writers};
 use super::facts::{
     CacheSync, DeletionQueue, LiveBatch, MemberFacts, OnNamespaceDelete, RepositoryFacts, RepositoryKey,
     Resolution,
@@ -16,14 +16,13 @@ use super::facts::{
 use super::guard::{self, Context, Guarded};
 use super::plan::{Batch, Plan};
 use super::report::undecided;
+use super::requeue::Requeue;
 use super::settings::Settings;
-use super::silence::{self, Turn, Writers};
 use super::verdict::{DeleteReason, HeldReason, Rule, Verdict, Wait, Withdraw};
-use super::wake::Wakes;
 use jiff::Timestamp;
 use std::collections::{BTreeMap, HashSet};
 
-/// Decides what becomes of every member of a lane, and whether a batch fires.
+/// Decides the verdict for every Snapshot in `queue` and whether to submit a batch.
 #[must_use]
 pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan {
     let repositories = sorted_repositories(queue);
@@ -49,33 +48,34 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
     }
 
     let facts = QueueFacts::new(queue, repositories, settings);
-    let mut judged: Vec<Judged<'_>> = members.into_iter().map(|member| facts.guard(member)).collect();
-    let acknowledgements = facts.acknowledgements(&judged, now);
-    let breaker = facts.count(&mut judged, &acknowledgements, queue, now);
-    for member in &mut judged {
-        member.meet(breaker);
+    let mut evaluations: Vec<Evaluation<'_>> =
+        members.into_iter().map(|member| facts.guard(member)).collect();
+    let acknowledgements = facts.acknowledgements(&evaluations, now);
+    let breaker = facts.count(&mut evaluations, &acknowledgements, queue, now);
+    for member in &mut evaluations {
+        member.apply_breaker(breaker);
     }
-    share_blocks(&mut judged, &queue.unplaced);
-    let mut wakes = Wakes::new(now, after(now, settings.recheck));
-    let withdraw = facts.live_batch(&mut judged, now, &mut wakes);
-    let fire = facts.board(&mut judged, now);
+    block_shared_ids(&mut evaluations, &queue.unplaced);
+    let mut requeue = Requeue::new(now, after(now, settings.recheck));
+    let withdraw = facts.live_batch(&mut evaluations, now, &mut requeue);
+    let submit = facts.select_batch(&mut evaluations, now);
 
-    for member in &judged {
-        wakes.waits(member.verdict, member.not_yet);
+    for member in &evaluations {
+        requeue.waits(member.verdict, member.deferred_by);
     }
-    let latch_needed = judged.iter().any(|m| m.latched && m.could_be_destructive);
-    let plans = facts.repository_plans(&judged, acknowledgements, breaker, latch_needed, now);
+    let latch_needed = evaluations.iter().any(|m| m.latched && m.could_be_destructive);
+    let plans = facts.repository_plans(&evaluations, acknowledgements, breaker, latch_needed, now);
     let latch = facts.queue_latch(&plans, latch_needed, queue.latch.as_ref());
     Plan {
-        decisions: judged
+        decisions: evaluations
             .into_iter()
             .map(|member| member.decide(&facts.repositories))
             .collect(),
         repositories: plans,
         latch,
-        fire,
+        submit,
         withdraw,
-        wake_at: wakes.earliest(),
+        wake_at: requeue.earliest(),
     }
 }
 
@@ -94,12 +94,12 @@ fn sorted_repositories(queue: &DeletionQueue) -> Vec<&RepositoryFacts> {
     sorted
 }
 
-/// The lane, and what is the same for all members.
+/// Inputs shared by all Snapshots in the queue.
 pub(super) struct QueueFacts<'a> {
     pub(super) repositories: Vec<&'a RepositoryFacts>,
     pub(super) live: Option<&'a LiveBatch>,
     pub(super) live_members: HashSet<&'a str>,
-    pub(super) api_going_away: bool,
+    pub(super) crd_terminating: bool,
     pub(super) held_through: Option<Timestamp>,
     pub(super) job_cap_reached: bool,
     pub(super) most_members: Option<usize>,
@@ -107,22 +107,22 @@ pub(super) struct QueueFacts<'a> {
     pub(super) maintenance: bool,
     pub(super) settings: &'a Settings,
     pub(super) threshold: u32,
-    /// Thresholds of the lane's objects, those included that it remembers and that are gone.
+    /// Thresholds of the queue's repository objects, including those deleted during a hold.
     pub(super) thresholds: BTreeMap<RepositoryKey, u32>,
 }
 
-/// One member on its way through the rules.
-pub(super) struct Judged<'a> {
+/// Intermediate state of one Snapshot while the rules are applied.
+pub(super) struct Evaluation<'a> {
     pub(super) member: &'a MemberFacts,
     pub(super) repository: Option<usize>,
-    pub(super) riding: bool,
+    pub(super) in_batch: bool,
     pub(super) latched: bool,
     pub(super) could_be_destructive: bool,
     pub(super) covered: bool,
     pub(super) guarded: Guarded,
     pub(super) verdict: Verdict,
     pub(super) rule: Rule,
-    pub(super) not_yet: Option<Wait>,
+    pub(super) deferred_by: Option<Wait>,
 }
 
 impl<'a> QueueFacts<'a> {
@@ -151,7 +151,7 @@ impl<'a> QueueFacts<'a> {
                 .iter()
                 .flat_map(|live| live.members.iter().map(String::as_str))
                 .collect(),
-            api_going_away: queue.api_going_away,
+            crd_terminating: queue.crd_terminating,
             job_cap_reached: settings.max_jobs != 0 && queue.live_jobs_in_cluster >= settings.max_jobs,
             most_members: queue.most_members,
             writers: queue.writers.as_ref(),
@@ -163,7 +163,7 @@ impl<'a> QueueFacts<'a> {
 
     fn context(&self, member: &MemberFacts, repository: Option<usize>) -> Context {
         Context {
-            api_going_away: self.api_going_away,
+            crd_terminating: self.crd_terminating,
             on_namespace_delete: repository.map_or(OnNamespaceDelete::Unknown, |index| {
                 self.repositories[index].on_namespace_delete
             }),
@@ -172,8 +172,8 @@ impl<'a> QueueFacts<'a> {
         }
     }
 
-    /// Rules 1 to 8, and what comes before them.
-    fn guard(&self, member: &'a MemberFacts) -> Judged<'a> {
+    /// Applies the in-flight check and rules 1 to 8.
+    fn guard(&self, member: &'a MemberFacts) -> Evaluation<'a> {
         let repository = match &member.repository {
             Resolution::Resolved(key) => self
                 .repositories
@@ -182,26 +182,26 @@ impl<'a> QueueFacts<'a> {
             Resolution::Gone | Resolution::Unreadable => None,
         };
         let context = self.context(member, repository);
-        let riding = self.live_members.contains(member.uid.as_str());
-        let in_flight = riding && self.live.is_some_and(|live| live.started);
+        let in_batch = self.live_members.contains(member.uid.as_str());
+        let in_flight = in_batch && self.live.is_some_and(|live| live.started);
         let guarded = if in_flight {
             Guarded::Decided(Verdict::InFlight, Rule::InFlight)
         } else {
             guard::judge(member, &context)
         };
-        // Held until the breaker has been asked.
+        // External deletions default to Held until the breaker is evaluated.
         let (verdict, rule) = match guarded {
             Guarded::Decided(verdict, rule) => (verdict, rule),
             Guarded::Prune => (Verdict::Delete(DeleteReason::OwnPrune), Rule::OwnStamp),
             Guarded::External => (Verdict::Held(HeldReason::MassDeletionBreaker), Rule::Breaker),
         };
-        Judged {
+        Evaluation {
             member,
             repository,
-            riding,
+            in_batch,
             latched: context.latched,
             could_be_destructive: if in_flight {
-                // Whatever its facts say now, the Job may delete it.
+                // The Job may delete the data regardless of the current facts.
                 !guard::is_own_prune(member, context.latched)
             } else {
                 guard::could_be_destructive(member, &context)
@@ -210,13 +210,13 @@ impl<'a> QueueFacts<'a> {
             guarded,
             verdict,
             rule,
-            not_yet: None,
+            deferred_by: None,
         }
     }
 
-    fn acknowledgements(&self, judged: &[Judged<'_>], now: Timestamp) -> Vec<Acknowledgement> {
+    fn acknowledgements(&self, evaluations: &[Evaluation<'_>], now: Timestamp) -> Vec<Acknowledgement> {
         let mut newest: Vec<Option<Timestamp>> = vec![None; self.repositories.len()];
-        for member in judged.iter().filter(|member| member.could_be_destructive) {
+        for member in evaluations.iter().filter(|member| member.could_be_destructive) {
             if let Some(slot) = member.repository.and_then(|index| newest.get_mut(index)) {
                 *slot = (*slot).max(Some(member.member.deleted_at));
             }
@@ -228,30 +228,30 @@ impl<'a> QueueFacts<'a> {
             .collect()
     }
 
-    /// Marks the covered and counts the rest of those that could turn out external and destructive.
+    /// Marks acknowledged deletions and counts the others that could be external and destructive.
     fn count(
         &self,
-        judged: &mut [Judged<'_>],
+        evaluations: &mut [Evaluation<'_>],
         acknowledgements: &[Acknowledgement],
         queue: &DeletionQueue,
         now: Timestamp,
     ) -> Breaker {
         let mut count = 0;
-        for member in judged.iter_mut() {
-            // One that is pinned elsewhere needs the acknowledgement of that object, and is not deleted here anyway.
-            let pinned_here = match (&member.member.pin, &member.member.repository) {
+        for member in evaluations.iter_mut() {
+            // An acknowledgement does not cover a Snapshot that records another repository object.
+            let recorded_here = match (&member.member.pin, &member.member.repository) {
                 (Some(pin), Resolution::Resolved(key)) => pin == key,
                 (Some(_), Resolution::Gone | Resolution::Unreadable) => false,
                 (None, _) => true,
             };
             member.covered = member
                 .repository
-                .filter(|_| pinned_here)
+                .filter(|_| recorded_here)
                 .and_then(|index| acknowledgements[index].in_force)
                 .is_some_and(|effective| member.member.deleted_at <= effective);
             count += usize::from(member.could_be_destructive && !member.covered);
         }
-        // Those that belong nowhere yet could end here under the least protective setting of the lane.
+        // Count unresolved Snapshots under the queue's least protective setting.
         let opted_in = self
             .repositories
             .iter()
@@ -268,7 +268,7 @@ impl<'a> QueueFacts<'a> {
             };
             count += usize::from(guard::could_be_destructive(member, &context));
         }
-        let pending: HashSet<&str> = judged.iter().map(|m| m.member.uid.as_str()).collect();
+        let pending: HashSet<&str> = evaluations.iter().map(|m| m.member.uid.as_str()).collect();
         Breaker {
             threshold: self.threshold,
             count,
@@ -286,21 +286,26 @@ impl<'a> QueueFacts<'a> {
         }
     }
 
-    /// What the live batch means for its own members; whether it must be withdrawn.
-    fn live_batch(&self, judged: &mut [Judged<'_>], now: Timestamp, wakes: &mut Wakes) -> Option<Withdraw> {
+    /// Defers the Snapshots of a Job that has not started, and decides whether to cancel the Job.
+    fn live_batch(
+        &self,
+        evaluations: &mut [Evaluation<'_>],
+        now: Timestamp,
+        requeue: &mut Requeue,
+    ) -> Option<Withdraw> {
         let live = self.live.filter(|live| !live.started)?;
         let start_by = after(live.created_at, self.settings.start_within);
-        wakes.at(start_by);
+        requeue.at(start_by);
         let mut found = 0;
         let mut deletable = true;
-        for member in judged.iter().filter(|member| member.riding) {
+        for member in evaluations.iter().filter(|member| member.in_batch) {
             found += 1;
             let stopped = member.repository.and_then(|index| {
                 batch::stopped(&self.repositories, self.repositories[index], self.settings)
             });
-            deletable &= member.verdict.deletes() && member.not_yet.is_none() && stopped.is_none();
+            deletable &= member.verdict.deletes() && member.deferred_by.is_none() && stopped.is_none();
         }
-        // A member whose object is gone: somebody took its finalizer off by hand, perhaps to keep the data.
+        // A missing Snapshot had its finalizer removed manually, possibly to keep the data.
         deletable &= found == self.live_members.len();
         let withdraw = if !deletable {
             Some(Withdraw::MemberNotDeletable)
@@ -309,11 +314,11 @@ impl<'a> QueueFacts<'a> {
         } else {
             None
         };
-        for member in judged
+        for member in evaluations
             .iter_mut()
-            .filter(|member| member.riding && member.not_yet.is_none())
+            .filter(|member| member.in_batch && member.deferred_by.is_none())
         {
-            member.not_yet = Some(if withdraw.is_some() {
+            member.deferred_by = Some(if withdraw.is_some() {
                 Wait::Withdrawing
             } else {
                 Wait::JobNotStarted
@@ -322,25 +327,25 @@ impl<'a> QueueFacts<'a> {
         withdraw
     }
 
-    /// Decides what rides now and says of everyone else why not.
-    fn board(&self, judged: &mut [Judged<'a>], now: Timestamp) -> Option<Batch> {
+    /// Selects the batch to submit and records why every other deletion is deferred.
+    fn select_batch(&self, evaluations: &mut [Evaluation<'a>], now: Timestamp) -> Option<Batch> {
         let mut eligible: Vec<usize> = Vec::new();
         let mut candidates: Vec<Candidate<'a>> = Vec::new();
-        for (position, member) in judged.iter_mut().enumerate() {
+        for (position, member) in evaluations.iter_mut().enumerate() {
             let Verdict::Delete(reason) = member.verdict else {
                 continue;
             };
-            if member.not_yet.is_some() {
+            if member.deferred_by.is_some() {
                 continue;
             }
             let Some(own) = member.repository.map(|index| self.repositories[index]) else {
-                member.not_yet = Some(Wait::RepositoryMismatch);
+                member.deferred_by = Some(Wait::RepositoryMismatch);
                 continue;
             };
-            member.not_yet = batch::stopped(&self.repositories, own, self.settings)
+            member.deferred_by = batch::stopped(&self.repositories, own, self.settings)
                 .or_else(|| batch::backing_off(member.member, own, self.settings, now))
                 .or_else(|| self.live.map(|_| Wait::BatchLive));
-            if member.not_yet.is_none() {
+            if member.deferred_by.is_none() {
                 eligible.push(position);
                 candidates.push(Candidate {
                     member: member.member,
@@ -353,13 +358,13 @@ impl<'a> QueueFacts<'a> {
         let windows = batch::quiet_window(&candidates, self.settings, now);
         let writers = self
             .writers
-            .and_then(|writers| match silence::turn(writers, now) {
-                Turn::Alone | Turn::BesideWriters => None,
+            .and_then(|writers| match exclusive::turn(writers, now) {
+                Turn::Alone | Turn::ConcurrentWithWriters => None,
                 Turn::AfterWriters(until) => Some(Wait::WritersRunning(until)),
                 Turn::WritersFirst(until) => Some(Wait::WritersFirst(until)),
             });
         for ((position, candidate), window) in eligible.into_iter().zip(candidates).zip(windows) {
-            judged[position].not_yet = match window {
+            evaluations[position].deferred_by = match window {
                 Some(until) => Some(Wait::QuietWindow(until)),
                 None if self.job_cap_reached => Some(Wait::JobCapReached),
                 None if self.maintenance => Some(Wait::MaintenanceRunning),
@@ -370,56 +375,55 @@ impl<'a> QueueFacts<'a> {
                 }
             };
         }
-        let fire = batch::cut(&ready, self.settings, self.most_members)?;
-        let riding: HashSet<&str> = fire.members.iter().map(String::as_str).collect();
-        for member in judged
+        let submit = batch::cut(&ready, self.settings, self.most_members)?;
+        let in_batch: HashSet<&str> = submit.members.iter().map(String::as_str).collect();
+        for member in evaluations
             .iter_mut()
-            .filter(|member| riding.contains(member.member.uid.as_str()))
+            .filter(|member| in_batch.contains(member.member.uid.as_str()))
         {
-            member.not_yet = None;
+            member.deferred_by = None;
         }
-        Some(fire)
+        Some(submit)
     }
 }
 
-impl Judged<'_> {
-    /// Rule 9, for those no other rule decided.
-    fn meet(&mut self, breaker: Breaker) {
+impl Evaluation<'_> {
+    /// Applies rule 9 if no earlier rule matched.
+    fn apply_breaker(&mut self, breaker: Breaker) {
         match self.guarded {
             Guarded::Decided(..) | Guarded::Prune => {}
             Guarded::External => self.verdict = breaker::judge(breaker, self.covered, self.latched),
         }
         if self.verdict.deletes() {
-            self.not_yet = batch::not_certain(self.member);
+            self.deferred_by = batch::uncertainty(self.member);
         }
     }
 }
 
-/// A snapshot that a held or waiting member records too must not go with another member: two objects may record
-/// one snapshot, and the doubt about one is a doubt about both.
-fn share_blocks(judged: &mut [Judged<'_>], unplaced: &[MemberFacts]) {
+/// Blocks deletions whose snapshot ID is also recorded by a held or waiting Snapshot.
+fn block_shared_ids(evaluations: &mut [Evaluation<'_>], unplaced: &[MemberFacts]) {
     fn id(member: &MemberFacts) -> Option<&str> {
         member.snapshot.as_ref().map(|snapshot| snapshot.id.as_str())
     }
-    let doubtful: HashSet<&str> = judged
+    let blocked_ids: HashSet<&str> = evaluations
         .iter()
         .filter(|member| match member.verdict {
             Verdict::Held(_) | Verdict::Wait(_) => true,
-            Verdict::Delete(_) => member.not_yet.is_some(),
+            Verdict::Delete(_) => member.deferred_by.is_some(),
             Verdict::InFlight | Verdict::Release(_) | Verdict::Orphan(_) | Verdict::Retain(_) => false,
         })
         .filter_map(|member| id(member.member))
         .chain(unplaced.iter().filter_map(id))
         .collect();
-    if doubtful.is_empty() {
+    if blocked_ids.is_empty() {
         return;
     }
-    for member in judged
+    for member in evaluations
         .iter_mut()
-        .filter(|member| member.verdict.deletes() && member.not_yet.is_none())
+        .filter(|member| member.verdict.deletes() && member.deferred_by.is_none())
     {
-        if id(member.member).is_some_and(|id| doubtful.contains(id)) {
-            member.not_yet = Some(Wait::SharedWithPending);
+        if id(member.member).is_some_and(|id| blocked_ids.contains(id)) {
+            member.deferred_by = Some(Wait::SharedWithPending);
         }
     }
 }

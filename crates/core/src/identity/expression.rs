@@ -1,130 +1,137 @@
-//! An expression in CEL that says a name.
+//! Evaluates the user-supplied CEL expressions that compute a snapshot's username or hostname.
 //!
-//! **Promises.** What people may write cannot hurt the process that reads it: an expression is short, has few operators
-//! and no loop, so that its depth, its time and what it makes are bounded; whatever the library does with it is an answer
-//! or a sentence, never the end of a thread. The same expression over the same facts says the same.
+//! Expressions are untrusted. Length, operator count and nesting are limited and loops are rejected, which
+//! bounds stack, time and memory. Panics in the CEL library become errors. Evaluation is deterministic.
 
-use super::About;
+use super::PolicyContext;
 use cel::common::ast::{EntryExpr, Expr, IdedExpr};
 use cel::{Context, Env, Program, Value};
 use std::collections::{BTreeMap, HashMap};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-/// Most bytes of an expression.
-pub const LONGEST: usize = 1024;
-/// Most operators, dots and brackets: a chain of them is a tree as deep.
-pub const MOST_OPERATORS: usize = 24;
-/// How deep brackets and choices may be nested: the parser goes down with each, on the stack of whoever asks.
-pub const DEEPEST: usize = 8;
+/// Maximum expression length in bytes.
+pub const MAX_BYTES: usize = 1024;
+/// Maximum number of operators, dots and brackets. Each can add a level to the syntax tree.
+pub const MAX_OPERATORS: usize = 24;
+/// Maximum nesting of brackets and conditionals. The parser recurses on the caller's stack.
+pub const MAX_DEPTH: usize = 8;
 
-/// What an expression may name.
+/// Variables available to expressions.
 pub const VARIABLES: [&str; 5] = ["namespace", "policyName", "labels", "annotations", "cluster"];
 
-/// `namespace` is a reserved word of CEL, and the interface names it all the same: the library is told another one.
-const INNER: &str = "__namespace__";
+/// Internal alias for the variable `namespace`, which is a reserved word in CEL.
+const NAMESPACE_ALIAS: &str = "__namespace__";
 
-/// Whether the expression can be read at all; otherwise why not.
+/// Validates an expression without evaluating it.
 ///
 /// # Errors
-/// What is wrong with it, as the end of a sentence that begins with the field.
+/// If the expression is invalid or exceeds a limit. The caller prefixes the message with the field path.
 pub fn check(text: &str) -> Result<(), String> {
-    guarded(|| read(text, &Arc::new(Env::stdlib())).map(drop))
+    catch_panic(|| read(text, &Arc::new(Env::stdlib())).map(drop))
 }
 
-/// Whether the expression names this variable; one that cannot be read names none.
+/// Whether the expression uses `variable`; false for an invalid expression.
 #[must_use]
-pub fn names(text: &str, variable: &str) -> bool {
-    let read = guarded(|| read(text, &Arc::new(Env::stdlib())));
+pub fn references_variable(text: &str, variable: &str) -> bool {
+    let read = catch_panic(|| read(text, &Arc::new(Env::stdlib())));
     read.is_ok_and(|program| program.references().variables().contains(&variable))
 }
 
-/// What the expression says of a policy.
+/// Evaluates the expression for a policy.
 ///
 /// # Errors
-/// As for [`check`], and what went wrong when it was asked.
-pub fn say(text: &str, about: &About<'_>) -> Result<String, String> {
-    guarded(|| {
+/// As for [`check`], or if evaluation fails or does not return a string.
+pub fn evaluate(text: &str, policy: &PolicyContext<'_>) -> Result<String, String> {
+    catch_panic(|| {
         let env = Arc::new(Env::stdlib());
         let program = read(text, &env)?;
         let mut context = Context::with_env(env);
-        context.add_variable_from_value(INNER, about.namespace);
-        context.add_variable_from_value("policyName", about.policy);
-        context.add_variable_from_value("cluster", about.cluster.unwrap_or_default());
-        context.add_variable_from_value("labels", map(about.labels));
-        context.add_variable_from_value("annotations", map(about.annotations));
+        context.add_variable_from_value(NAMESPACE_ALIAS, policy.namespace);
+        context.add_variable_from_value("policyName", policy.policy);
+        context.add_variable_from_value("cluster", policy.cluster.unwrap_or_default());
+        context.add_variable_from_value("labels", map(policy.labels));
+        context.add_variable_from_value("annotations", map(policy.annotations));
         match program.execute(&context) {
-            Ok(Value::String(said)) => Ok(said.as_str().to_owned()),
-            Ok(other) => Err(format!("says a {} and not a string", other.type_of())),
+            Ok(Value::String(value)) => Ok(value.as_str().to_owned()),
+            Ok(other) => Err(format!("must return a string, but returns a {}", other.type_of())),
             Err(error) => Err(format!("cannot be evaluated: {}", one_line(&error.to_string()))),
         }
     })
 }
 
-fn map(of: Option<&BTreeMap<String, String>>) -> HashMap<String, String> {
-    of.into_iter()
+fn map(entries: Option<&BTreeMap<String, String>>) -> HashMap<String, String> {
+    entries
+        .into_iter()
         .flatten()
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect()
 }
 
-/// A bug of the library costs an answer, not a process.
-fn guarded<T>(ask: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(ask))
-        .unwrap_or_else(|_| Err("cannot be read: write it in another way".to_owned()))
+/// Converts a panic in the CEL library into an error.
+fn catch_panic<T>(operation: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|_| {
+        Err("could not be processed by the CEL library: rewrite the expression".to_owned())
+    })
 }
 
 fn read(text: &str, env: &Arc<Env>) -> Result<Program, String> {
     if text.trim().is_empty() {
-        return Err("is empty: remove it, or say a name".to_owned());
+        return Err("is empty: remove the field or enter a CEL expression".to_owned());
     }
-    if text.len() > LONGEST {
-        return Err(format!("has {} bytes, at most {LONGEST} are read", text.len()));
+    if text.len() > MAX_BYTES {
+        return Err(format!(
+            "has {} bytes, at most {MAX_BYTES} are allowed",
+            text.len()
+        ));
     }
     let signs = text.chars().filter(|c| ".+-*/%<>=!&|?:[]{}(),".contains(*c));
-    let operators = signs.count() + words(text);
-    if operators > MOST_OPERATORS {
+    let operators = signs.count() + count_in_operators(text);
+    if operators > MAX_OPERATORS {
         return Err(format!(
-            "has {operators} operators, dots and brackets, at most {MOST_OPERATORS} are read: make it simpler"
+            "has {operators} operators, dots and brackets, at most {MAX_OPERATORS} are allowed: \
+             simplify the expression"
         ));
     }
-    if depth(text) > DEEPEST {
+    if depth(text) > MAX_DEPTH {
         return Err(format!(
-            "nests brackets and choices (? :) deeper than {DEEPEST}: make it simpler"
+            "nests brackets and conditionals (? :) deeper than {MAX_DEPTH}: simplify the expression"
         ));
     }
-    if text.contains("'''") || text.contains("\"\"\"") || text.contains(INNER) {
-        return Err(format!(
-            "uses three quotes in a row, or {INNER}: write it in another way"
-        ));
+    if text.contains("'''") || text.contains("\"\"\"") || text.contains(NAMESPACE_ALIAS) {
+        return Err(format!("must not contain triple quotes or {NAMESPACE_ALIAS}"));
     }
     let program = env
-        .compile(&spelled(text))
-        .map_err(|error| format!("is not CEL: {}", one_line(&error.to_string())))?;
-    if loops(program.expression()) {
-        return Err("uses a loop (all, exists, exists_one, map, filter), which is not evaluated: name the label that is meant".to_owned());
+        .compile(&alias_namespace(text))
+        .map_err(|error| format!("is not valid CEL: {}", one_line(&error.to_string())))?;
+    if has_loop(program.expression()) {
+        return Err(
+            "uses a loop (all, exists, exists_one, map, filter), which is not supported: look up the \
+         label by its key"
+                .to_owned(),
+        );
     }
     let references = program.references();
     let mut unknown: Vec<&str> = references
         .variables()
         .into_iter()
-        .filter(|name| *name != INNER && !VARIABLES[1..].contains(name))
+        .filter(|name| *name != NAMESPACE_ALIAS && !VARIABLES[1..].contains(name))
         .collect();
     unknown.sort_unstable();
     if let Some(unknown) = unknown.first() {
         return Err(format!(
-            "names {unknown}, which is not known: there are {}",
+            "uses the unknown variable {unknown}; available variables: {}",
             VARIABLES.join(", ")
         ));
     }
     Ok(program)
 }
 
-/// The text with [`INNER`] for the variable `namespace`: not in strings and comments, and not as the name of a field.
-fn spelled(text: &str) -> String {
-    let mut out = String::with_capacity(text.len() + INNER.len());
+/// Replaces the variable `namespace` with [`NAMESPACE_ALIAS`], except in strings, comments and field names.
+fn alias_namespace(text: &str) -> String {
+    let mut out = String::with_capacity(text.len() + NAMESPACE_ALIAS.len());
     let mut rest = text;
-    // The last character before `rest` that is no space.
+    // The last non-whitespace character before `rest`.
     let mut before = ' ';
     while let Some(c) = rest.chars().next() {
         let length = if c.is_ascii_alphabetic() || c == '_' {
@@ -139,7 +146,7 @@ fn spelled(text: &str) -> String {
         };
         let (token, after) = rest.split_at(length);
         out.push_str(if token == VARIABLES[0] && before != '.' {
-            INNER
+            NAMESPACE_ALIAS
         } else {
             token
         });
@@ -153,7 +160,7 @@ fn spelled(text: &str) -> String {
     out
 }
 
-/// Bytes of the string literal that begins here; one that does not end goes to the end.
+/// Byte length of the string literal at the start of `text`, or of all of `text` if unterminated.
 fn string_length(text: &str, quote: char, raw: bool) -> usize {
     let mut escaped = false;
     for (at, c) in text.char_indices().skip(1) {
@@ -165,26 +172,26 @@ fn string_length(text: &str, quote: char, raw: bool) -> usize {
     text.len()
 }
 
-/// Operators that are words: every `in` at the end of a word. In `0x1in`, `1uin` and what no lexer of ours reads alike it
-/// is one too; what is in quotes or ends a longer word counts with them, which only makes it more.
-fn words(text: &str) -> usize {
-    let goes_on = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
+/// Upper bound on the number of `in` operators. Counts every word ending in `in`, because CEL also finds the
+/// operator in `0x1in` and `1uin`.
+fn count_in_operators(text: &str) -> usize {
+    let continues_word = |rest: &str| rest.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_');
     let all = text.match_indices("in");
-    all.filter(|(at, word)| !goes_on(&text[at + word.len()..]))
+    all.filter(|(at, word)| !continues_word(&text[at + word.len()..]))
         .count()
 }
 
-/// How deep a text may be nested at most: what is in quotes counts too, which only makes it more.
+/// Upper bound on the nesting depth; brackets in string literals count too.
 fn depth(text: &str) -> usize {
-    let (mut open, mut choices, mut deepest) = (0usize, 0usize, 0usize);
+    let (mut open, mut conditionals, mut deepest) = (0usize, 0usize, 0usize);
     for c in text.chars() {
         match c {
             '(' | '[' | '{' => open += 1,
             ')' | ']' | '}' => open = open.saturating_sub(1),
-            '?' => choices += 1,
+            '?' => conditionals += 1,
             _ => {}
         }
-        deepest = deepest.max(open + choices);
+        deepest = deepest.max(open + conditionals);
     }
     deepest
 }
@@ -192,24 +199,27 @@ fn depth(text: &str) -> usize {
 fn one_line(text: &str) -> String {
     let line = text.lines().next().unwrap_or_default();
     let line = line.trim_start_matches("ERROR: <input>:");
-    line.replace(INNER, VARIABLES[0]).chars().take(200).collect()
+    line.replace(NAMESPACE_ALIAS, VARIABLES[0])
+        .chars()
+        .take(200)
+        .collect()
 }
 
-fn loops(expression: &IdedExpr) -> bool {
+fn has_loop(expression: &IdedExpr) -> bool {
     match &expression.expr {
         Expr::Comprehension(_) => true,
         Expr::Unspecified | Expr::Ident(_) | Expr::Literal(_) => false,
-        Expr::Call(call) => call.target.iter().any(|t| loops(t)) || call.args.iter().any(loops),
-        Expr::List(list) => list.elements.iter().any(loops),
-        Expr::Select(select) => loops(&select.operand),
-        Expr::Map(map) => map.entries.iter().any(|entry| entry_loops(&entry.expr)),
-        Expr::Struct(object) => object.entries.iter().any(|entry| entry_loops(&entry.expr)),
+        Expr::Call(call) => call.target.iter().any(|t| has_loop(t)) || call.args.iter().any(has_loop),
+        Expr::List(list) => list.elements.iter().any(has_loop),
+        Expr::Select(select) => has_loop(&select.operand),
+        Expr::Map(map) => map.entries.iter().any(|entry| entry_has_loop(&entry.expr)),
+        Expr::Struct(object) => object.entries.iter().any(|entry| entry_has_loop(&entry.expr)),
     }
 }
 
-fn entry_loops(entry: &EntryExpr) -> bool {
+fn entry_has_loop(entry: &EntryExpr) -> bool {
     match entry {
-        EntryExpr::StructField(field) => loops(&field.value),
-        EntryExpr::MapEntry(entry) => loops(&entry.key) || loops(&entry.value),
+        EntryExpr::StructField(field) => has_loop(&field.value),
+        EntryExpr::MapEntry(entry) => has_loop(&entry.key) || has_loop(&entry.value),
     }
 }

@@ -1,56 +1,54 @@
-//! Whose a policy's snapshots are, as the repository records it: user name and host name.
+//! Resolves the username and hostname under which a SnapshotPolicy's snapshots are stored in the repository.
 //!
-//! **Promises.** The policy's own words go before the repository's expressions, and these before the defaults: the
-//! policy's name, and its namespace. What cannot be a name is refused in a sentence that begins with the field. In a
-//! repository that namespaces share the host name says whose a snapshot is, and nothing a policy says makes it another
-//! namespace's. A name that snapshots bear already does not change because a text was edited: a person says so.
-//!
-//! **Assumes.** Namespaces contain no dot (Kubernetes sees to that), so `<namespace>.<cluster>` is of one namespace only.
+//! The policy's `spec.identity` takes precedence, then the repository's `spec.identityDefaults`, then the
+//! policy's name and namespace. In a shared repository the hostname identifies the owning namespace, so a
+//! policy cannot use another namespace's hostname. Namespace names contain no dots, so
+//! `<namespace>.<cluster>` is unambiguous. Once snapshots exist, changing the identity needs user approval.
 
 pub mod expression;
 
 use std::collections::BTreeMap;
 
-/// Most bytes of a name.
-const LONGEST: usize = 253;
+/// Maximum length of a username or hostname in bytes.
+const MAX_BYTES: usize = 253;
 
-/// User name and host name.
+/// The `username@hostname` part of a snapshot source.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Named {
+pub struct SourceIdentity {
     /// User name.
     pub username: String,
     /// Host name.
     pub hostname: String,
 }
 
-/// What a policy says itself (`spec.identity`).
+/// A policy's `spec.identity`.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Own<'a> {
+pub struct Overrides<'a> {
     /// User name.
     pub username: Option<&'a str>,
     /// Host name.
     pub hostname: Option<&'a str>,
 }
 
-/// What its repository says for all (`spec.identityDefaults`).
+/// A repository's `spec.identityDefaults`.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Defaults<'a> {
-    /// Expression that says the user name.
+    /// CEL expression for the username.
     pub username: Option<&'a str>,
-    /// Expression that says the host name.
+    /// CEL expression for the hostname.
     pub hostname: Option<&'a str>,
 }
 
-/// The policy that is asked about.
+/// The SnapshotPolicy whose identity is resolved.
 #[derive(Debug, Clone, Copy)]
-pub struct About<'a> {
-    /// Its namespace.
+pub struct PolicyContext<'a> {
+    /// Namespace of the policy.
     pub namespace: &'a str,
-    /// Its name.
+    /// Name of the policy.
     pub policy: &'a str,
-    /// Its labels.
+    /// Labels of the policy.
     pub labels: Option<&'a BTreeMap<String, String>>,
-    /// Its annotations.
+    /// Annotations of the policy.
     pub annotations: Option<&'a BTreeMap<String, String>>,
     /// `spec.identityDefaults.cluster` of the repository.
     pub cluster: Option<&'a str>,
@@ -58,92 +56,104 @@ pub struct About<'a> {
     pub shared: bool,
 }
 
-/// The identity that the specs ask for.
+/// Resolves the identity that the policy and repository specs request.
 ///
 /// # Errors
-/// A sentence that begins with the field.
-pub fn asked(own: Own<'_>, defaults: Defaults<'_>, about: &About<'_>) -> Result<Named, String> {
-    let by_default = match about.cluster {
-        Some(cluster) => format!("{}.{cluster}", about.namespace),
-        None => about.namespace.to_owned(),
+/// If an expression fails, a name is invalid or the hostname belongs to another namespace. The message starts
+/// with the field path.
+pub fn resolve(
+    own: Overrides<'_>,
+    defaults: Defaults<'_>,
+    context: &PolicyContext<'_>,
+) -> Result<SourceIdentity, String> {
+    let by_default = match context.cluster {
+        Some(cluster) => format!("{}.{cluster}", context.namespace),
+        None => context.namespace.to_owned(),
     };
-    let username = one(
+    let username = resolve_field(
         ("spec.identity.username", own.username),
         ("spec.identityDefaults.usernameExpr", defaults.username),
-        about.policy,
-        about,
+        context.policy,
+        context,
     )?;
-    let hostname = one(
+    let hostname = resolve_field(
         ("spec.identity.hostname", own.hostname),
         ("spec.identityDefaults.hostnameExpr", defaults.hostname),
         &by_default,
-        about,
+        context,
     )?;
-    if about.shared && namespace_of(&hostname, about.cluster) != about.namespace {
+    if context.shared && namespace_of(&hostname, context.cluster) != context.namespace {
         let field = match own.hostname {
             Some(_) => "spec.identity.hostname",
             None => "spec.identityDefaults.hostnameExpr",
         };
-        let or = about.cluster.map_or_else(String::new, |cluster| {
-            format!(" or {}.{cluster}", about.namespace)
+        let or = context.cluster.map_or_else(String::new, |cluster| {
+            format!(" or {}.{cluster}", context.namespace)
         });
         return Err(format!(
-            "{field} says {hostname} for namespace {}: in a ClusterRepository, and in a Repository over the same bucket, the host name says whose a snapshot is, so it is {}{or} there (the second form needs spec.identityDefaults.cluster)",
-            about.namespace, about.namespace
+            "{field} resolves to {hostname} for namespace {}: in a ClusterRepository, or a Repository \
+             that shares its bucket, the hostname identifies the namespace that owns a snapshot, so it \
+             must be {}{or} (a cluster suffix needs spec.identityDefaults.cluster)",
+            context.namespace, context.namespace
         ));
     }
-    Ok(Named { username, hostname })
+    Ok(SourceIdentity { username, hostname })
 }
 
-fn one(
+fn resolve_field(
     (own_field, own): (&str, Option<&str>),
     (default_field, default): (&str, Option<&str>),
-    otherwise: &str,
-    about: &About<'_>,
+    fallback: &str,
+    context: &PolicyContext<'_>,
 ) -> Result<String, String> {
     if let Some(own) = own {
         return check_name(own)
             .map(|()| own.to_owned())
-            .map_err(|why| format!("{own_field} {why}"));
+            .map_err(|error| format!("{own_field} {error}"));
     }
     let Some(default) = default else {
-        return Ok(otherwise.to_owned());
+        return Ok(fallback.to_owned());
     };
-    let said = expression::say(default, about).map_err(|why| format!("{default_field} {why}"))?;
-    match check_name(&said) {
-        Ok(()) => Ok(said),
-        Err(why) => Err(format!(
-            "{default_field}, evaluated for SnapshotPolicy {}/{}, {why}",
-            about.namespace, about.policy
+    let name = expression::evaluate(default, context).map_err(|error| format!("{default_field} {error}"))?;
+    match check_name(&name) {
+        Ok(()) => Ok(name),
+        Err(error) => Err(format!(
+            "{default_field}, evaluated for SnapshotPolicy {}/{}, {error}",
+            context.namespace, context.policy
         )),
     }
 }
 
-/// Whether this can be a user name or a host name of both engines.
+/// Validates a username or hostname for both kopia and restic.
 ///
 /// # Errors
-/// What is wrong with it, as the end of a sentence that begins with the field.
+/// If the name is empty, too long or has reserved characters. The caller prefixes the message with the field
+/// path.
 pub fn check_name(name: &str) -> Result<(), String> {
     if name.is_empty() {
-        return Err("is empty: a snapshot needs a name to be found by".to_owned());
+        return Err("is empty: set a name or remove the field".to_owned());
     }
-    if name.len() > LONGEST {
-        return Err(format!("has {} bytes, a name has at most {LONGEST}", name.len()));
+    if name.len() > MAX_BYTES {
+        return Err(format!(
+            "has {} bytes, at most {MAX_BYTES} are allowed",
+            name.len()
+        ));
     }
-    // A control character is not shown: a person could not tell what is recorded.
+    // Control characters are invisible, so users could not see the stored name.
     if name.chars().any(char::is_control) {
-        return Err("holds a control character: remove it".to_owned());
+        return Err("contains a control character: remove it".to_owned());
     }
     if name.contains(['@', ':', '/']) || name.starts_with('-') || name.trim() != name {
         return Err(
-            "contains '@', ':' or '/', begins with '-', or has a space at an end, which a repository would read as something else: use another name"
+            "contains '@', ':' or '/', starts with '-', or has leading or trailing whitespace, which \
+             kopia or restic would misinterpret: use another name"
                 .to_owned(),
         );
     }
     Ok(())
 }
 
-/// Whether this can be `spec.identityDefaults.cluster`: a label of a host name.
+/// Whether `name` is a valid `spec.identityDefaults.cluster`: a DNS label of at most 32 characters.
 #[must_use]
 pub fn is_cluster(name: &str) -> bool {
     let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
@@ -154,7 +164,8 @@ pub fn is_cluster(name: &str) -> bool {
         && !name.ends_with('-')
 }
 
-/// The namespace that a host name names in a ClusterRepository with this `spec.identityDefaults.cluster`.
+/// Returns the namespace that owns `hostname` in a ClusterRepository with this
+/// `spec.identityDefaults.cluster`.
 #[must_use]
 pub fn namespace_of<'a>(hostname: &'a str, cluster: Option<&str>) -> &'a str {
     cluster
@@ -162,9 +173,8 @@ pub fn namespace_of<'a>(hostname: &'a str, cluster: Option<&str>) -> &'a str {
         .unwrap_or(hostname)
 }
 
-/// The namespace of a host name that the operator itself recorded: what is before the first dot, for a namespace has none.
-/// It does not depend on what `spec.identityDefaults.cluster` is by now. Of what somebody typed, or another cluster or
-/// another tool recorded, [`namespace_of`] is asked.
+/// Returns the namespace of a hostname that this operator recorded: the part before the first dot, regardless
+/// of the current cluster suffix. For hostnames from any other source use [`namespace_of`].
 #[must_use]
 pub fn recorded_namespace(hostname: &str) -> &str {
     hostname
@@ -172,50 +182,50 @@ pub fn recorded_namespace(hostname: &str) -> &str {
         .map_or(hostname, |(namespace, _)| namespace)
 }
 
-/// Which identity counts.
+/// The effective identity of a policy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InForce {
-    /// What the specs ask for.
-    Asked(Named),
-    /// What snapshots bear already; a person has not said yet that it may change.
+    /// The identity that the specs request.
+    Asked(SourceIdentity),
+    /// The identity of existing snapshots, kept until a user approves a valid change.
     Kept {
-        /// In force.
-        named: Named,
-        /// What the specs ask for, or why they say no name.
-        asked: Result<Named, String>,
+        /// The effective identity.
+        named: SourceIdentity,
+        /// The requested identity, or why the specs are invalid.
+        asked: Result<SourceIdentity, String>,
     },
 }
 
 impl InForce {
-    /// The identity that counts.
+    /// The effective identity.
     #[must_use]
-    pub fn named(&self) -> &Named {
+    pub fn named(&self) -> &SourceIdentity {
         match self {
             Self::Asked(named) | Self::Kept { named, asked: _ } => named,
         }
     }
 }
 
-/// Decides: `borne` is what the policy's snapshots bear, if it has any; `allowed`, that a person said that it may change.
-/// Specs that say no name change nothing for snapshots that bear one.
+/// Chooses between the requested identity and that of `existing` snapshots. `allowed` means that a user
+/// approved the change. Invalid specs keep the existing identity.
 ///
 /// # Errors
-/// Why the specs say no name, where none is borne.
+/// If the specs are invalid and there are no existing snapshots.
 pub fn in_force(
-    asked: Result<Named, String>,
-    borne: Option<Named>,
+    asked: Result<SourceIdentity, String>,
+    existing: Option<SourceIdentity>,
     allowed: bool,
 ) -> Result<InForce, String> {
-    match (asked, borne) {
+    match (asked, existing) {
         (Ok(asked), Some(named)) if named != asked && !allowed => Ok(InForce::Kept {
             named,
             asked: Ok(asked),
         }),
         (Ok(asked), Some(_) | None) => Ok(InForce::Asked(asked)),
-        (Err(why), Some(named)) => Ok(InForce::Kept {
+        (Err(error), Some(named)) => Ok(InForce::Kept {
             named,
-            asked: Err(why),
+            asked: Err(error),
         }),
-        (Err(why), None) => Err(why),
+        (Err(error), None) => Err(error),
     }
 }

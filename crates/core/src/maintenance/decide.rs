@@ -1,70 +1,69 @@
-//! Which run begins now.
+//! Decides which repository maintenance run, if any, starts now.
 //!
-//! **Promises.** First what a person asked for, then a full run, then a quick one. A run that has to wait keeps no other
-//! waiting that does not. A failed slot is tried again with growing pauses and is never joined by the slots it missed.
-//!
-//! **Assumes.** A result is recorded before the Job goes: `last` is the slot that was handled, also by a run of more.
+//! The priority is manual, then full, then quick; a blocked run does not block the others. A failed run is
+//! retried with backoff, and scheduled times missed meanwhile are skipped. The caller records a result before
+//! deleting its Job, and a full run also satisfies a due quick run.
 
 use super::{Effort, Reason};
 use crate::backoff;
 use crate::schedule::{self, Concurrency, Runs, ScheduleError, ScheduleFacts, Timetable};
 use jiff::{SignedDuration, Timestamp};
 
-/// A look at what was deleted that is due within this time is waited for. The first one comes ten to twenty minutes
-/// after a batch ([`crate::deletion::look`]).
-pub const LOOK_NEAR: SignedDuration = SignedDuration::from_mins(20);
+/// Maintenance waits for a verification scan that is due within this time. The first scan runs 10 to 20
+/// minutes after a delete Job ([`crate::deletion::verification`]).
+pub const VERIFICATION_LEAD: SignedDuration = SignedDuration::from_mins(20);
 
-/// The schedule of one effort.
+/// Schedule and status of either quick or full maintenance.
 #[derive(Debug, Clone)]
 pub struct Track {
-    /// When it runs.
+    /// The parsed schedule.
     pub timetable: Timetable,
     /// `status.<effort>.nextScheduledAt`.
     pub pinned: Option<Timestamp>,
     /// `status.<effort>.lastHandledAt`.
     pub last: Option<Timestamp>,
-    /// Cron, time zone or jitter are not those the pin was computed with.
+    /// The cron expression, time zone or jitter changed since `nextScheduledAt` was computed.
     pub changed: bool,
-    /// A failed run is not tried again before.
+    /// Earliest retry after a failed run.
     pub next_attempt_at: Option<Timestamp>,
 }
 
-/// What a person asked for and did not get yet.
+/// An outstanding request for a manual run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Request {
-    /// How much.
+    /// Quick or full.
     pub effort: Effort,
-    /// The time that the annotation names.
+    /// The timestamp in the request annotation.
     pub at: Timestamp,
 }
 
-/// What is known of the repository object.
+/// State of the repository object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Repository {
-    /// Its mover can run. A degraded one is among these: slowness is what maintenance may cure.
+    /// A mover can run. Includes degraded repositories, because maintenance may fix their slowness.
     Usable,
-    /// It cannot, and this is why.
-    Not(Reason),
+    /// No mover can run, for this reason.
+    Unusable(Reason),
 }
 
-/// What is known of the lane of the physical repository (`docs/design.md` 3.1).
+/// Deletion activity on the physical repository (`docs/design.md` 3.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DeletionQueue {
     /// The chart's `deletions.paused`.
     pub paused: bool,
-    /// A wave is held on one of its objects.
+    /// A mass deletion is held.
     pub held: bool,
-    /// Deleted snapshots have come back.
+    /// Deleted snapshots have reappeared.
     pub reappeared: bool,
-    /// When it is looked next whether they have.
+    /// Time of the next verification scan.
     pub look_at: Option<Timestamp>,
-    /// A delete Job is live, or waits for those who write.
+    /// A delete Job is active or waiting for exclusive access.
     pub deleting: bool,
-    /// A maintenance Job of another object is live.
+    /// Another Maintenance has an active Job.
     pub other_running: bool,
 }
 
-/// What is known of a Maintenance whose spec can be read.
+/// Observed state of a Maintenance with a valid spec.
 #[derive(Debug, Clone)]
 pub struct Facts {
     /// `metadata.creationTimestamp`.
@@ -73,48 +72,48 @@ pub struct Facts {
     pub quick: Track,
     /// Full runs.
     pub full: Track,
-    /// What a person asked for.
+    /// The outstanding manual request.
     pub request: Option<Request>,
-    /// Its repository.
+    /// State of the repository object.
     pub repository: Repository,
-    /// An older one is of the same physical repository.
+    /// An older Maintenance targets the same physical repository.
     pub another: bool,
-    /// The lane.
+    /// Deletion activity on the repository.
     pub queue: DeletionQueue,
-    /// Whether a quick run of the engine frees anything that a snapshot may have needed.
+    /// Whether the engine's quick maintenance can remove data of deleted snapshots.
     pub quick_frees: bool,
 }
 
-/// A run that begins.
+/// The run to start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Choice {
-    /// How much.
+    /// Quick or full.
     pub effort: Effort,
-    /// The slot, or the time that a person named.
+    /// The scheduled time, or the timestamp of the manual request.
     pub slot: Timestamp,
-    /// A person asked for it.
+    /// The run was requested manually.
     pub asked: bool,
 }
 
-/// What to do.
+/// The actions for one Maintenance reconcile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plan {
-    /// Begin this one.
+    /// The run to start now.
     pub run: Option<Choice>,
-    /// Why the first of those that are due does not begin, or why none ever could.
+    /// Why the highest-priority due run is blocked, or why no run can start.
     pub wait: Option<Reason>,
-    /// What `status.quick.nextScheduledAt` must say.
+    /// Desired `status.quick.nextScheduledAt`.
     pub quick: Timestamp,
-    /// What `status.full.nextScheduledAt` must say.
+    /// Desired `status.full.nextScheduledAt`.
     pub full: Timestamp,
-    /// When time alone could change the answer.
+    /// When to requeue.
     pub wake_at: Option<Timestamp>,
 }
 
-/// Decides.
+/// Selects the run to start and computes the next scheduled times.
 ///
 /// # Errors
-/// [`ScheduleError::Never`] when a schedule has no next slot.
+/// [`ScheduleError::Never`] if a schedule has no next time.
 pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
     let quick = slot(facts.created_at, &facts.quick, now)?;
     let full = slot(facts.created_at, &facts.full, now)?;
@@ -134,7 +133,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
     let candidates = [asked, due(&full, Effort::Full), due(&quick, Effort::Quick)];
     let mut plan = Plan {
         run: None,
-        wait: standing(facts),
+        wait: global_blocker(facts),
         quick: quick.pin,
         full: full.pin,
         wake_at: [quick.wake_at, full.wake_at].into_iter().flatten().min(),
@@ -143,13 +142,13 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
         return Ok(plan);
     }
     for candidate in candidates.into_iter().flatten() {
-        match obstacle(facts, candidate.effort, now) {
+        match run_blocker(facts, candidate.effort, now) {
             None => {
                 plan.run = Some(candidate);
                 break;
             }
-            Some(why) => {
-                plan.wait.get_or_insert(why);
+            Some(reason) => {
+                plan.wait.get_or_insert(reason);
             }
         }
     }
@@ -162,11 +161,11 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
     Ok(plan)
 }
 
-/// One track at this moment.
+/// Current state of one schedule.
 struct Due {
     due: Option<Timestamp>,
     pin: Timestamp,
-    /// It is due and backs off until then.
+    /// The run is due but backing off until this time.
     pause: Option<Timestamp>,
     wake_at: Option<Timestamp>,
 }
@@ -178,7 +177,7 @@ fn slot(created_at: Timestamp, track: &Track, now: Timestamp) -> Result<Due, Sch
         run_on_create: false,
         starting_deadline: None,
         concurrency: Concurrency::Allow,
-        // Itself, with no run: what is under way is looked at elsewhere.
+        // One idle pseudo-policy: the caller checks for active runs.
         policies: vec![Runs::default()],
         pinned: track.pinned,
         last: track.last,
@@ -190,7 +189,7 @@ fn slot(created_at: Timestamp, track: &Track, now: Timestamp) -> Result<Due, Sch
         .filter(|at| plan.run.is_some() && backoff::MAINTENANCE.waits(*at, now));
     Ok(Due {
         due: plan.run,
-        // The slot stays pinned until it is handled.
+        // The scheduled time does not advance until the run is handled.
         pin: plan.run.unwrap_or(plan.pin),
         pause,
         wake_at: match plan.run {
@@ -200,33 +199,33 @@ fn slot(created_at: Timestamp, track: &Track, now: Timestamp) -> Result<Due, Sch
     })
 }
 
-/// What keeps every run from beginning, due or not.
-fn standing(facts: &Facts) -> Option<Reason> {
+/// Returns the reason, if any, that blocks all runs.
+fn global_blocker(facts: &Facts) -> Option<Reason> {
     match facts.repository {
-        Repository::Not(why) => Some(why),
+        Repository::Unusable(reason) => Some(reason),
         Repository::Usable if facts.another => Some(Reason::AnotherMaintenance),
         Repository::Usable => None,
     }
 }
 
-/// What keeps a due run from beginning.
-fn obstacle(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> {
+/// Returns the reason, if any, that blocks this due run.
+fn run_blocker(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> {
     let frees = match effort {
         Effort::Quick => facts.quick_frees,
         Effort::Full => true,
     };
     let queue = facts.queue;
-    let look_near = queue
+    let scan_due_soon = queue
         .look_at
-        .is_some_and(|at| at.duration_since(now) <= LOOK_NEAR);
+        .is_some_and(|at| at.duration_since(now) <= VERIFICATION_LEAD);
     [
         (frees && queue.paused, Reason::DeletionsPaused),
         (frees && queue.held, Reason::MassDeletionHeld),
         (frees && queue.reappeared, Reason::DeletedSnapshotsReappeared),
-        (frees && look_near, Reason::SecondLookDue),
+        (frees && scan_due_soon, Reason::SecondLookDue),
         (queue.deleting, Reason::DeletionsRunning),
         (queue.other_running, Reason::OtherMaintenanceRunning),
     ]
     .into_iter()
-    .find_map(|(is, why)| is.then_some(why))
+    .find_map(|(applies, reason)| applies.then_some(reason))
 }

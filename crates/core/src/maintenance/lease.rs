@@ -1,48 +1,49 @@
-//! Who maintains a repository, where its format has a record of that (Kopia's `owner`).
+//! Decides whether Holdfast may run maintenance on a repository that records a maintenance owner, as kopia
+//! does.
 //!
-//! **Promises.** What somebody was named for on purpose is written over only with [`Takeover::Force`].
+//! An explicitly set owner is replaced only with [`Takeover::Force`].
 
-/// `spec.ownership.takeoverPolicy`: what is done where another is recorded.
+/// `spec.ownership.takeoverPolicy`: the behavior when another client is the owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Takeover {
-    /// Leave it to them.
+    /// Skip maintenance.
     Never,
-    /// Leave it to them, and ask a person.
+    /// Skip maintenance and ask the user to decide.
     Prompt,
-    /// Take it over.
+    /// Take ownership.
     Force,
 }
 
-/// What the repository says.
+/// The owner recorded in the repository.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Found<'a> {
-    /// Its format has no such record: nobody can be asked.
-    NotKept,
-    /// Nobody was ever named on purpose.
-    Nobody,
-    /// This one.
-    Somebody(&'a str),
+    /// The repository format does not record an owner.
+    Unsupported,
+    /// No owner was set explicitly.
+    Unowned,
+    /// The owner's name.
+    Owner(&'a str),
 }
 
-/// What follows.
+/// The ownership decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lease {
-    /// It is ours: run.
+    /// Run without changing the owner.
     Ours,
-    /// Record our name, then run.
+    /// Become the owner, then run.
     Claim,
-    /// It is another's: do nothing.
+    /// Another client is the owner: do not run.
     Yield,
 }
 
-/// Decides for the one who is called `own`.
+/// Decides ownership for the client named `own`.
 #[must_use]
 pub fn lease(found: Found<'_>, own: &str, takeover: Takeover) -> Lease {
     match found {
-        Found::NotKept => Lease::Ours,
-        Found::Nobody => Lease::Claim,
-        Found::Somebody(name) if name == own => Lease::Ours,
-        Found::Somebody(_) => match takeover {
+        Found::Unsupported => Lease::Ours,
+        Found::Unowned => Lease::Claim,
+        Found::Owner(name) if name == own => Lease::Ours,
+        Found::Owner(_) => match takeover {
             Takeover::Force => Lease::Claim,
             Takeover::Never | Takeover::Prompt => Lease::Yield,
         },

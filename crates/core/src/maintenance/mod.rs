@@ -1,31 +1,29 @@
-//! Maintenance of a repository: when it runs, what it waits for, and who may.
+//! Scheduling and ownership of repository maintenance, which reclaims the space of deleted snapshots.
 //!
-//! **Promises.** A slot that was missed runs once. A run that frees bytes does not begin while a wave is held, while
-//! deleted snapshots have come back, or right before it is looked whether they have: what was lost by accident can be
-//! brought back for as long as nothing frees it. It never begins beside a delete batch, and not while one waits, so
-//! that neither waits for the other for ever.
-//!
-//! **Assumes.** Delete batches wait while a run is live ([`crate::deletion`]); a run's Job has an end of its own.
+//! Accidentally deleted data is recoverable until maintenance removes it. A run that reclaims space therefore
+//! waits while a mass deletion awaits approval, deleted snapshots have reappeared, or a scan for such
+//! snapshots is due. Maintenance and delete Jobs never overlap, and a waiting delete Job goes first. A missed
+//! run is made up once.
 
 pub mod decide;
 pub mod lease;
-pub mod provide;
+pub mod managed;
 mod reason;
 
 pub use decide::{Choice, DeletionQueue, Facts, Plan, Repository, Request, Track, decide};
-pub use reason::{Means, Reason};
+pub use reason::{Reason, ReasonClass};
 
-/// How much a run does.
+/// The maintenance mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Effort {
-    /// What is cheap.
+    /// Inexpensive tasks only.
     Quick,
-    /// Everything.
+    /// All tasks, including garbage collection.
     Full,
 }
 
 impl Effort {
-    /// The word, as in the spec and in metrics.
+    /// The name used in the spec and in metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

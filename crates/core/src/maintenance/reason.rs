@@ -1,22 +1,22 @@
-//! Why a Maintenance is where it is. The word is the reason of its conditions and events, and the anchor in the docs.
+//! Condition and event reasons of a Maintenance object, with their explanations for the reference docs.
 
-/// What a reason means for the Maintenance.
+/// The kstatus state that a reason implies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Means {
-    /// It runs, or runs when it is due.
+pub enum ReasonClass {
+    /// Maintenance is running or will run when due.
     Ready,
-    /// What it needs is not there, or a run is put off; it goes on by itself.
+    /// A prerequisite is missing or a run is postponed; the operator retries.
     Reconciling,
-    /// A person has to act.
+    /// User action is required.
     Stalled,
 }
 
-/// See the module.
+/// Reason of a Maintenance's conditions and events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Reason {
     /// The next runs are in the status.
     Scheduled,
-    /// Another maintains the repository, and is left to it.
+    /// Another client owns maintenance.
     LeftToOwner,
     /// A run is under way.
     MaintenanceRunning,
@@ -26,47 +26,47 @@ pub enum Reason {
     RepositoryNotReady,
     /// `spec.suspend` of the repository.
     RepositorySuspended,
-    /// The backend is away.
+    /// The storage backend is unreachable.
     BackendUnreachable,
-    /// The password Secret is not where the mover runs.
+    /// A credentials Secret is missing from the Job namespace.
     MissingCredentialsSecret,
-    /// It lacks the key.
+    /// A credentials Secret lacks a key.
     MissingCredentialsKey,
-    /// The repository's claim is not where the mover runs.
+    /// The repository's PVC is missing from the Job namespace.
     MissingRepositoryClaim,
-    /// The authorities that a bucket's server is checked by are not where the mover runs.
+    /// The CA bundle is missing from the Job namespace.
     MissingCaBundle,
-    /// The namespace takes no Jobs.
+    /// The Job namespace is terminating or missing.
     NoPlaceToRun,
-    /// A Job of its name exists.
+    /// An unrelated Job has the same name.
     JobNameTaken,
-    /// The API server refuses the Job.
+    /// The API server rejected the Job.
     JobRefused,
     /// The last run failed and is tried again.
     MaintenanceFailed,
     /// All deletions are paused.
     DeletionsPaused,
-    /// A wave is held.
+    /// A mass deletion is held.
     MassDeletionHeld,
-    /// Deleted snapshots are there again.
+    /// Deleted snapshots have reappeared.
     DeletedSnapshotsReappeared,
-    /// It is about to be looked whether deleted snapshots stayed away.
+    /// A verification scan is due.
     SecondLookDue,
     /// A delete Job runs or waits.
     DeletionsRunning,
     /// A maintenance Job of another object has not ended.
     OtherMaintenanceRunning,
-    /// The spec is refused.
+    /// The spec is invalid.
     InvalidSpec,
-    /// A schedule cannot be read.
+    /// A schedule is invalid.
     InvalidSchedule,
-    /// It is not in the namespace of the repository's movers.
+    /// The Maintenance is not in the repository's Job namespace.
     NamespaceNotAllowed,
-    /// An older Maintenance is of the same repository.
+    /// An older Maintenance targets the same repository.
     AnotherMaintenance,
-    /// Another maintains the repository, and a person is asked.
+    /// Another client owns maintenance, and the user must decide on a takeover.
     TakeoverNeeded,
-    /// Another repository is in its place.
+    /// The storage location contains a different repository.
     RepositoryReplaced,
 }
 
@@ -102,7 +102,7 @@ impl Reason {
         Self::RepositoryReplaced,
     ];
 
-    /// The word.
+    /// The CamelCase reason.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -136,17 +136,17 @@ impl Reason {
         }
     }
 
-    /// What it means.
+    /// The kstatus state for this reason.
     #[must_use]
-    pub fn means(self) -> Means {
+    pub fn means(self) -> ReasonClass {
         match self {
-            // What is over soon is what a schedule is for.
+            // Short waits are normal operation.
             Self::Scheduled
             | Self::LeftToOwner
             | Self::MaintenanceRunning
             | Self::SecondLookDue
             | Self::DeletionsRunning
-            | Self::OtherMaintenanceRunning => Means::Ready,
+            | Self::OtherMaintenanceRunning => ReasonClass::Ready,
             Self::RepositoryNotFound
             | Self::RepositoryNotReady
             | Self::RepositorySuspended
@@ -161,17 +161,17 @@ impl Reason {
             | Self::MaintenanceFailed
             | Self::DeletionsPaused
             | Self::MassDeletionHeld
-            | Self::DeletedSnapshotsReappeared => Means::Reconciling,
+            | Self::DeletedSnapshotsReappeared => ReasonClass::Reconciling,
             Self::InvalidSpec
             | Self::InvalidSchedule
             | Self::NamespaceNotAllowed
             | Self::AnotherMaintenance
             | Self::TakeoverNeeded
-            | Self::RepositoryReplaced => Means::Stalled,
+            | Self::RepositoryReplaced => ReasonClass::Stalled,
         }
     }
 
-    /// What happened and what ends it, for the docs and as the sentence where nothing is known beyond it.
+    /// Explanation and remedy, for the docs and as the default condition message.
     #[must_use]
     pub fn meaning(self) -> &'static str {
         match self {
@@ -179,72 +179,99 @@ impl Reason {
                 "The next runs are in status.quick.nextScheduledAt and status.full.nextScheduledAt."
             }
             Self::LeftToOwner => {
-                "The repository says that another maintains it, and with ownership.takeoverPolicy Never it is left to them. Who stands in the condition LeaseOwned. It is asked again at each slot; nothing is freed from here."
+                "Another client owns maintenance of this repository and ownership.takeoverPolicy is \
+                 Never, so Holdfast skips maintenance. The LeaseOwned condition names the owner. \
+                 Ownership is checked again at each scheduled run."
             }
             Self::MaintenanceRunning => {
-                "A maintenance Job runs. Delete Jobs of the repository wait until it has ended."
+                "A maintenance Job is running. Delete Jobs for the repository wait until it finishes."
             }
             Self::RepositoryNotFound => {
-                "The repository that spec.repository names does not exist. Create it, or correct the name by making the Maintenance anew."
+                "The repository in spec.repository does not exist. Create it, or recreate the \
+                 Maintenance with the correct name."
             }
             Self::RepositoryNotReady => {
-                "The repository was never connected, or a person has to act on it; its conditions say why. Due runs are made when it is."
+                "The repository is not ready; see its conditions. Due runs start once it is ready."
             }
             Self::RepositorySuspended => {
-                "spec.suspend of the repository is set. Due runs are made when it is not."
+                "The repository has spec.suspend set. Due runs start once it is resumed."
             }
             Self::BackendUnreachable => {
-                "The repository's backend cannot be reached. A due run is made as soon as a probe reaches it."
+                "The repository's storage backend is unreachable. Due runs start once a health probe \
+                 succeeds."
             }
             Self::MissingCredentialsSecret => {
-                "The password Secret of the repository, or the one with the keys of its bucket, is not where the mover runs. Create it."
+                "The Secret with the repository password or bucket credentials is missing from the \
+                 Job's namespace. Create it."
             }
-            Self::MissingCredentialsKey => "A Secret of the repository lacks a key. Add it.",
+            Self::MissingCredentialsKey => {
+                "A credentials Secret of the repository lacks a required key. Add the key."
+            }
             Self::MissingRepositoryClaim => {
-                "The claim that holds the repository is not where the mover runs. Create it."
+                "The repository's PVC is missing from the Job's namespace. Create it."
             }
             Self::MissingCaBundle => {
-                "The ConfigMap with the authorities to trust is not there, or lacks the key. Create it."
+                "The CA bundle ConfigMap is missing or lacks the referenced key. Create or correct it."
             }
-            Self::NoPlaceToRun => "The namespace takes no new Jobs: it is missing or being deleted.",
-            Self::JobNameTaken => "A Job of the run's name exists and is not of this Maintenance. Remove it.",
+            Self::NoPlaceToRun => {
+                "Cannot create the maintenance Job: the namespace is terminating or missing."
+            }
+            Self::JobNameTaken => {
+                "A Job with the same name exists and does not belong to this Maintenance. Delete that Job."
+            }
             Self::JobRefused => {
-                "The API server does not take the Job; the message has its words. It is tried again."
+                "The API server rejected the maintenance Job; the condition message has the error. \
+                 The operator retries."
             }
             Self::MaintenanceFailed => {
-                "The last run failed; the message says why. It is tried again, after ten minutes and then twice as long each time, at most six hours."
+                "The last maintenance run failed; the condition message has the error. The operator \
+                 retries with backoff, from ten minutes up to six hours."
             }
             Self::DeletionsPaused => {
-                "The chart's deletions.paused is set, so nothing is freed either. Due runs are made when it is not."
+                "The Helm value deletions.paused is set, which also pauses maintenance that reclaims \
+                 space. Due runs start once it is unset."
             }
             Self::MassDeletionHeld => {
-                "A wave of deletions is held on the repository. What was deleted by the same accident can be brought back for as long as nothing is freed, so a run that frees bytes waits until the wave is released or rejected."
+                "A mass deletion is awaiting approval on this repository. To keep accidentally \
+                 deleted data recoverable, maintenance that reclaims space waits until the deletion is \
+                 approved or rejected."
             }
             Self::DeletedSnapshotsReappeared => {
-                "Snapshots that were proven gone are in the repository again: someone may have rolled the bucket back. A run that frees bytes waits until that is decided; the repository's condition has the command."
+                "Deleted snapshots have reappeared in the repository, possibly after a bucket \
+                 rollback. Maintenance that reclaims space waits until this is resolved; see the \
+                 repository's DeletedSnapshotsReappeared condition."
             }
             Self::SecondLookDue => {
-                "It is about to be looked whether snapshots that were deleted a short while ago stayed away. A run that frees bytes waits for that, some minutes."
+                "A scan is about to verify that recently deleted snapshots have not reappeared. \
+                 Maintenance that reclaims space waits a few minutes for the scan."
             }
             Self::DeletionsRunning => {
-                "A delete Job runs on the repository or waits for its turn. The run begins when it has ended."
+                "A delete Job is running or pending on the repository. Maintenance starts when that \
+                 Job finishes."
             }
             Self::OtherMaintenanceRunning => {
-                "A maintenance Job of another object runs on the same physical repository. The run begins when it has ended."
+                "Another Maintenance is running a Job on the same physical repository. This run \
+                 starts when that Job finishes."
             }
-            Self::InvalidSpec => "The spec is refused; the message names the field.",
-            Self::InvalidSchedule => "A schedule cannot be read; the message names the field.",
+            Self::InvalidSpec => "The spec is invalid; the condition message names the field.",
+            Self::InvalidSchedule => "A schedule is invalid; the condition message names the field.",
             Self::NamespaceNotAllowed => {
-                "A Maintenance is in the namespace where the repository's movers run: that of the Repository, or the operator's for a ClusterRepository. Make it there."
+                "A Maintenance must be in the namespace of its Repository, or in the operator's \
+                 namespace for a ClusterRepository. Recreate it there."
             }
             Self::AnotherMaintenance => {
-                "An older Maintenance is of the same physical repository, and there is one for each. Delete one of them."
+                "An older Maintenance targets the same physical repository, and only one is allowed. \
+                 Delete one of them."
             }
             Self::TakeoverNeeded => {
-                "The repository says that another maintains it, and ownership.takeoverPolicy is PromptCondition. If they are gone for good, set it to Force; if not, delete this Maintenance."
+                "Another client owns maintenance of this repository and ownership.takeoverPolicy is \
+                 PromptCondition. If that client is no longer in use, set the policy to Force; \
+                 otherwise delete this Maintenance."
             }
             Self::RepositoryReplaced => {
-                "Another repository is where the recorded one was. Nothing was touched. Put it back, or make a new object for the new one."
+                "The storage location now contains a different repository, which was not modified. \
+                 Restore the original repository, or create a new Repository or ClusterRepository for \
+                 the new one."
             }
         }
     }

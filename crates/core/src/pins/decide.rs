@@ -1,66 +1,67 @@
-//! Whether a snapshot is to be pinned or unpinned in its repository now.
+//! Decides whether to run a Job that pins or unpins a snapshot in its repository to match the Snapshot's
+//! `spec.pin`.
 
 use jiff::Timestamp;
 
-/// What the repository's record said when it was last read. Never read is not pinned.
+/// Pin state last observed in the repository. Defaults to not pinned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// It is to be kept, whoever said so.
+    /// The snapshot has a pin from any client.
     pub pinned: bool,
-    /// We said so.
+    /// The snapshot has Holdfast's pin.
     pub ours: bool,
 }
 
-/// Why nothing may be written about it, whatever is wanted.
+/// Why the pin cannot be changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hold {
-    /// Nothing is recorded that could be pinned: it has not succeeded, or is a row of the catalog.
+    /// The Snapshot has not succeeded or was only discovered.
     NothingRecorded,
-    /// Its snapshot was found gone.
+    /// The snapshot is missing from the repository.
     Vanished,
-    /// Another live Snapshot records the same id, and would not know the one that pinning gives it.
+    /// Another Snapshot records the same ID, which pinning would change.
     Shared,
 }
 
-/// Facts about one live Snapshot.
+/// Observed state of a non-terminating Snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Facts {
     /// `spec.pin`.
     pub wanted: bool,
-    /// As last read.
+    /// The last observed pin state.
     pub seen: Seen,
-    /// What stands in the way.
+    /// Why the pin cannot be changed, if so.
     pub hold: Option<Hold>,
-    /// It failed; tried again then.
+    /// Earliest retry after a failed pin Job.
     pub next_attempt_at: Option<Timestamp>,
 }
 
-/// What is to be done.
+/// The next action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// It is as it is to be, or nothing can be done: the word for it.
+    /// No Job is needed or possible; report this reason.
     Settled(PinReason),
-    /// There is nothing to say either.
+    /// No action and no condition.
     Nothing,
-    /// Not before this moment.
+    /// Retry at this time.
     Wait(Timestamp),
-    /// A Job that pins, or takes our pin back.
+    /// Run a Job that adds or removes Holdfast's pin.
     Job {
-        /// Pin.
+        /// True to pin, false to unpin.
         on: bool,
     },
 }
 
-/// The word of the condition `Pinned`.
+/// Reason of the `Pinned` condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PinReason {
-    /// We pinned it.
+    /// Pinned by Holdfast.
     Pinned,
-    /// Another program or a person did, in the repository itself.
+    /// Pinned directly in the repository by another client.
     PinnedInRepository,
-    /// Nobody did.
+    /// The snapshot has no pin.
     NotPinned,
-    /// A Job is at it.
+    /// A pin Job is running.
     PinJobRunning,
     /// The last Job failed.
     PinJobFailed,
@@ -69,7 +70,7 @@ pub enum PinReason {
 }
 
 impl PinReason {
-    /// Every word, for tests and the docs.
+    /// Every reason, for tests and the docs.
     pub const ALL: [Self; 6] = [
         Self::Pinned,
         Self::PinnedInRepository,
@@ -79,7 +80,7 @@ impl PinReason {
         Self::SharedSnapshot,
     ];
 
-    /// The word.
+    /// The CamelCase reason.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -92,7 +93,7 @@ impl PinReason {
         }
     }
 
-    /// What it says of a snapshot that the repository's record was last read of.
+    /// The reason for an observed pin state.
     #[must_use]
     pub fn of(seen: Seen) -> Self {
         match (seen.pinned, seen.ours) {
@@ -103,12 +104,8 @@ impl PinReason {
     }
 }
 
-/// Decides. First match wins:
-/// 1. Nothing that could be pinned: nothing.
-/// 2. As wanted: anybody's pin is a pin, and without a wish only ours has to go.
-/// 3. Recorded by another live Snapshot too: nothing is written.
-/// 4. Failed a moment ago: wait.
-/// 5. A Job.
+/// Chooses the next action. Any client's pin satisfies `spec.pin: true`; `false` removes only Holdfast's pin.
+/// A snapshot that another Snapshot also records is never modified.
 #[must_use]
 pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     let Facts {
@@ -121,8 +118,8 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         Some(Hold::NothingRecorded | Hold::Vanished) => return Step::Nothing,
         Some(Hold::Shared) | None => {}
     }
-    let as_wanted = if wanted { seen.pinned } else { !seen.ours };
-    if as_wanted {
+    let matches_spec = if wanted { seen.pinned } else { !seen.ours };
+    if matches_spec {
         return Step::Settled(PinReason::of(seen));
     }
     match hold {
@@ -153,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pin_that_is_wanted_and_not_there_is_written_and_ours_is_taken_back() {
+    fn pin_follows_spec() {
         assert_eq!(step(true, false, false, None, None), Step::Job { on: true });
         assert_eq!(step(false, true, true, None, None), Step::Job { on: false });
         assert_eq!(
@@ -167,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn anothers_pin_is_enough_and_is_never_taken_back() {
+    fn foreign_pin_satisfies_spec_and_is_never_removed() {
         for wanted in [true, false] {
             assert_eq!(
                 step(wanted, true, false, None, None),
@@ -177,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_written_about_what_is_shared_gone_or_not_there() {
+    fn shared_or_missing_snapshot_is_not_modified() {
         for (wanted, pinned, ours) in [(true, false, false), (false, true, true)] {
             assert_eq!(
                 step(wanted, pinned, ours, Some(Hold::Shared), None),
@@ -190,19 +187,19 @@ mod tests {
         assert_eq!(
             step(true, true, true, Some(Hold::Shared), None),
             Step::Settled(PinReason::Pinned),
-            "what is as it is to be is said"
+            "a pin that matches the spec is still reported"
         );
     }
 
     #[test]
-    fn one_that_failed_waits() {
+    fn failed_pin_job_backs_off() {
         assert_eq!(step(true, false, false, None, Some(101)), Step::Wait(at(101)));
         assert_eq!(step(true, false, false, None, Some(100)), Step::Job { on: true });
     }
 
     #[test]
-    fn each_word_is_said_once() {
-        let words: std::collections::BTreeSet<&str> = PinReason::ALL.iter().map(|r| r.as_str()).collect();
-        assert_eq!(words.len(), PinReason::ALL.len());
+    fn pin_reasons_are_unique() {
+        let reasons: std::collections::BTreeSet<&str> = PinReason::ALL.iter().map(|r| r.as_str()).collect();
+        assert_eq!(reasons.len(), PinReason::ALL.len());
     }
 }

@@ -1,11 +1,10 @@
-//! Pins: what a repository's own record says of keeping a snapshot.
+//! Snapshot pins: markers stored in the repository that exempt a snapshot from retention.
 //!
-//! **Promises.** What another program pinned is kept from retention and never unpinned: only our own pin is taken back, and
-//! only when the object no longer asks for it. A snapshot that got another id is known again by what it is of and when it
-//! was begun, where that leaves no doubt ([`known_as`]).
+//! Holdfast honors pins from other clients but removes only its own. Pinning changes a snapshot's ID;
+//! [`resolve_id()`] finds the new one.
 
 mod decide;
-mod known_as;
+mod resolve_id;
 
 pub use decide::{Facts, Hold, PinReason, Seen, Step, decide};
-pub use known_as::{Found, Recorded, known_as};
+pub use resolve_id::{Found, Recorded, resolve_id};

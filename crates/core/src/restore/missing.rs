@@ -1,31 +1,31 @@
-//! What happens when there is no snapshot.
+//! Decides whether a Restore waits, fails or leaves its target empty when no snapshot matches.
 
 use jiff::{SignedDuration, Timestamp};
 
-/// What the Restore asks for.
+/// The Restore's `onMissingSnapshot`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OnMissing {
-    /// It fails.
+    /// The Restore fails.
     Fail,
     /// The target is left empty.
     Continue,
 }
 
-/// What to do now.
+/// The action for a missing snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missing {
-    /// Look again, until this moment.
-    LookAgain(Timestamp),
-    /// Fail.
+    /// Keep retrying until this time.
+    RetryUntil(Timestamp),
+    /// Fail the Restore.
     Fail,
     /// Leave the target empty.
     Continue,
-    /// Hold: there is data of the same path under another name, and an empty volume would stand in for it.
+    /// Wait: the path has snapshots under another identity, so an empty volume is probably a mistake.
     OtherIdentity,
 }
 
-/// Decides. The wait is counted from `since`: the Restore's creation, or that of the claim it fills. `others`: the path
-/// has snapshots under other names, and none under the one that is asked for.
+/// Chooses the action. `wait` counts from `since`, the creation of the Restore or of the PVC that it
+/// populates. `others` means that the path has snapshots only under other identities.
 #[must_use]
 pub fn missing(
     on: OnMissing,
@@ -36,7 +36,7 @@ pub fn missing(
 ) -> Missing {
     let until = since.checked_add(wait).unwrap_or(Timestamp::MAX);
     if now < until {
-        return Missing::LookAgain(until);
+        return Missing::RetryUntil(until);
     }
     match on {
         OnMissing::Fail => Missing::Fail,

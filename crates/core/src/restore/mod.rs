@@ -1,50 +1,46 @@
-//! Restores: which snapshot, what happens when there is none, and who may have which.
+//! Restore decisions: which snapshot to restore, how to handle a missing one, and which namespaces have
+//! access.
 //!
-//! **Promises.** The choice depends on nothing but what the repository lists and what was asked for, so that a second
-//! look over the same listing chooses the same. No rule here knows of waves, lanes, quotas or paused deletions: a
-//! restore waits for none of them. Every reason has one word ([`Reason`]).
-//!
-//! **Assumes.** The caller records a choice before it acts on it, and does not choose again.
+//! Selection depends only on the repository listing and the request. The caller records the choice before
+//! acting and never selects again. Restores are not blocked by held or paused deletions, or by quota.
 
 mod choose;
 mod missing;
-mod others;
+mod other_identities;
 mod reason;
 
 pub use choose::{Candidate, Choice, Wanted, choose};
 pub use missing::{Missing, OnMissing, missing};
-pub use others::{Whose, other_names};
-pub use reason::{Means, Reason};
+pub use other_identities::{SearchScope, other_names};
+pub use reason::{Reason, ReasonClass};
 
-/// Whether a namespace may restore what the repository records under this host name. A Repository is its namespace's
-/// own, with everything in it. In a ClusterRepository the host name is the namespace a snapshot belongs to
-/// (`docs/design.md` 3.7).
+/// Whether `namespace` may restore snapshots with this hostname. A Repository's namespace owns all its
+/// snapshots; in a ClusterRepository the hostname identifies the owner (`docs/design.md` 3.7).
 #[must_use]
-pub fn may_restore(of_cluster: bool, hostname: &str, namespace: &str) -> bool {
-    !of_cluster || hostname == namespace
+pub fn may_restore(cluster_scoped: bool, hostname: &str, namespace: &str) -> bool {
+    !cluster_scoped || hostname == namespace
 }
 
-/// Whether a snapshot that another cluster took may be restored unasked. Of a Repository, yes: it belongs to one
-/// namespace. In a ClusterRepository the namespace of the same name in the other cluster may be somebody else's; there a
-/// person asks for it, by the snapshot's id or by the cluster's.
+/// Whether a snapshot taken by `other_cluster` may be restored. In a ClusterRepository, the same namespace
+/// name may belong to another tenant there, so the user must give the snapshot ID or allow the cluster.
 #[must_use]
-pub fn may_restore_of(
-    of_cluster: bool,
+pub fn may_restore_from_cluster(
+    cluster_scoped: bool,
     other_cluster: Option<&str>,
     by_id: bool,
-    asked_for: &[&str],
+    allowed_clusters: &[&str],
 ) -> bool {
     let Some(other) = other_cluster else {
         return true;
     };
-    !of_cluster || by_id || asked_for.contains(&other)
+    !cluster_scoped || by_id || allowed_clusters.contains(&other)
 }
 
-/// The smallest claim that is made without being told how large.
-pub const SMALLEST_CLAIM: u64 = 1 << 30;
+/// Minimum size of an automatically sized PVC.
+pub const MIN_PVC_BYTES: u64 = 1 << 30;
 
-/// Bytes of a claim for a snapshot of this logical size: a quarter more, for what the file system itself needs.
+/// PVC size in bytes for a snapshot of this logical size, with 25% added for filesystem overhead.
 #[must_use]
-pub fn room_for(bytes: u64) -> u64 {
-    bytes.saturating_add(bytes / 4).max(SMALLEST_CLAIM)
+pub fn pvc_size_for(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 4).max(MIN_PVC_BYTES)
 }

@@ -1,80 +1,80 @@
-//! Why a Restore is where it is. The word is the reason of its conditions and events, and the anchor in the docs.
+//! Condition and event reasons of a Restore object, with their explanations for the reference docs.
 
-/// What a reason means for the Restore.
+/// The state of the Restore that a reason implies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Means {
-    /// It goes on by itself.
-    Waits,
-    /// Work is under way.
-    Runs,
-    /// It is done.
+pub enum ReasonClass {
+    /// Waiting for a prerequisite; the operator retries.
+    Waiting,
+    /// A Job is running.
+    Running,
+    /// The Restore completed.
     Done,
-    /// It ended without the data; a person has to act.
+    /// The Restore failed; user action is required.
     Failed,
 }
 
-/// See the module.
+/// Reason of a Restore's conditions and events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Reason {
-    /// The snapshot is not there (yet).
+    /// No matching snapshot exists yet.
     SnapshotNotFound,
     /// The Snapshot is being taken.
     SnapshotNotReady,
     /// The policy does not exist.
     PolicyNotFound,
-    /// The policy is refused.
+    /// The policy is invalid.
     PolicyInvalid,
     /// The repository object does not exist.
     RepositoryNotFound,
-    /// The repository was never connected, or a person has to act on it.
+    /// The repository was never connected or needs user action.
     RepositoryNotReady,
-    /// The namespace may not use it.
+    /// The namespace may not use the repository.
     NamespaceNotAllowed,
     /// The newest snapshot that fits was taken by another cluster.
     OtherCluster,
-    /// The policy's name has no snapshots, and another name has some of the same path.
+    /// The path has snapshots only under another identity.
     OtherIdentity,
-    /// A privileged mover is asked for, and the namespace did not agree to any.
+    /// The namespace has not opted in to privileged movers.
     PrivilegedMoverNotPermitted,
-    /// The password Secret is not where the mover runs.
+    /// A credentials Secret is missing from the Job namespace.
     MissingCredentialsSecret,
-    /// A copy of the credentials is asked for, and not everybody consents.
+    /// An opt-in for credential projection is missing.
     CredentialProjectionNotAllowed,
-    /// A Secret of the copy's name is somebody else's.
+    /// An unrelated Secret has the projected Secret's name.
     ProjectedSecretTaken,
-    /// The repository's claim is not where the mover runs.
+    /// The repository's PVC is missing from the Job namespace.
     MissingRepositoryClaim,
-    /// The authorities that a bucket's server is checked by are not where the mover runs.
+    /// The CA bundle is missing from the Job namespace.
     MissingCaBundle,
-    /// The claim to restore to does not exist.
+    /// The target PVC does not exist.
     TargetNotFound,
-    /// No claim asks for it.
+    /// No PVC uses the Restore as its data source.
     WaitingForClaim,
-    /// The claim's class binds when a pod uses it, and none does.
+    /// The PVC is waiting for its first consumer.
     WaitingForConsumer,
-    /// The filled volume is being handed over.
+    /// The populated volume is not bound yet.
     WaitingForVolume,
     /// The repository could not be reached.
     BackendUnreachable,
-    /// The object store does not take the keys.
+    /// The object store rejected the credentials.
     CredentialsRefused,
-    /// The namespace takes no Jobs.
+    /// The Job namespace is terminating.
     NoPlaceToRun,
-    /// A Job of its name exists.
+    /// An unrelated Job has the same name.
     JobNameTaken,
-    /// The API server refuses the Job, or its pods.
+    /// The API server rejected the Job or its pods.
     JobRefused,
-    /// Which snapshot it is is being looked up.
+    /// A Job is selecting the snapshot.
     Resolving,
     /// Files are being written.
     Restoring,
-    /// Everything of the snapshot is in the target.
+    /// All files were restored.
     RestoreSucceeded,
-    /// There is no snapshot, and that is no failure.
+    /// No snapshot exists and `onMissingSnapshot` is Continue.
     NoSnapshot,
-    /// The claim was bound before, so there is nothing to fill.
+    /// The PVC was already bound and cannot be populated.
     TargetAlreadyBound,
-    /// The spec is refused.
+    /// The spec is invalid.
     InvalidSpec,
     /// There is no snapshot.
     SnapshotMissing,
@@ -82,19 +82,19 @@ pub enum Reason {
     AmbiguousIdentity,
     /// The identity belongs to another namespace.
     IdentityNotAllowed,
-    /// A claim of the name of the one to be made exists.
+    /// The PVC to create already exists.
     TargetExists,
-    /// The target holds files.
+    /// The target contains files.
     TargetNotEmpty,
-    /// The target is where a repository is kept.
+    /// The target contains a repository.
     TargetIsRepository,
-    /// The repository is another one than was recorded.
+    /// The storage location contains a different repository.
     RepositoryReplaced,
-    /// Something could not be set that had to be.
+    /// Required file metadata could not be restored.
     NotAllSet,
     /// The run failed.
     RestoreFailed,
-    /// The claim was bound to another volume meanwhile.
+    /// The PVC was bound to another volume during the restore.
     PopulateHijacked,
 }
 
@@ -143,173 +143,206 @@ impl Reason {
         Self::PopulateHijacked,
     ];
 
-    /// The word.
+    /// The CamelCase reason.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        self.words().0
+        self.details().0
     }
 
-    /// What it means, and what ends it, for the docs.
+    /// Explanation and remedy, for the docs.
     #[must_use]
     pub fn meaning(self) -> &'static str {
-        self.words().2
+        self.details().2
     }
 
-    /// What it means for the Restore.
+    /// The state of the Restore for this reason.
     #[must_use]
-    pub fn means(self) -> Means {
-        self.words().1
+    pub fn means(self) -> ReasonClass {
+        self.details().1
     }
 
-    fn words(self) -> (&'static str, Means, &'static str) {
-        use Means::{Done, Failed, Runs, Waits};
+    fn details(self) -> (&'static str, ReasonClass, &'static str) {
+        use ReasonClass::{Done, Failed, Running, Waiting};
         match self {
             Self::SnapshotNotFound => (
                 "SnapshotNotFound",
-                Waits,
-                "There is no such snapshot yet, and `spec.policy.waitTimeout` is not over. Looked for again every ten seconds.",
+                Waiting,
+                "No matching snapshot exists yet. The operator checks every ten seconds until \
+                 `spec.policy.waitTimeout` expires.",
             ),
             Self::SnapshotNotReady => (
                 "SnapshotNotReady",
-                Waits,
-                "The Snapshot that is named is still being taken.",
+                Waiting,
+                "The referenced Snapshot's backup has not finished.",
             ),
             Self::PolicyNotFound => (
                 "PolicyNotFound",
-                Waits,
-                "The SnapshotPolicy that is named does not exist. Ends when it is created.",
+                Waiting,
+                "The referenced SnapshotPolicy does not exist. The restore continues once it is \
+                 created.",
             ),
             Self::PolicyInvalid => (
                 "PolicyInvalid",
-                Waits,
-                "The SnapshotPolicy that is named is refused, so it does not say what it backs up. Ends when it is corrected.",
+                Waiting,
+                "The referenced SnapshotPolicy is invalid, so its source is unknown. The restore \
+                 continues once the policy is corrected.",
             ),
             Self::RepositoryNotFound => (
                 "RepositoryNotFound",
-                Waits,
-                "The repository object does not exist. Ends when it is created.",
+                Waiting,
+                "The Repository or ClusterRepository does not exist. The restore continues once it is \
+                 created.",
             ),
             Self::RepositoryNotReady => (
                 "RepositoryNotReady",
-                Waits,
-                "The repository was never connected, or a person has to act on it; its own conditions say why. One that is degraded or suspended still restores.",
+                Waiting,
+                "The repository was never connected or needs user action; see its conditions. A \
+                 degraded or suspended repository does not block restores.",
             ),
             Self::NamespaceNotAllowed => (
                 "NamespaceNotAllowed",
-                Waits,
-                "A Repository serves its own namespace, a ClusterRepository those of `spec.allowedNamespaces`.",
+                Waiting,
+                "This namespace may not use the repository. A Repository serves only its own \
+                 namespace, and a ClusterRepository only those in `spec.allowedNamespaces`.",
             ),
             Self::OtherCluster => (
                 "OtherCluster",
-                Waits,
-                "This cluster has no snapshot of the identity in the ClusterRepository, and another cluster that shares it has: its namespace of the same name may be somebody else's. Ends when the other cluster is named in the annotation that the message shows.",
+                Waiting,
+                "The only matching snapshots in the ClusterRepository come from another cluster, \
+                 where this namespace name may belong to a different tenant. To restore them, set the \
+                 annotation shown in the condition message.",
             ),
             Self::OtherIdentity => (
                 "OtherIdentity",
-                Waits,
-                "The policy's name has no snapshots of its claim, and other names, which the message shows, have some of the same path, or its own has some of a path that is no claim's: name or path may have been another one when they were taken, so the target is not left empty. Ends when the policy says that name again, or with a new Restore that says a name (`source.identity`).",
+                Waiting,
+                "The policy's identity has no snapshots of its PVC, but similar snapshots exist under \
+                 the identities or paths in the condition message. The identity may have changed, so \
+                 the restore waits instead of leaving the target empty. Change the policy back to that \
+                 identity, or create a Restore with `source.identity`.",
             ),
             Self::PrivilegedMoverNotPermitted => (
                 "PrivilegedMoverNotPermitted",
-                Waits,
-                "`spec.mover` asks for a privileged mover, and the namespace did not agree to any. Ends when whoever may change the namespace annotates it with the command of the message, or for a new Restore that does not ask for it.",
+                Waiting,
+                "`spec.mover` requests a privileged pod, but the namespace has not opted in. Annotate \
+                 the namespace with the command in the condition message, or create a Restore without \
+                 that request.",
             ),
             Self::MissingCredentialsSecret => (
                 "MissingCredentialsSecret",
-                Waits,
-                "A Secret of the repository (its password, the keys of its bucket) is not in the Restore's namespace, or lacks a key. Ends when it is there.",
+                Waiting,
+                "The Secret with the repository password or bucket credentials is missing from the \
+                 Restore's namespace, or lacks a key. Create or correct it.",
             ),
             Self::CredentialProjectionNotAllowed => (
                 "CredentialProjectionNotAllowed",
-                Waits,
-                "`spec.credentialProjection.enabled` asks for a copy of the ClusterRepository's credentials, and one of the three consents is missing: the message says which, and what to set. Ends when it is given, or not asked for any more.",
+                Waiting,
+                "`spec.credentialProjection.enabled` requests a copy of the ClusterRepository's \
+                 credentials, but a required opt-in is missing. The condition message says which \
+                 setting to change.",
             ),
             Self::ProjectedSecretTaken => (
                 "ProjectedSecretTaken",
-                Waits,
-                "A Secret of the name of the copy exists and is not ours. It is left as it is. Ends when it is gone.",
+                Waiting,
+                "Cannot copy the repository credentials: an unrelated Secret has the same name. The \
+                 restore continues once that Secret is deleted.",
             ),
             Self::MissingRepositoryClaim => (
                 "MissingRepositoryClaim",
-                Waits,
-                "The repository's claim is not in the Restore's namespace. Ends when it is there.",
+                Waiting,
+                "The repository's PVC is missing from the Restore's namespace. Create it.",
             ),
             Self::MissingCaBundle => (
                 "MissingCaBundle",
-                Waits,
-                "The ConfigMap with the authorities that the bucket's server is checked by is not in the Restore's namespace, or lacks the key. Ends when it is there.",
+                Waiting,
+                "The CA bundle ConfigMap is missing from the Restore's namespace, or lacks the key. \
+                 Create or correct it.",
             ),
             Self::TargetNotFound => (
                 "TargetNotFound",
-                Waits,
-                "The claim of `spec.target.pvcRef` does not exist. Ends when it is created.",
+                Waiting,
+                "The PVC in `spec.target.pvcRef` does not exist. The restore continues once it is \
+                 created.",
             ),
             Self::WaitingForClaim => (
                 "WaitingForClaim",
-                Waits,
-                "No unbound claim of the namespace names this Restore in `spec.dataSourceRef`. Ends when one does.",
+                Waiting,
+                "Waiting for an unbound PVC in this namespace that refers to the Restore in \
+                 `spec.dataSourceRef`.",
             ),
             Self::WaitingForConsumer => (
                 "WaitingForConsumer",
-                Waits,
-                "The claim's storage class binds when a pod uses the claim, and none does yet.",
+                Waiting,
+                "The PVC's StorageClass uses `WaitForFirstConsumer`, and no pod uses the PVC yet.",
             ),
             Self::WaitingForVolume => (
                 "WaitingForVolume",
-                Waits,
-                "The volume is filled and handed over to the claim, which is not bound to it yet; or the volume to fill is not there yet.",
+                Waiting,
+                "Waiting for the volume to be provisioned, or for the populated volume to be bound to \
+                 the PVC.",
             ),
             Self::BackendUnreachable => (
                 "BackendUnreachable",
-                Waits,
-                "The repository could not be reached. Tried again by itself, after 15 seconds at first and 10 minutes at most.",
+                Waiting,
+                "The repository is unreachable. The operator retries with backoff, from 15 seconds up \
+                 to 10 minutes.",
             ),
             Self::CredentialsRefused => (
                 "CredentialsRefused",
-                Waits,
-                "The object store does not take the keys of the repository's Secret, or does not let them read. Correct the Secret or what the store allows; it is tried again by itself, as often as a store that is away.",
+                Waiting,
+                "The object store rejected the credentials or denied read access. Correct the Secret \
+                 or the bucket permissions. The operator retries with backoff.",
             ),
             Self::NoPlaceToRun => (
                 "NoPlaceToRun",
-                Waits,
-                "The namespace takes no new Jobs: it is being deleted.",
+                Waiting,
+                "Cannot create the restore Job: the namespace is terminating.",
             ),
             Self::JobNameTaken => (
                 "JobNameTaken",
-                Waits,
-                "A Job of the name exists that is not of this Restore. Ends when it is gone.",
+                Waiting,
+                "A Job with the same name exists and does not belong to this Restore. The restore \
+                 continues once that Job is deleted.",
             ),
             Self::JobRefused => (
                 "JobRefused",
-                Waits,
-                "The API server does not take the Job, or no pod of it, for the reason in the message. Tried again by itself.",
+                Waiting,
+                "The API server rejected the restore Job or its pod; the condition message has the \
+                 error. The operator retries.",
             ),
-            Self::Resolving => ("Resolving", Runs, "A Job looks up which snapshot it is."),
-            Self::Restoring => ("Restoring", Runs, "A Job writes the files."),
+            Self::Resolving => (
+                "Resolving",
+                Running,
+                "A Job is selecting the snapshot to restore.",
+            ),
+            Self::Restoring => ("Restoring", Running, "A Job is restoring the files."),
             Self::RestoreSucceeded => (
                 "RestoreSucceeded",
                 Done,
-                "Every file of the snapshot is in the target. What could not be set (owners, modes, times, extended attributes, devices) is in `status.notRestored`, or the message says that it is not known.",
+                "All files were restored. `status.notRestored` lists any owners, modes, times, \
+                 extended attributes or devices that could not be restored; the condition message says \
+                 if this is unknown.",
             ),
             Self::NoSnapshot => (
                 "NoSnapshot",
                 Done,
-                "There is no snapshot, and `onMissingSnapshot` is Continue: the target was left as it was.",
+                "No snapshot matches and `onMissingSnapshot` is Continue, so the target was left \
+                 unchanged.",
             ),
             Self::TargetAlreadyBound => (
                 "TargetAlreadyBound",
                 Done,
-                "The claim that names this Restore was bound before it was looked at; nothing was written to it.",
+                "The PVC that refers to this Restore was already bound, so nothing was written to it.",
             ),
             Self::InvalidSpec => (
                 "InvalidSpec",
                 Failed,
-                "The spec is refused, in the words of the message.",
+                "The spec is invalid; the condition message has the error.",
             ),
             Self::SnapshotMissing => (
                 "SnapshotMissing",
                 Failed,
-                "There is no such snapshot, and `onMissingSnapshot` is Fail; or the one that was recorded is not in the repository any more.",
+                "No snapshot matches and `onMissingSnapshot` is Fail, or the selected snapshot is no \
+                 longer in the repository.",
             ),
             Self::AmbiguousIdentity => (
                 "AmbiguousIdentity",
@@ -319,42 +352,49 @@ impl Reason {
             Self::IdentityNotAllowed => (
                 "IdentityNotAllowed",
                 Failed,
-                "In a ClusterRepository the host name of an identity is the namespace it belongs to, and it is not this one.",
+                "The identity belongs to another namespace. In a ClusterRepository, the hostname \
+                 identifies the namespace that owns a snapshot.",
             ),
             Self::TargetExists => (
                 "TargetExists",
                 Failed,
-                "A claim of the name in `spec.target.pvc` exists, and this Restore did not make it. Use `spec.target.pvcRef` for a claim that is there.",
+                "The PVC in `spec.target.pvc` already exists and was not created by this Restore. Use \
+                 `spec.target.pvcRef` to restore to an existing PVC.",
             ),
             Self::TargetNotEmpty => (
                 "TargetNotEmpty",
                 Failed,
-                "The target holds files, and none of `spec.options.overwriteFiles`, `skipExisting` and `enableFileDeletion` says what is to become of them. Nothing was written.",
+                "The target already contains files, so nothing was written. Set \
+                 `spec.options.overwriteFiles`, `skipExisting` or `enableFileDeletion`.",
             ),
             Self::TargetIsRepository => (
                 "TargetIsRepository",
                 Failed,
-                "A Repository of the namespace or a ClusterRepository keeps its repository on the target's claim, or the target holds a repository. Nothing was written. Restore to another claim.",
+                "The target PVC contains a backup repository, or is used by a Repository or \
+                 ClusterRepository. Nothing was written. Restore to another PVC.",
             ),
             Self::RepositoryReplaced => (
                 "RepositoryReplaced",
                 Failed,
-                "The repository has another unique id than the one recorded. Nothing was written.",
+                "The repository's unique ID differs from the recorded one. Nothing was written.",
             ),
             Self::NotAllSet => (
                 "NotAllSet",
                 Failed,
-                "The files are there, and something could not be set as the snapshot has it while `ignorePermissionErrors` is false.",
+                "The files were restored, but some of their metadata could not be set and \
+                 `ignorePermissionErrors` is false.",
             ),
             Self::RestoreFailed => (
                 "RestoreFailed",
                 Failed,
-                "The run failed, for the reason in the message. The target may hold part of the files.",
+                "The restore failed; the condition message has the error. The target may be partially \
+                 restored.",
             ),
             Self::PopulateHijacked => (
                 "PopulateHijacked",
                 Failed,
-                "While its volume was being filled the claim was bound to another one, by a provisioner that ignores `dataSourceRef`. Nothing was handed over.",
+                "During the restore, a provisioner that ignores `dataSourceRef` bound the PVC to \
+                 another volume. The PVC does not contain the restored data.",
             ),
         }
     }

@@ -1,59 +1,59 @@
-//! Which snapshot of a repository a policy may adopt, and what it becomes (`docs/design.md` 3.7).
+//! Decides whether a SnapshotPolicy adopts a snapshot found in its repository, which makes the snapshot
+//! subject to the policy's retention (`docs/design.md` 3.7).
 //!
-//! **Promises.** Never one of another cluster, one that an object records, or one that is another's by its identity.
-//! What carries nobody's tag is adopted only if it was taken before the policy was made: what came later is of a program
-//! that is still at work. What was released without deleting keeps its word: retained or pinned before, it stays so, as does what
-//! the repository itself says is pinned; and a policy under which
-//! it was let go does not take it back. Where two policies claim one identity neither adopts. A fact that is unknown
-//! adopts nothing. The first rule that matches decides.
+//! A snapshot is not adopted if:
+//! - it belongs to another cluster, namespace or identity, or a Snapshot object already records it;
+//! - two policies use its identity, or any input is unknown;
+//! - its object was deleted with the data retained while this policy existed;
+//! - it is untagged and newer than the policy, because another client is then still managing it.
 //!
-//! **Assumes.** The listing is whole and of the policy's repository. No repository can opt into the snapshots of another
-//! cluster: there is no such field, so there is no such rule.
+//! An adopted snapshot keeps its earlier Retain policy and any pin. Callers pass entries of a complete
+//! listing.
 
 use crate::deletion::Policy;
 use crate::identity::recorded_namespace;
 
-/// Whose tag `holdfast-cluster` a snapshot carries.
+/// The snapshot's `holdfast-cluster` tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Tagged {
-    /// This cluster's.
+    /// Tagged by this cluster.
     Ours,
-    /// Another one's.
+    /// Tagged by another cluster.
     Another,
-    /// None: another tool took it, or a release without tags. That tool may still be at work and keep what it takes.
+    /// Untagged: created by another client, which may still be active, or by an older release.
     Nobody,
 }
 
-/// Whether an object records it.
+/// Whether a Snapshot object records the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Recorded {
-    /// None does, or only a row of the catalog.
+    /// No object does, apart from discovered Snapshots.
     Free,
-    /// One does, or may (its result is unread), be it live or being deleted.
+    /// An object records it, or may once its Job's result is read. Includes terminating objects.
     ByObject,
-    /// It was proven gone and came back: decided as a wave of its own.
-    CameBack,
-    /// The caches do not tell.
+    /// The snapshot was deleted and reappeared; see [`crate::deletion::verification`].
+    Reappeared,
+    /// The caches cannot answer.
     Unknown,
 }
 
-/// What is remembered of its object that was released without deleting.
+/// The journal's record of an earlier Snapshot object that was removed with its data retained.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Remembered {
-    /// There never was one, as far as is known.
+pub enum JournalEntry {
+    /// There is no entry.
     Nothing,
-    /// With this effective policy, pinned or not.
+    /// The settings of the removed object.
     Released {
-        /// Its policy then.
+        /// Effective deletion policy.
         policy: Policy,
-        /// It was pinned.
+        /// Whether the object was pinned.
         pinned: bool,
     },
-    /// The memory cannot be read now.
+    /// The journal cannot be read.
     Unreadable,
 }
 
-/// Who took a snapshot, as the repository records it.
+/// A snapshot's source, `username@hostname:path`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Identity<'a> {
     /// User.
@@ -64,170 +64,170 @@ pub struct Identity<'a> {
     pub path: &'a str,
 }
 
-/// A snapshot that was listed.
+/// A snapshot in a repository listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Found<'a> {
-    /// Whose it is by its tag.
+    /// The cluster tag.
     pub tagged: Tagged,
-    /// Who records it.
+    /// Whether an object records the snapshot.
     pub recorded: Recorded,
-    /// Who took it.
+    /// The snapshot's source.
     pub identity: Identity<'a>,
-    /// What is remembered.
-    pub remembered: Remembered,
-    /// The repository's own record says that it is to be kept.
+    /// The journal entry.
+    pub remembered: JournalEntry,
+    /// The snapshot is pinned in the repository.
     pub pinned: bool,
-    /// Its object went while the policy that would adopt it was there: taking it back would undo what was done then, and
-    /// have retention decide about data that was kept on purpose.
+    /// The data was retained while the adopting policy existed. Adoption would let retention prune data that
+    /// was kept on purpose.
     pub let_go: bool,
-    /// It was taken since the policy that would adopt it was made, or nobody knows.
+    /// The snapshot is newer than the adopting policy, or the order is unknown.
     pub taken_since: bool,
 }
 
-/// The policy that would adopt it.
+/// The SnapshotPolicy that may adopt the snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Adopter<'a> {
-    /// Its namespace.
+    /// Namespace of the policy.
     pub namespace: &'a str,
-    /// The identity of one of its sources.
+    /// Identity of one of the policy's sources.
     pub identity: Identity<'a>,
     /// The repository is a ClusterRepository.
     pub shared: bool,
-    /// It grants the policy's namespace other hostnames.
+    /// The repository lets the policy's namespace use other hostnames.
     pub grants_hostname: bool,
-    /// What the policy gives to its Snapshots.
+    /// The deletion policy for the policy's Snapshots.
     pub policy: Policy,
-    /// Another policy claims the same identity.
+    /// Another policy uses the same identity.
     pub contested: bool,
 }
 
-/// What becomes of it.
+/// The adoption decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Adoption {
-    /// The policy takes it over.
+    /// The policy adopts the snapshot.
     Adopt {
-        /// `spec.deletionPolicy` of its object.
+        /// `spec.deletionPolicy` of the new object.
         policy: Policy,
-        /// It stays out of retention.
+        /// Whether the snapshot is exempt from retention.
         pinned: bool,
     },
-    /// It stays a row of the catalog.
-    Leave(Why),
+    /// The snapshot remains a discovered Snapshot.
+    Leave(SkipReason),
 }
 
-/// Why it is not adopted.
+/// Why a snapshot is not adopted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Why {
-    /// It carries the tag of another cluster.
+pub enum SkipReason {
+    /// Tagged by another cluster.
     OtherCluster,
-    /// An object records it.
+    /// Already recorded by a Snapshot object.
     AlreadyRecorded,
-    /// It was deleted and came back.
-    CameBack,
-    /// Another source took it.
+    /// Deleted earlier and reappeared.
+    Reappeared,
+    /// The source identity differs.
     OtherIdentity,
-    /// In a ClusterRepository a hostname is a namespace: it is another tenant's.
+    /// The hostname belongs to another namespace of the ClusterRepository.
     OtherNamespace,
-    /// More than one policy claims its identity.
+    /// Several policies use the identity.
     Contested,
-    /// It was let go under this very policy.
-    LetGo,
-    /// Another program took it while the policy was there: it is that one's, and that one may still be at work.
+    /// Retained on purpose while this policy existed.
+    RetainedUnderPolicy,
+    /// Created after the policy by another client, which may still be active.
     OfAnotherProgram,
-    /// Not everything is known: looked at again.
+    /// An input is unknown; retried later.
     Unknown,
 }
 
-impl Why {
-    /// Every one, for tests and the docs.
+impl SkipReason {
+    /// Every reason, for tests and the docs.
     pub const ALL: [Self; 9] = [
         Self::OtherCluster,
         Self::AlreadyRecorded,
-        Self::CameBack,
+        Self::Reappeared,
         Self::OtherIdentity,
         Self::OtherNamespace,
         Self::Contested,
-        Self::LetGo,
+        Self::RetainedUnderPolicy,
         Self::OfAnotherProgram,
         Self::Unknown,
     ];
 
-    /// Its one word.
+    /// The CamelCase reason.
     #[must_use]
     pub fn reason(self) -> &'static str {
         match self {
             Self::OtherCluster => "OtherCluster",
             Self::AlreadyRecorded => "AlreadyRecorded",
-            Self::CameBack => "DeletedSnapshotsReappeared",
+            Self::Reappeared => "DeletedSnapshotsReappeared",
             Self::OtherIdentity => "OtherIdentity",
             Self::OtherNamespace => "OtherNamespace",
             Self::Contested => "AdoptionContested",
-            Self::LetGo => "LetGoUnderPolicy",
+            Self::RetainedUnderPolicy => "LetGoUnderPolicy",
             Self::OfAnotherProgram => "OfAnotherProgram",
             Self::Unknown => "AdoptionUnknown",
         }
     }
 }
 
-/// Decides about one snapshot and one policy.
+/// Decides whether `adopter` adopts `found`. The first matching rule wins.
 #[must_use]
 pub fn adopt(found: &Found<'_>, adopter: &Adopter<'_>) -> Adoption {
-    not_ours(found)
-        .or_else(|| not_free(found))
-        .or_else(|| not_its_own(found, adopter))
-        .or_else(|| not_to_be_taken_back(found, adopter))
-        .map_or_else(|| taken_over(found, adopter.policy), Adoption::Leave)
+    check_cluster(found)
+        .or_else(|| check_unrecorded(found))
+        .or_else(|| check_identity(found, adopter))
+        .or_else(|| check_conflicts(found, adopter))
+        .map_or_else(|| adopt_with(found, adopter.policy), Adoption::Leave)
 }
 
-fn not_ours(found: &Found<'_>) -> Option<Why> {
+fn check_cluster(found: &Found<'_>) -> Option<SkipReason> {
     match found.tagged {
-        Tagged::Another => Some(Why::OtherCluster),
+        Tagged::Another => Some(SkipReason::OtherCluster),
         Tagged::Ours | Tagged::Nobody => None,
     }
 }
 
-fn not_free(found: &Found<'_>) -> Option<Why> {
+fn check_unrecorded(found: &Found<'_>) -> Option<SkipReason> {
     match found.recorded {
         Recorded::Free => None,
-        Recorded::ByObject => Some(Why::AlreadyRecorded),
-        Recorded::CameBack => Some(Why::CameBack),
-        Recorded::Unknown => Some(Why::Unknown),
+        Recorded::ByObject => Some(SkipReason::AlreadyRecorded),
+        Recorded::Reappeared => Some(SkipReason::Reappeared),
+        Recorded::Unknown => Some(SkipReason::Unknown),
     }
 }
 
-fn not_its_own(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<Why> {
-    // What is after a dot is refused below unless the adopter, whose own was asked for, is called so too.
-    let whose = recorded_namespace(found.identity.hostname);
-    if adopter.shared && !adopter.grants_hostname && whose != adopter.namespace {
-        return Some(Why::OtherNamespace);
+fn check_identity(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReason> {
+    // The identity comparison below checks the cluster suffix.
+    let owner = recorded_namespace(found.identity.hostname);
+    if adopter.shared && !adopter.grants_hostname && owner != adopter.namespace {
+        return Some(SkipReason::OtherNamespace);
     }
-    (found.identity != adopter.identity).then_some(Why::OtherIdentity)
+    (found.identity != adopter.identity).then_some(SkipReason::OtherIdentity)
 }
 
-fn not_to_be_taken_back(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<Why> {
+fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReason> {
     if adopter.contested {
-        return Some(Why::Contested);
+        return Some(SkipReason::Contested);
     }
     if found.let_go {
-        return Some(Why::LetGo);
+        return Some(SkipReason::RetainedUnderPolicy);
     }
     match found.tagged {
-        Tagged::Nobody => found.taken_since.then_some(Why::OfAnotherProgram),
+        Tagged::Nobody => found.taken_since.then_some(SkipReason::OfAnotherProgram),
         Tagged::Ours | Tagged::Another => None,
     }
 }
 
-/// The stricter of what it was and of what the policy gives; pinned by anybody it stays pinned.
-fn taken_over(found: &Found<'_>, given: Policy) -> Adoption {
+/// Applies the stricter of the previous and the new deletion policy, and preserves any pin.
+fn adopt_with(found: &Found<'_>, given: Policy) -> Adoption {
     match found.remembered {
-        Remembered::Unreadable => Adoption::Leave(Why::Unknown),
-        Remembered::Nothing => Adoption::Adopt {
-            policy: readable(given),
+        JournalEntry::Unreadable => Adoption::Leave(SkipReason::Unknown),
+        JournalEntry::Nothing => Adoption::Adopt {
+            policy: retain_if_unknown(given),
             pinned: found.pinned,
         },
-        Remembered::Released { policy, pinned } => Adoption::Adopt {
+        JournalEntry::Released { policy, pinned } => Adoption::Adopt {
             policy: match policy {
-                Policy::Delete => readable(given),
+                Policy::Delete => retain_if_unknown(given),
                 Policy::Orphan => Policy::Orphan,
                 Policy::Retain | Policy::Unknown => Policy::Retain,
             },
@@ -236,8 +236,8 @@ fn taken_over(found: &Found<'_>, given: Policy) -> Adoption {
     }
 }
 
-/// A word of a newer release keeps the data.
-fn readable(policy: Policy) -> Policy {
+/// An unrecognized policy keeps the data.
+fn retain_if_unknown(policy: Policy) -> Policy {
     match policy {
         Policy::Unknown => Policy::Retain,
         Policy::Delete | Policy::Retain | Policy::Orphan => policy,

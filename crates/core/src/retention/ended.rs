@@ -1,25 +1,21 @@
-//! When a snapshot ended, as retention counts it.
+//! Clamps a snapshot's reported end time so that a wrong node clock cannot distort retention.
 //!
-//! **Promises.** The clock of a node that is wrong neither makes a snapshot the newest for ever nor the oldest at once:
-//! what a mover says lies between the making of its object and the moment at which its result was recorded, and no
-//! snapshot ends in the future.
-//!
-//! **Assumes.** The two bounds are told by the API server and by our own clock. An object that was made after its
-//! snapshot (adopted, discovered, brought back from a backup of the cluster) has no lower bound.
+//! The end time lies between the Snapshot's creation and the time its result was recorded. An object created
+//! after its snapshot (adopted, discovered or restored from a cluster backup) has no lower bound.
 
 use jiff::Timestamp;
 
-/// The end of a snapshot that a mover took for an object made at `created`, recorded at `recorded`.
+/// Clamps a mover's `reported` end time to `created..=recorded`. If the bounds cross, `created` wins.
 #[must_use]
-pub fn taken(told: Timestamp, created: Option<Timestamp>, recorded: Timestamp) -> Timestamp {
-    let known = known(told, recorded);
+pub fn taken(reported: Timestamp, created: Option<Timestamp>, recorded: Timestamp) -> Timestamp {
+    let known = known(reported, recorded);
     created.map_or(known, |created| known.max(created))
 }
 
-/// The end of a snapshot that was recorded some time before `now`.
+/// Clamps an already recorded end time to `now`.
 #[must_use]
-pub fn known(told: Timestamp, now: Timestamp) -> Timestamp {
-    told.min(now)
+pub fn known(reported: Timestamp, now: Timestamp) -> Timestamp {
+    reported.min(now)
 }
 
 #[cfg(test)]
@@ -31,9 +27,9 @@ mod tests {
     }
 
     #[test]
-    fn an_end_lies_between_the_object_and_its_record() {
+    fn end_time_is_clamped_between_creation_and_recording() {
         let (created, recorded) = (Some(at(100)), at(200));
-        for (told, ended) in [
+        for (reported, ended) in [
             (0, 100),
             (99, 100),
             (100, 100),
@@ -42,7 +38,7 @@ mod tests {
             (201, 200),
             (9_999, 200),
         ] {
-            assert_eq!(taken(at(told), created, recorded), at(ended), "{told}");
+            assert_eq!(taken(at(reported), created, recorded), at(ended), "{reported}");
         }
         assert_eq!(taken(at(0), None, recorded), at(0), "no bound is known");
         assert_eq!(
@@ -53,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_ends_in_the_future() {
+    fn end_time_is_never_in_the_future() {
         assert_eq!(known(at(5), at(10)), at(5));
         assert_eq!(known(at(50), at(10)), at(10));
     }

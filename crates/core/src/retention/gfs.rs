@@ -1,11 +1,10 @@
-//! Grandfather, father, son: which snapshots of a source are kept.
+//! Grandfather-father-son retention: selects the snapshots that `keepLatest`, `keepDaily` and similar rules
+//! keep.
 //!
-//! **Promises.** `keepLatest` keeps the N newest; each period keeps the newest snapshot of each of the N newest
-//! periods *that exist*, so an outage of two weeks does not empty the history. Their union is kept. Periods are
-//! UTC: hour, day, ISO week, month, year. A snapshot that lacks files is never kept instead of a whole one: the same counts
-//! are applied once more to the whole ones alone.
-//!
-//! **Assumes.** Times are those at which snapshots ended.
+//! Each rule keeps the newest snapshot of the N newest periods *that have one*, so an outage does not empty
+//! the history. The union of all rules is kept. Periods are UTC hours, days, ISO weeks, months and years, by
+//! snapshot end time. The rules are applied again to complete snapshots alone, so a partial snapshot never
+//! displaces one.
 
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +27,7 @@ pub struct Keep {
 }
 
 impl Keep {
-    /// No count, or only zeros. Such a policy prunes nothing: keeping nothing is a wish nobody writes this way.
+    /// Whether all counts are unset or 0. Such a policy prunes nothing, because it is most likely a mistake.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let Self {
@@ -52,21 +51,21 @@ pub struct Completed {
     pub uid: String,
     /// Recorded snapshot id.
     pub id: String,
-    /// Source and repository: each group has a history of its own.
+    /// Source and repository. Retention applies to each group separately.
     pub group: String,
     /// When the snapshot ended.
     pub ended_at: Timestamp,
-    /// `spec.pin`, or a pin in the repository itself, whoever wrote it.
+    /// `spec.pin` is set, or any client pinned the snapshot in the repository.
     pub pinned: bool,
-    /// It was taken without something that could not be read.
+    /// The backup skipped unreadable files.
     pub partial: bool,
-    /// Condition `Vanished`: not in the repository any more. Neither counts nor is pruned.
+    /// The snapshot is missing from the repository (condition `Vanished`). It is neither counted nor pruned.
     pub vanished: bool,
 }
 
 /// Why a snapshot is kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Why {
+pub enum KeepReason {
     /// The policy prunes nothing.
     NoRetention,
     /// Among the newest.
@@ -87,8 +86,8 @@ pub enum Why {
     SameSnapshot,
 }
 
-impl Why {
-    /// The word: where a count of `spec.retention` keeps it, that count's name.
+impl KeepReason {
+    /// The name shown to users; for a count, its field in `spec.retention`.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -105,25 +104,25 @@ impl Why {
     }
 }
 
-/// What becomes of the Snapshots of a policy.
+/// The Snapshots that a policy keeps and prunes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Retained {
-    /// UIDs to stamp and delete, oldest first.
+    /// UIDs to annotate and delete, oldest first.
     pub prune: Vec<String>,
-    /// For each group that something is pruned of: the ids that were kept, sorted. The mover prunes only if it
-    /// finds them in the same listing.
+    /// The sorted kept IDs of each group that has prunes. The mover prunes only if these exist in the
+    /// repository.
     pub justification: BTreeMap<String, Vec<String>>,
     /// UIDs kept, newest first.
     pub keep: Vec<String>,
     /// For each UID that is kept, every reason.
-    pub why: BTreeMap<String, BTreeSet<Why>>,
+    pub why: BTreeMap<String, BTreeSet<KeepReason>>,
 }
 
 /// Applies a policy. `None` is a policy without `spec.retention`.
 #[must_use]
 pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
     let mut present: Vec<&Completed> = snapshots.iter().filter(|snapshot| !snapshot.vanished).collect();
-    // Newest first; ties by id, so that every replica and every pass prunes the same ones.
+    // Newest first, with ties broken by ID so that every reconcile prunes the same snapshots.
     present.sort_by(|a, b| {
         b.ended_at
             .cmp(&a.ended_at)
@@ -135,7 +134,7 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
             keep: present.iter().map(|s| s.uid.clone()).collect(),
             why: present
                 .iter()
-                .map(|s| (s.uid.clone(), BTreeSet::from([Why::NoRetention])))
+                .map(|s| (s.uid.clone(), BTreeSet::from([KeepReason::NoRetention])))
                 .collect(),
             ..Retained::default()
         };
@@ -144,12 +143,12 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
     for snapshot in &present {
         groups.entry(&snapshot.group).or_default().push(snapshot);
     }
-    let mut kept: BTreeMap<&str, BTreeSet<Why>> = BTreeMap::new();
+    let mut kept: BTreeMap<&str, BTreeSet<KeepReason>> = BTreeMap::new();
     for group in groups.values() {
         let mut chosen = choose(group, policy);
-        let whole: Vec<&Completed> = group.iter().copied().filter(|s| !s.partial).collect();
-        if whole.len() < group.len() {
-            for (uid, why) in choose(&whole, policy) {
+        let complete: Vec<&Completed> = group.iter().copied().filter(|s| !s.partial).collect();
+        if complete.len() < group.len() {
+            for (uid, why) in choose(&complete, policy) {
                 chosen.entry(uid).or_default().extend(why);
             }
         }
@@ -165,7 +164,7 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
                 }
                 // An id that is kept for one object is kept for all that record it.
                 None if ids.contains(snapshot.id.as_str()) => {
-                    kept.insert(&snapshot.uid, BTreeSet::from([Why::SameSnapshot]));
+                    kept.insert(&snapshot.uid, BTreeSet::from([KeepReason::SameSnapshot]));
                 }
                 None => {}
             }
@@ -197,8 +196,8 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
     retained
 }
 
-/// The UIDs that a count or a pin keeps, with every reason, of one group sorted newest first.
-fn choose<'a>(group: &[&'a Completed], policy: &Keep) -> BTreeMap<&'a str, BTreeSet<Why>> {
+/// Returns the kept UIDs and their reasons. `group` must be sorted newest first.
+fn choose<'a>(group: &[&'a Completed], policy: &Keep) -> BTreeMap<&'a str, BTreeSet<KeepReason>> {
     let Keep {
         latest,
         hourly,
@@ -207,29 +206,31 @@ fn choose<'a>(group: &[&'a Completed], policy: &Keep) -> BTreeMap<&'a str, BTree
         monthly,
         annual,
     } = policy;
-    let mut chosen: BTreeMap<&str, BTreeSet<Why>> = BTreeMap::new();
+    let mut chosen: BTreeMap<&str, BTreeSet<KeepReason>> = BTreeMap::new();
     let mut choose = |snapshot: &'a Completed, why| {
         chosen.entry(&snapshot.uid).or_default().insert(why);
     };
     for snapshot in group.iter().filter(|s| s.pinned) {
-        choose(snapshot, Why::Pinned);
+        choose(snapshot, KeepReason::Pinned);
     }
     for snapshot in group.iter().take(count(*latest)) {
-        choose(snapshot, Why::Latest);
+        choose(snapshot, KeepReason::Latest);
     }
     type Period = fn(DateTime) -> (i16, i16, i8);
-    let periods: [(Why, Option<u32>, Period); 5] = [
-        (Why::Hourly, *hourly, |t| (t.year(), t.day_of_year(), t.hour())),
-        (Why::Daily, *daily, |t| (t.year(), t.day_of_year(), 0)),
-        (Why::Weekly, *weekly, |t| {
+    let periods: [(KeepReason, Option<u32>, Period); 5] = [
+        (KeepReason::Hourly, *hourly, |t| {
+            (t.year(), t.day_of_year(), t.hour())
+        }),
+        (KeepReason::Daily, *daily, |t| (t.year(), t.day_of_year(), 0)),
+        (KeepReason::Weekly, *weekly, |t| {
             (
                 t.date().iso_week_date().year(),
                 t.date().iso_week_date().week().into(),
                 0,
             )
         }),
-        (Why::Monthly, *monthly, |t| (t.year(), t.month().into(), 0)),
-        (Why::Annual, *annual, |t| (t.year(), 0, 0)),
+        (KeepReason::Monthly, *monthly, |t| (t.year(), t.month().into(), 0)),
+        (KeepReason::Annual, *annual, |t| (t.year(), 0, 0)),
     ];
     for (why, wanted, period) in periods {
         let mut seen = BTreeSet::new();

@@ -1,12 +1,11 @@
-//! `failedJobsHistoryLimit`: how many failed runs of a schedule are kept.
+//! Applies a SnapshotSchedule's `failedJobsHistoryLimit`: keeps the newest failed Snapshots and prunes the
+//! rest.
 //!
-//! **Promises.** The newest failures stay; an absent limit is [`DEFAULT_LIMIT`], 0 keeps none.
-//!
-//! **Assumes.** Only failed runs that are not being deleted are passed in.
+//! A limit of 0 keeps none. Callers omit terminating Snapshots.
 
 use jiff::Timestamp;
 
-/// The limit of a schedule that names none.
+/// The limit if the schedule sets none.
 pub const DEFAULT_LIMIT: u32 = 10;
 
 /// A run that failed.
@@ -14,7 +13,7 @@ pub const DEFAULT_LIMIT: u32 = 10;
 pub struct FailedRun {
     /// UID of the Snapshot.
     pub uid: String,
-    /// When it ended, else when it was created.
+    /// End time, or else creation time.
     pub at: Timestamp,
 }
 

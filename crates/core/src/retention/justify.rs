@@ -1,52 +1,52 @@
-//! What a prune stands on (`docs/design.md` 3.7): the ids that retention kept when it pruned.
+//! Checks before a prune that the snapshots which retention kept in its place still exist (`docs/design.md`
+//! 3.7).
 //!
-//! **Promises.** A prune in favour of a snapshot that vanished is void. Kept ids whose own Snapshots were deleted
-//! since, each by a decision of its own, do not count any more; where none is left, what retention keeps now stands
-//! in for them, and where that is nothing either, the prune is void: the last one is never pruned.
-//!
-//! **Assumes.** The mover checks what travels against its own listing; here only records are compared.
+//! If a kept snapshot has vanished from the repository, the prune is cancelled. Kept snapshots whose objects
+//! were deleted since are ignored; if none remain, the currently kept snapshots are used. If there are none
+//! either, the prune is cancelled, so the last snapshot is never pruned. The delete Job repeats the check
+//! against the repository.
 
 use super::gfs::{Completed, Retained};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Most ids that travel with a prune, the newest: an annotation, and a work document, must hold them.
+/// Maximum number of kept IDs stored with a prune, newest first. They must fit an annotation and a job spec.
 pub const LIMIT: usize = 256;
 
-/// What is recorded now about a snapshot that retention kept.
+/// Current state of a snapshot that retention kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
-    /// A live Snapshot records it.
+pub enum KeptState {
+    /// Recorded by a non-terminating Snapshot.
     Kept,
-    /// A live Snapshot records it and has the condition `Vanished`.
+    /// Recorded by a Snapshot that has the `Vanished` condition.
     Vanished,
-    /// No live Snapshot records it any more.
+    /// No longer recorded by a non-terminating Snapshot.
     Gone,
-    /// A live Snapshot records it, and its snapshot may have another id by now.
+    /// Recorded, but the snapshot's ID may have changed.
     InDoubt,
 }
 
 /// Whether a prune may still be carried out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Justified {
-    /// Only if all of these are in the mover's listing; never empty.
+    /// Prune only if the mover finds all these IDs; never empty.
     By(Vec<String>),
-    /// It may not, because these vanished; none: because nothing is kept any more.
+    /// Cancel the prune because these IDs vanished or, if empty, because nothing is kept.
     Void(Vec<String>),
-    /// Not before it is known what these are called now.
+    /// Wait until the current IDs of these snapshots are known.
     Later(Vec<String>),
 }
 
-/// Judges a prune by the ids that its stamp names and by those of its group that retention keeps now.
+/// Checks a prune against the IDs in its annotation, falling back to `kept_now`.
 #[must_use]
-pub fn justify(stamped: &[&str], standing: impl Fn(&str) -> Standing, kept_now: Vec<String>) -> Justified {
+pub fn justify(annotated: &[&str], state_of: impl Fn(&str) -> KeptState, kept_now: Vec<String>) -> Justified {
     let mut kept = Vec::new();
     let (mut vanished, mut in_doubt) = (Vec::new(), Vec::new());
-    for id in stamped {
-        match standing(id) {
-            Standing::Kept => kept.push((*id).to_owned()),
-            Standing::Vanished => vanished.push((*id).to_owned()),
-            Standing::Gone => {}
-            Standing::InDoubt => in_doubt.push((*id).to_owned()),
+    for id in annotated {
+        match state_of(id) {
+            KeptState::Kept => kept.push((*id).to_owned()),
+            KeptState::Vanished => vanished.push((*id).to_owned()),
+            KeptState::Gone => {}
+            KeptState::InDoubt => in_doubt.push((*id).to_owned()),
         }
     }
     if !vanished.is_empty() {
@@ -56,7 +56,7 @@ pub fn justify(stamped: &[&str], standing: impl Fn(&str) -> Standing, kept_now: 
         in_doubt.extend(
             kept_now
                 .iter()
-                .filter(|id| standing(id) == Standing::InDoubt)
+                .filter(|id| state_of(id) == KeptState::InDoubt)
                 .cloned(),
         );
         kept = kept_now;
@@ -72,8 +72,8 @@ pub fn justify(stamped: &[&str], standing: impl Fn(&str) -> Standing, kept_now: 
     }
 }
 
-/// For each group the ids that were kept, newest first, each once, at most [`LIMIT`]. Where whole snapshots were kept, what
-/// lacks files is none of them: nothing goes because of it.
+/// Returns each group's distinct kept IDs, newest first, at most [`LIMIT`]. Partial snapshots are included
+/// only if the group keeps no complete one.
 #[must_use]
 pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String, Vec<String>> {
     let by_uid: BTreeMap<&str, &Completed> = snapshots.iter().map(|s| (s.uid.as_str(), s)).collect();
@@ -82,7 +82,7 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
         .iter()
         .filter_map(|uid| by_uid.get(uid.as_str()).copied())
         .collect();
-    let whole: BTreeSet<&str> = kept
+    let complete: BTreeSet<&str> = kept
         .iter()
         .filter(|s| !s.partial)
         .map(|s| s.group.as_str())
@@ -91,7 +91,7 @@ pub fn kept_ids(snapshots: &[Completed], retained: &Retained) -> BTreeMap<String
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for kept in kept
         .into_iter()
-        .filter(|s| !s.partial || !whole.contains(s.group.as_str()))
+        .filter(|s| !s.partial || !complete.contains(s.group.as_str()))
     {
         let ids = groups.entry(kept.group.clone()).or_default();
         if ids.len() < LIMIT && seen.insert((&kept.group, &kept.id)) {
@@ -107,28 +107,28 @@ mod tests {
     use crate::retention::{Keep, retain};
     use jiff::Timestamp;
 
-    fn now(ids: &[&str]) -> Vec<String> {
+    fn strings(ids: &[&str]) -> Vec<String> {
         ids.iter().map(|id| (*id).to_owned()).collect()
     }
 
-    fn world(id: &str) -> Standing {
+    fn state_from_prefix(id: &str) -> KeptState {
         match id.chars().next() {
-            Some('k') => Standing::Kept,
-            Some('v') => Standing::Vanished,
-            Some('d') => Standing::InDoubt,
-            _ => Standing::Gone,
+            Some('k') => KeptState::Kept,
+            Some('v') => KeptState::Vanished,
+            Some('d') => KeptState::InDoubt,
+            _ => KeptState::Gone,
         }
     }
 
     #[test]
-    fn what_is_still_kept_travels_and_what_was_deleted_since_does_not() {
-        let by = justify(&["k1", "gone", "k2"], world, now(&["k9"]));
-        assert_eq!(by, Justified::By(now(&["k1", "k2"])));
+    fn ids_of_deleted_snapshots_are_dropped() {
+        let by = justify(&["k1", "gone", "k2"], state_from_prefix, strings(&["k9"]));
+        assert_eq!(by, Justified::By(strings(&["k1", "k2"])));
     }
 
     #[test]
-    fn what_lacks_files_is_named_only_where_nothing_whole_is_kept() {
-        let of = |id: &str, partial| Completed {
+    fn partial_snapshots_justify_only_without_complete_ones() {
+        let completed = |id: &str, partial| Completed {
             uid: format!("u-{id}"),
             id: id.to_owned(),
             group: "g".to_owned(),
@@ -144,46 +144,55 @@ mod tests {
             };
             kept_ids(snapshots, &retained)["g"].clone()
         };
-        assert_eq!(kept(&[of("p", true), of("w", false)]), ["w"]);
-        assert_eq!(kept(&[of("p", true), of("q", true)]), ["p", "q"]);
+        assert_eq!(kept(&[completed("p", true), completed("w", false)]), ["w"]);
+        assert_eq!(kept(&[completed("p", true), completed("q", true)]), ["p", "q"]);
     }
 
     #[test]
-    fn nothing_is_pruned_on_account_of_what_vanished() {
-        let void = justify(&["k1", "v1", "v2"], world, now(&["k9"]));
-        assert_eq!(void, Justified::Void(now(&["v1", "v2"])));
+    fn vanished_kept_snapshot_cancels_prune() {
+        let void = justify(&["k1", "v1", "v2"], state_from_prefix, strings(&["k9"]));
+        assert_eq!(void, Justified::Void(strings(&["v1", "v2"])));
     }
 
     #[test]
-    fn what_may_be_called_otherwise_by_now_is_waited_for() {
+    fn prune_waits_for_uncertain_ids() {
         assert_eq!(
-            justify(&["k1", "d1"], world, now(&[])),
-            Justified::Later(now(&["d1"]))
+            justify(&["k1", "d1"], state_from_prefix, strings(&[])),
+            Justified::Later(strings(&["d1"]))
         );
         assert_eq!(
-            justify(&["gone"], world, now(&["k1", "d1"])),
-            Justified::Later(now(&["d1"]))
+            justify(&["gone"], state_from_prefix, strings(&["k1", "d1"])),
+            Justified::Later(strings(&["d1"]))
         );
         assert_eq!(
-            justify(&["v1", "d1"], world, now(&[])),
-            Justified::Void(now(&["v1"]))
+            justify(&["v1", "d1"], state_from_prefix, strings(&[])),
+            Justified::Void(strings(&["v1"]))
         );
     }
 
     #[test]
-    fn what_is_kept_now_stands_in_and_the_last_one_is_never_pruned() {
+    fn falls_back_to_current_ids_and_never_prunes_last_snapshot() {
         assert_eq!(
-            justify(&["gone"], world, now(&["k9"])),
-            Justified::By(now(&["k9"]))
+            justify(&["gone"], state_from_prefix, strings(&["k9"])),
+            Justified::By(strings(&["k9"]))
         );
         // An older release wrote no ids.
-        assert_eq!(justify(&[], world, now(&["k9"])), Justified::By(now(&["k9"])));
-        assert_eq!(justify(&["gone"], world, Vec::new()), Justified::Void(Vec::new()));
-        assert_eq!(justify(&[], world, Vec::new()), Justified::Void(Vec::new()));
+        assert_eq!(
+            justify(&[], state_from_prefix, strings(&["k9"])),
+            Justified::By(strings(&["k9"]))
+        );
+        assert_eq!(
+            justify(&["gone"], state_from_prefix, Vec::new()),
+            Justified::Void(Vec::new())
+        );
+        assert_eq!(
+            justify(&[], state_from_prefix, Vec::new()),
+            Justified::Void(Vec::new())
+        );
     }
 
     #[test]
-    fn the_newest_of_each_group_travel_each_once() {
+    fn kept_ids_are_newest_first_distinct_and_limited() {
         let snapshot = |n: i64, group: &str, id: String| Completed {
             uid: format!("{group}-{n}"),
             id,

@@ -1,95 +1,92 @@
-//! Whether retention may prune as many as it would (`docs/design.md` 3.7).
+//! Holds retention for user approval when a policy edit or an adoption would prune many snapshots at once
+//! (`docs/design.md` 3.7).
 //!
-//! **Promises.** As many as the repository's threshold at once are pruned only in the ordinary course of things, or
-//! after a person said so for exactly this generation of the policy. The first pass over a policy, and one whose
-//! last completed pass is not known, count as after an edit. What was said for a generation covers what its edit
-//! brought, until a pass over it was completed: as many adopted ones that come later are asked about as they are then.
-//! **What was taken over counts as an edit of its own**: no pass is completed since, and what was said before, or lies in a
-//! file that is applied again, does not cover it; while part of it is missing, even one waits. A hold latches: fewer than the threshold do not end it, only a person,
-//! another edit, or a retention that prunes none of them.
-//! A threshold of 0 holds nothing.
-//!
-//! **Assumes.** The threshold is the strictest of all repositories concerned.
+//! - Routine pruning is never held, and threshold 0 disables the check.
+//! - After an edit, or when no completed run is recorded, reaching the threshold needs approval for that
+//!   `metadata.generation`. The approval expires once a run completes.
+//! - An adoption counts as a separate edit with its own approval value, so a value left in a manifest does
+//!   not cover it. While an adoption is incomplete, even one prune is held.
+//! - A hold remains if the count drops. It ends on approval, another edit, or when nothing is left to prune.
 
 use crate::hash::fnv1a;
 use jiff::Timestamp;
 
-/// One pass of retention over one policy.
+/// One evaluation of a policy's retention.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pass<'a> {
-    /// Snapshots it would prune.
+pub struct PruneRun<'a> {
+    /// Number of Snapshots to prune.
     pub prunes: usize,
-    /// UIDs of those of them that were adopted.
+    /// UIDs of the adopted Snapshots among them.
     pub adopted: &'a [&'a str],
-    /// The strictest threshold; 0: off.
+    /// Strictest threshold of the affected repositories; 0 disables the check.
     pub threshold: u32,
     /// `metadata.generation` of the policy.
     pub generation: Option<i64>,
-    /// The generation of the last pass that was completed.
+    /// Generation at the last completed run.
     pub completed: Option<i64>,
-    /// When the policy last took something over: with no completed pass since, that is what has to be allowed.
+    /// Time of the last adoption. Part of the approval value until a run completes.
     pub taken_over: Option<Timestamp>,
-    /// Not all of what was last taken over is there: the rest may come a few at a time, and each push out a few.
+    /// The last adoption is incomplete, so the rest may arrive and be pruned a few at a time.
     pub partial: bool,
-    /// It is held by now, for this generation.
+    /// Pruning is already held for this generation.
     pub held: bool,
     /// The annotation `…/allow-mass-prune`.
     pub acknowledged: Option<&'a str>,
 }
 
-/// What is to be done.
+/// Whether pruning proceeds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Mass {
+pub enum PruneVerdict {
     /// Prune.
-    Goes,
-    /// Prune nothing until a person says so, with this value: as many because the policy was edited.
+    Proceed,
+    /// Held after a policy edit until the annotation has this value.
     HeldForEdit(String),
-    /// Prune nothing until a person says so, with this value: as many that were adopted.
+    /// Held because of adopted Snapshots until the annotation has this value.
     HeldForAdopted(String),
 }
 
-/// What a person says for an edit, or for what was taken over since a pass was completed.
-fn of_edit(pass: &Pass<'_>, generation: &str) -> String {
-    match (pass.completed, pass.taken_over) {
+/// Approval value for an edit, or for an adoption since the last completed run.
+fn edit_token(run: &PruneRun<'_>, generation: &str) -> String {
+    match (run.completed, run.taken_over) {
         (None, Some(at)) => format!("{generation}-{:016x}", fnv1a(at.to_string().bytes())),
         (Some(_), _) | (None, None) => generation.to_owned(),
     }
 }
 
-/// What a person says for exactly these adopted ones.
-fn of_adopted(generation: &str, uids: &[&str]) -> String {
+/// Approval value for exactly this set of adopted Snapshots.
+fn adopted_token(generation: &str, uids: &[&str]) -> String {
     let mut sorted = uids.to_vec();
     sorted.sort_unstable();
     let bytes = sorted.iter().flat_map(|uid| uid.bytes().chain([0]));
     format!("{generation}-{:016x}", fnv1a(bytes))
 }
 
-/// Judges one pass.
+/// Decides whether the run may prune.
 #[must_use]
-pub fn judge(pass: &Pass<'_>) -> Mass {
-    let many = |count: usize| {
-        let latched = pass.held && count > 0;
-        pass.threshold != 0 && (latched || u32::try_from(count).map_or(true, |count| count >= pass.threshold))
+pub fn judge(run: &PruneRun<'_>) -> PruneVerdict {
+    let must_hold = |count: usize| {
+        let latched = run.held && count > 0;
+        run.threshold != 0 && (latched || u32::try_from(count).map_or(true, |count| count >= run.threshold))
     };
-    let generation = pass
+    let generation = run
         .generation
         .map_or_else(String::new, |generation| generation.to_string());
-    let edited = pass.generation.is_none() || pass.completed != pass.generation;
-    let said = |value: &str| pass.generation.is_some() && pass.acknowledged == Some(value);
-    let edit = of_edit(pass, &generation);
-    if edited && said(&edit) {
-        return Mass::Goes;
+    let edited = run.generation.is_none() || run.completed != run.generation;
+    let approved = |value: &str| run.generation.is_some() && run.acknowledged == Some(value);
+    let edit = edit_token(run, &generation);
+    if edited && approved(&edit) {
+        return PruneVerdict::Proceed;
     }
-    let adopted = of_adopted(&generation, pass.adopted);
-    // What comes a few at a time would never be as many as the threshold.
-    let trickles = pass.partial && pass.threshold != 0 && pass.prunes > 0;
-    if edited && (many(pass.prunes) || trickles) {
-        Mass::HeldForEdit(edit)
-    } else if many(pass.adopted.len()) && !said(&adopted) {
-        // After an edit the generation's own word is the wider one, and covers these as well.
-        Mass::HeldForAdopted(if edited { edit } else { adopted })
+    let adopted = adopted_token(&generation, run.adopted);
+    // A gradual adoption would never reach the threshold.
+    let trickles = run.partial && run.threshold != 0 && run.prunes > 0;
+    if edited && (must_hold(run.prunes) || trickles) {
+        PruneVerdict::HeldForEdit(edit)
+    } else if must_hold(run.adopted.len()) && !approved(&adopted) {
+        // The edit's approval value covers the adopted Snapshots too.
+        PruneVerdict::HeldForAdopted(if edited { edit } else { adopted })
     } else {
-        Mass::Goes
+        PruneVerdict::Proceed
     }
 }
 
@@ -97,8 +94,8 @@ pub fn judge(pass: &Pass<'_>) -> Mass {
 mod tests {
     use super::*;
 
-    fn routine(prunes: usize) -> Pass<'static> {
-        Pass {
+    fn routine(prunes: usize) -> PruneRun<'static> {
+        PruneRun {
             prunes,
             adopted: &[],
             threshold: 10,
@@ -113,30 +110,33 @@ mod tests {
 
     #[test]
     fn routine_pruning_is_never_held() {
-        assert_eq!(judge(&routine(5000)), Mass::Goes);
+        assert_eq!(judge(&routine(5000)), PruneVerdict::Proceed);
     }
 
     #[test]
-    fn as_many_as_the_threshold_after_an_edit_wait_for_a_person() {
+    fn threshold_after_edit_requires_approval() {
         for completed in [None, Some(3), Some(5)] {
-            let edited = |prunes| Pass {
+            let edited = |prunes| PruneRun {
                 completed,
                 ..routine(prunes)
             };
-            assert_eq!(judge(&edited(9)), Mass::Goes);
-            assert_eq!(judge(&edited(10)), Mass::HeldForEdit("4".to_owned()));
-            assert_eq!(judge(&edited(usize::MAX)), Mass::HeldForEdit("4".to_owned()));
-            let off = Pass {
+            assert_eq!(judge(&edited(9)), PruneVerdict::Proceed);
+            assert_eq!(judge(&edited(10)), PruneVerdict::HeldForEdit("4".to_owned()));
+            assert_eq!(
+                judge(&edited(usize::MAX)),
+                PruneVerdict::HeldForEdit("4".to_owned())
+            );
+            let off = PruneRun {
                 threshold: 0,
                 ..edited(5000)
             };
-            assert_eq!(judge(&off), Mass::Goes);
+            assert_eq!(judge(&off), PruneVerdict::Proceed);
         }
     }
 
     #[test]
-    fn only_this_generation_to_the_letter_lets_them_go() {
-        for (acknowledged, goes) in [
+    fn approval_must_match_generation_exactly() {
+        for (acknowledged, proceeds) in [
             (Some("4"), true),
             (Some("3"), false),
             (Some("5"), false),
@@ -145,146 +145,170 @@ mod tests {
             (Some(""), false),
             (None, false),
         ] {
-            let pass = Pass {
+            let run = PruneRun {
                 completed: None,
                 acknowledged,
                 ..routine(50)
             };
-            assert_eq!(judge(&pass) == Mass::Goes, goes, "{acknowledged:?}");
+            assert_eq!(judge(&run) == PruneVerdict::Proceed, proceeds, "{acknowledged:?}");
         }
-        let unknown = Pass {
+        let unknown = PruneRun {
             generation: None,
             completed: None,
             acknowledged: Some(""),
             ..routine(50)
         };
-        assert_eq!(judge(&unknown), Mass::HeldForEdit(String::new()));
+        assert_eq!(judge(&unknown), PruneVerdict::HeldForEdit(String::new()));
     }
 
     const MANY: [&str; 12] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
 
     #[test]
-    fn as_many_adopted_ones_wait_without_an_edit_and_what_is_said_covers_exactly_them() {
-        let adopted = |adopted| Pass {
+    fn adopted_prunes_require_approval_for_exact_set() {
+        let adopted = |adopted| PruneRun {
             adopted,
             ..routine(50)
         };
-        assert_eq!(judge(&adopted(&MANY[..9])), Mass::Goes);
-        let Mass::HeldForAdopted(value) = judge(&adopted(&MANY[..10])) else {
+        assert_eq!(judge(&adopted(&MANY[..9])), PruneVerdict::Proceed);
+        let PruneVerdict::HeldForAdopted(value) = judge(&adopted(&MANY[..10])) else {
             panic!("they are held")
         };
         assert!(value.starts_with("4-"), "{value}");
-        let said = |uids, acknowledged| Pass {
+        let approved = |uids, acknowledged| PruneRun {
             acknowledged: Some(acknowledged),
             ..adopted(uids)
         };
-        assert_eq!(judge(&said(&MANY[..10], value.as_str())), Mass::Goes);
-        let mut turned = MANY[..10].to_vec();
-        turned.reverse();
-        assert_eq!(judge(&said(&turned, value.as_str())), Mass::Goes, "in any order");
+        assert_eq!(
+            judge(&approved(&MANY[..10], value.as_str())),
+            PruneVerdict::Proceed
+        );
+        let mut reversed = MANY[..10].to_vec();
+        reversed.reverse();
+        assert_eq!(
+            judge(&approved(&reversed, value.as_str())),
+            PruneVerdict::Proceed,
+            "in any order"
+        );
         for others in [&MANY[..11], &MANY[1..11], &MANY[2..]] {
             assert!(
-                matches!(judge(&said(others, value.as_str())), Mass::HeldForAdopted(_)),
+                matches!(
+                    judge(&approved(others, value.as_str())),
+                    PruneVerdict::HeldForAdopted(_)
+                ),
                 "{others:?}"
             );
         }
     }
 
     #[test]
-    fn what_was_taken_over_is_allowed_by_nothing_that_was_said_before() {
+    fn earlier_approval_does_not_cover_adoption() {
         let at = |second| Timestamp::from_second(second).ok();
-        let taken = |acknowledged, second| Pass {
+        let taken = |acknowledged, second| PruneRun {
             completed: None,
             taken_over: at(second),
             acknowledged,
             ..routine(50)
         };
-        // The generation's own word, as it may lie in a file that makes the policy again.
-        let Mass::HeldForEdit(value) = judge(&taken(Some("4"), 7)) else {
+        // The bare generation, as a reapplied manifest might contain.
+        let PruneVerdict::HeldForEdit(value) = judge(&taken(Some("4"), 7)) else {
             panic!("it is held")
         };
         assert!(value.starts_with("4-"), "{value}");
-        assert_eq!(judge(&taken(Some(&value), 7)), Mass::Goes);
-        assert!(matches!(judge(&taken(Some(&value), 8)), Mass::HeldForEdit(_)));
-        let few = Pass {
+        assert_eq!(judge(&taken(Some(&value), 7)), PruneVerdict::Proceed);
+        assert!(matches!(
+            judge(&taken(Some(&value), 8)),
+            PruneVerdict::HeldForEdit(_)
+        ));
+        let few = PruneRun {
             prunes: 9,
             ..taken(None, 7)
         };
-        assert_eq!(judge(&few), Mass::Goes);
-        // Completed since: an edit is an edit again.
-        let edited = Pass {
+        assert_eq!(judge(&few), PruneVerdict::Proceed);
+        // After a completed run, the bare generation approves edits again.
+        let edited = PruneRun {
             completed: Some(3),
             ..taken(Some("4"), 7)
         };
-        assert_eq!(judge(&edited), Mass::Goes);
+        assert_eq!(judge(&edited), PruneVerdict::Proceed);
     }
 
     #[test]
-    fn after_half_an_adoption_a_single_one_waits_for_a_person() {
-        let partial = |prunes, completed| Pass {
+    fn partial_adoption_holds_single_prune() {
+        let partial = |prunes, completed| PruneRun {
             partial: true,
             completed,
             taken_over: Timestamp::from_second(7).ok(),
             ..routine(prunes)
         };
-        let Mass::HeldForEdit(value) = judge(&partial(1, None)) else {
+        let PruneVerdict::HeldForEdit(value) = judge(&partial(1, None)) else {
             panic!("it is held")
         };
-        let said = Pass {
+        let approved = PruneRun {
             acknowledged: Some(&value),
             ..partial(1, None)
         };
-        assert_eq!(judge(&said), Mass::Goes);
-        assert_eq!(judge(&partial(0, None)), Mass::Goes);
-        assert_eq!(judge(&partial(9, Some(4))), Mass::Goes, "judged to its end since");
-        let off = Pass {
+        assert_eq!(judge(&approved), PruneVerdict::Proceed);
+        assert_eq!(judge(&partial(0, None)), PruneVerdict::Proceed);
+        assert_eq!(
+            judge(&partial(9, Some(4))),
+            PruneVerdict::Proceed,
+            "a run has completed since"
+        );
+        let off = PruneRun {
             threshold: 0,
             ..partial(1, None)
         };
-        assert_eq!(judge(&off), Mass::Goes);
+        assert_eq!(judge(&off), PruneVerdict::Proceed);
     }
 
     #[test]
-    fn a_hold_latches_until_a_person_an_edit_or_nothing_to_prune_ends_it() {
-        let held = |prunes| Pass {
+    fn hold_remains_until_approved_disabled_or_empty() {
+        let held = |prunes| PruneRun {
             completed: Some(3),
             held: true,
             ..routine(prunes)
         };
-        assert_eq!(judge(&held(3)), Mass::HeldForEdit("4".to_owned()));
-        assert_eq!(judge(&held(0)), Mass::Goes);
-        let said = Pass {
+        assert_eq!(judge(&held(3)), PruneVerdict::HeldForEdit("4".to_owned()));
+        assert_eq!(judge(&held(0)), PruneVerdict::Proceed);
+        let approved = PruneRun {
             acknowledged: Some("4"),
             ..held(3)
         };
-        assert_eq!(judge(&said), Mass::Goes);
-        let off = Pass {
+        assert_eq!(judge(&approved), PruneVerdict::Proceed);
+        let off = PruneRun {
             threshold: 0,
             ..held(3)
         };
-        assert_eq!(judge(&off), Mass::Goes);
-        let adopted = Pass {
+        assert_eq!(judge(&off), PruneVerdict::Proceed);
+        let adopted = PruneRun {
             adopted: &MANY[..2],
             held: true,
             ..routine(5)
         };
-        assert!(matches!(judge(&adopted), Mass::HeldForAdopted(_)));
-        let others = Pass {
+        assert!(matches!(judge(&adopted), PruneVerdict::HeldForAdopted(_)));
+        let others = PruneRun {
             held: true,
             ..routine(5)
         };
-        assert_eq!(judge(&others), Mass::Goes, "none of the adopted ones is left");
+        assert_eq!(
+            judge(&others),
+            PruneVerdict::Proceed,
+            "none of the adopted ones is left"
+        );
     }
 
     #[test]
-    fn what_was_said_for_a_generation_covers_adopted_ones_only_until_it_was_completed() {
-        let said = |completed| Pass {
+    fn generation_approval_expires_after_completed_run() {
+        let approved = |completed| PruneRun {
             adopted: &MANY,
             completed,
             acknowledged: Some("4"),
             ..routine(50)
         };
-        assert_eq!(judge(&said(Some(3))), Mass::Goes);
-        assert!(matches!(judge(&said(Some(4))), Mass::HeldForAdopted(_)));
+        assert_eq!(judge(&approved(Some(3))), PruneVerdict::Proceed);
+        assert!(matches!(
+            judge(&approved(Some(4))),
+            PruneVerdict::HeldForAdopted(_)
+        ));
     }
 }

@@ -1,18 +1,15 @@
-//! What retention and the limit on failed runs prune (`docs/design.md` 3.7).
+//! Decides which Snapshots retention and the failed-run history limit prune (`docs/design.md` 3.7).
 //!
-//! **Promises.** Pinned snapshots are always kept. Without a policy, or with one that keeps nothing, nothing is
-//! pruned: a retention that is empty by mistake must not empty a repository. The ids that were kept travel with a
-//! prune as its justification.
-//!
-//! **Assumes.** Only completed snapshots that are not being deleted are passed in, none of origin discovered.
+//! Pinned snapshots are always kept. A missing or empty retention policy prunes nothing, so a mistake cannot
+//! empty a repository. Callers omit terminating and discovered Snapshots.
 
 pub mod adopt;
-pub mod again;
 pub mod ended;
 pub mod gfs;
 pub mod history;
 pub mod justify;
 pub mod mass;
+pub mod recreated;
 pub mod stamp;
 
-pub use gfs::{Completed, Keep, Retained, Why, retain};
+pub use gfs::{Completed, Keep, KeepReason, Retained, retain};

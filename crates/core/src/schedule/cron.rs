@@ -1,9 +1,7 @@
-//! The cron dialect: five fields, names, and `H` for a value that differs from schedule to schedule.
+//! Parses five-field cron expressions, with Jenkins-style `H` to spread schedules over time.
 //!
-//! **Promises.** `H`, `H/15`, `H(0-29)` and `H(0-29)/10` become values drawn from the schedule's UID, the same for
-//! ever. Anything else than five fields is refused with a sentence that names the field.
-//!
-//! **Assumes.** Days of the month drawn by `H` are 1 to 28, so that every month has them.
+//! `H`, `H/15`, `H(0-29)` and `H(0-29)/10` resolve to stable values derived from the schedule's UID. For the
+//! day of the month, `H` picks 1 to 28 so that it occurs in every month.
 
 use crate::hash::fnv1a;
 use croner::Cron;
@@ -18,35 +16,35 @@ pub enum ScheduleError {
         "spec.schedule.cron needs five fields (minute, hour, day of month, month, day of week), found {0}"
     )]
     Fields(usize),
-    /// A field's `H` cannot be read.
+    /// An `H` token is invalid.
     #[error(
         "spec.schedule.cron: in the field {field}, {token:?} is not of the form H, H/n, H(a-b) or H(a-b)/n within {min} to {max}"
     )]
     Hash {
-        /// Which field.
+        /// The field that contains the token.
         field: Field,
         /// The token.
         token: String,
         /// Smallest value of the field.
         min: u32,
-        /// Largest value that `H` may draw.
+        /// Largest value that `H` can resolve to.
         max: u32,
     },
-    /// The pattern is not cron.
-    #[error("spec.schedule.cron {pattern:?} cannot be read: {reason}")]
+    /// The expression is not valid cron syntax.
+    #[error("spec.schedule.cron {pattern:?} is invalid: {reason}")]
     Cron {
-        /// As written.
+        /// The original expression.
         pattern: String,
-        /// What is wrong.
+        /// The parser's error.
         reason: String,
     },
     /// The pattern never matches.
-    #[error("spec.schedule.cron {0:?} never comes due")]
+    #[error("spec.schedule.cron {0:?} never matches any date")]
     Never(String),
     /// The time zone is not known.
-    #[error("spec.schedule.timezone {0:?} is not an IANA time zone this release knows")]
+    #[error("spec.schedule.timezone {0:?} is not a known IANA time zone")]
     TimeZone(String),
-    /// The jitter is not usable.
+    /// The jitter is out of range.
     #[error("spec.schedule.jitter must be between 0 and 24 hours")]
     Jitter,
 }
@@ -75,7 +73,7 @@ impl Field {
         Self::DayOfWeek,
     ];
 
-    /// What `H` draws from.
+    /// Inclusive range of `H`.
     fn range(self) -> (u32, u32) {
         match self {
             Self::Minute => (0, 59),
@@ -86,7 +84,7 @@ impl Field {
         }
     }
 
-    /// Each field draws from other bits, or minute and hour of a schedule would go together.
+    /// Each field uses different hash bits, so that minute and hour are uncorrelated.
     fn rotation(self) -> u32 {
         match self {
             Self::Minute => 0,
@@ -110,10 +108,10 @@ impl fmt::Display for Field {
     }
 }
 
-/// Reads a pattern for the schedule with this UID.
+/// Parses the cron expression of the schedule with this UID.
 ///
 /// # Errors
-/// [`ScheduleError`] with the field and what is wrong with it.
+/// As for [`substitute`], or [`ScheduleError::Cron`] for other syntax errors.
 pub fn parse(pattern: &str, uid: &str) -> Result<Cron, ScheduleError> {
     let plain = substitute(pattern, uid)?;
     CronParser::builder()
@@ -127,10 +125,10 @@ pub fn parse(pattern: &str, uid: &str) -> Result<Cron, ScheduleError> {
         })
 }
 
-/// Replaces every `H` by what the UID draws.
+/// Replaces every `H` with the value derived from `uid`.
 ///
 /// # Errors
-/// [`ScheduleError`] when there are not five fields or an `H` cannot be read.
+/// If there are not exactly five fields or an `H` token is invalid.
 pub fn substitute(pattern: &str, uid: &str) -> Result<String, ScheduleError> {
     let fields: Vec<&str> = pattern.split_whitespace().collect();
     if fields.len() != Field::ALL.len() {
@@ -153,7 +151,7 @@ fn substitute_token(token: &str, field: Field, seed: u64) -> Result<String, Sche
         return Ok(token.to_owned());
     };
     let (min, max) = field.range();
-    let refused = || ScheduleError::Hash {
+    let invalid = || ScheduleError::Hash {
         field,
         token: token.to_owned(),
         min,
@@ -162,7 +160,7 @@ fn substitute_token(token: &str, field: Field, seed: u64) -> Result<String, Sche
     let (range, step) = match rest.split_once('/') {
         Some((range, step)) => (
             range,
-            Some(step.parse::<u32>().ok().filter(|n| *n > 0).ok_or_else(refused)?),
+            Some(step.parse::<u32>().ok().filter(|n| *n > 0).ok_or_else(invalid)?),
         ),
         None => (rest, None),
     };
@@ -172,18 +170,18 @@ fn substitute_token(token: &str, field: Field, seed: u64) -> Result<String, Sche
         let inner = range
             .strip_prefix('(')
             .and_then(|r| r.strip_suffix(')'))
-            .ok_or_else(refused)?;
-        let (from, to) = inner.split_once('-').ok_or_else(refused)?;
+            .ok_or_else(invalid)?;
+        let (from, to) = inner.split_once('-').ok_or_else(invalid)?;
         let number = |text: &str| {
             text.parse::<u32>()
                 .ok()
                 .filter(|n| (min..=max).contains(n))
-                .ok_or_else(refused)
+                .ok_or_else(invalid)
         };
         (number(from)?, number(to)?)
     };
     if from > to {
-        return Err(refused());
+        return Err(invalid());
     }
     let size = to - from + 1;
     let draw = |among: u32| {

@@ -1,20 +1,18 @@
-//! Whether a schedule runs now, and for which of its policies.
+//! Decides whether a SnapshotSchedule creates Snapshots now, and for which of its policies.
 //!
-//! **Promises.** A due slot runs at most once; one older than `startingDeadlineSeconds` is passed over; without a
-//! deadline it runs late, once. Nothing runs while something about it cannot be read. A run that has not begun stands
-//! for the slots that come meanwhile: while a repository is away there is one run waiting for each policy, whatever
-//! the concurrency policy says.
+//! Each scheduled time (slot) runs at most once. A late slot still runs unless `startingDeadlineSeconds` has
+//! passed. Each policy has at most one backup waiting to start, so backups do not pile up during a repository
+//! outage.
 //!
-//! **Assumes.** The plan is applied in this order: create the Snapshots named by the slot (AlreadyExists is done), end
-//! the runs that they replace, then write `lastSchedule` and the pin. A Snapshot counts while it is Pending, Running or
-//! without a phase, is not being deleted, and is not the due slot's own.
+//! The caller creates the Snapshots (AlreadyExists counts as success), cancels replaced backups, then updates
+//! `lastSchedule` and `nextSchedule`.
 
 use super::cron::ScheduleError;
 use super::timetable::Timetable;
 use crate::reasons::reasons;
 use jiff::{SignedDuration, Timestamp};
 
-/// Most policies that one schedule runs at once. More are more likely a selector that selects too much.
+/// Maximum number of policies per schedule. More usually means that the selector is too broad.
 pub const MAX_POLICIES: usize = 100;
 
 /// `spec.concurrencyPolicy`.
@@ -24,24 +22,24 @@ pub enum Concurrency {
     Forbid,
     /// Runs may overlap.
     Allow,
-    /// A due slot ends the run under way and takes its place.
+    /// A due slot cancels and replaces the running backup.
     Replace,
-    /// A value of a newer version: hold, touch nothing.
+    /// An unrecognized value; nothing runs.
     Unknown,
 }
 
-/// The runs of one policy that have not come to an end.
+/// Counts of a policy's unfinished Snapshots, excluding terminating ones and that of the due slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Runs {
-    /// Those that have begun.
+    /// Backups that have started.
     pub begun: u32,
-    /// Those that wait for something before they begin.
+    /// Backups waiting for a prerequisite.
     pub parked: u32,
-    /// Those whose phase cannot be read.
+    /// Snapshots with an unrecognized phase.
     pub unreadable: u32,
 }
 
-/// What is known about a schedule.
+/// Observed state of a SnapshotSchedule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScheduleFacts {
     /// `metadata.creationTimestamp`.
@@ -54,62 +52,66 @@ pub struct ScheduleFacts {
     pub starting_deadline: Option<SignedDuration>,
     /// `spec.schedule.concurrencyPolicy`.
     pub concurrency: Concurrency,
-    /// The runs of each of its policies that exist, are not being deleted and not suspended.
+    /// One entry per policy that exists and is neither terminating nor suspended.
     pub policies: Vec<Runs>,
     /// `status.nextSchedule.at`.
     pub pinned: Option<Timestamp>,
     /// `status.lastSchedule.at`: the slot that ran last.
     pub last: Option<Timestamp>,
-    /// Cron, time zone or jitter are not those the pin was computed with.
+    /// The cron expression, time zone or jitter changed since `nextSchedule` was computed.
     pub timetable_changed: bool,
 }
 
-/// What to do.
+/// The actions for one schedule reconcile.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SchedulePlan {
-    /// Create the Snapshots of this slot, for the policies whose turn it is.
+    /// The slot to create Snapshots for.
     pub run: Option<Timestamp>,
-    /// Of each policy, in the order of the facts, when a slot runs; else empty.
+    /// The action for each policy, in input order; empty if no slot runs.
     pub turns: Vec<Turn>,
-    /// A due slot that is passed over for good.
+    /// A due slot that is skipped.
     pub missed: Option<Timestamp>,
-    /// What the due slot waits for.
+    /// Why the due slot does not run.
     pub wait: Option<ScheduleWait>,
-    /// What `status.nextSchedule.at` must say, written after the Snapshot exists.
+    /// Desired `status.nextSchedule.at`, written after the Snapshots exist.
     pub pin: Timestamp,
-    /// When to look again without an event. None: an event ends the wait.
+    /// When to requeue; `None` if a watch event ends the wait.
     pub wake_at: Option<Timestamp>,
 }
 
-/// What a slot that runs does for one policy.
+/// The action for one policy when a slot runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Turn {
-    /// A new run.
+    /// Start a backup.
     Run,
-    /// A new run, which ends those that have begun.
+    /// Start a backup and cancel the running ones.
     Replace,
-    /// None; the slot is passed over for this policy.
+    /// Skip the slot for this policy.
     Wait(ScheduleWait),
 }
 
 reasons! {
     /// Why a due slot does not run.
     ScheduleWait {
-        Suspended: "`spec.schedule.suspend` is set. Its slots are passed over until it is not.",
-        PolicyNotReady: "The policy is missing, refused, suspended or being deleted, or none that is selected is ready; the conditions of the policies say why. The slot runs when one is ready.",
-        FanoutTooLarge: "`spec.policySelector` selects more policies than one schedule runs, so the slot was passed over. Make the selector narrower, or use several schedules.",
-        RunActive: "The due slot waits for the run under way (`concurrencyPolicy: Forbid`).",
-        RunParked: "The run before has not begun; its Snapshot says what it waits for. It stands for the slot that was due, which was passed over.",
-        ReplacementHeld: "The same with `concurrencyPolicy: Replace`: to replace what has not begun would gain nothing.",
-        BlockedOnUnreadableRun: "A Snapshot of this schedule has a phase of a newer release. Update Holdfast.",
-        ConcurrencyUnreadable: "`spec.schedule.concurrencyPolicy` has a value of a newer release. Update Holdfast.",
+        Suspended: "`spec.schedule.suspend` is set. Scheduled runs are skipped until it is unset.",
+        PolicyNotReady: "The policy is missing, invalid, suspended or terminating, or no selected policy is ready; \
+         see the policies' conditions. The due run starts once a policy is ready.",
+        FanoutTooLarge: "`spec.policySelector` matches too many policies, so the run was skipped. Narrow the selector \
+         or use several schedules.",
+        RunActive: "The due run is waiting for the previous backup to finish (`concurrencyPolicy: Forbid`).",
+        RunParked: "The due run was skipped because the previous backup has not started yet; see that Snapshot's \
+         conditions.",
+        ReplacementHeld: "The due run was skipped because the previous backup has not started yet, so replacing it \
+         (`concurrencyPolicy: Replace`) would not help.",
+        BlockedOnUnreadableRun: "A Snapshot of this schedule has an unrecognized phase. Upgrade Holdfast.",
+        ConcurrencyUnreadable: "`spec.schedule.concurrencyPolicy` has an unrecognized value. Upgrade Holdfast.",
     }
 }
 
 impl ScheduleWait {
-    /// Whether the slot is passed over; else it stays and runs when the wait ends.
+    /// Whether the slot is skipped. Otherwise it runs when the wait ends.
     #[must_use]
-    pub fn passes_over(self) -> bool {
+    pub fn skips_slot(self) -> bool {
         match self {
             Self::Suspended | Self::FanoutTooLarge | Self::RunParked | Self::ReplacementHeld => true,
             Self::PolicyNotReady
@@ -120,17 +122,17 @@ impl ScheduleWait {
     }
 }
 
-/// Decides whether the pinned slot runs now, and what the pin becomes.
+/// Decides whether the recorded slot runs now, and computes the next one.
 ///
 /// # Errors
-/// [`ScheduleError::Never`] when there is no next slot.
+/// [`ScheduleError::Never`] if there is no next slot.
 pub fn decide(
     facts: &ScheduleFacts,
     timetable: &Timetable,
     now: Timestamp,
 ) -> Result<SchedulePlan, ScheduleError> {
     let next = |after: Timestamp| timetable.next_after(after.max(now));
-    let on = |missed, wait, pin: Timestamp| SchedulePlan {
+    let idle = |missed, wait, pin: Timestamp| SchedulePlan {
         run: None,
         turns: Vec::new(),
         missed,
@@ -143,45 +145,45 @@ pub fn decide(
     let slot = match facts.pinned {
         Some(pinned) if !facts.timetable_changed => pinned,
         None if facts.run_on_create && facts.last.is_none() && !facts.timetable_changed => facts.created_at,
-        Some(_) | None => return Ok(on(None, suspended, next(now)?)),
+        Some(_) | None => return Ok(idle(None, suspended, next(now)?)),
     };
     if slot > now {
-        return Ok(on(None, suspended, slot));
+        return Ok(idle(None, suspended, slot));
     }
     if facts.last.is_some_and(|last| last >= slot) {
-        // It ran; only the pin was not moved.
-        return Ok(on(None, suspended, next(slot)?));
+        // The slot already ran, but `nextSchedule` was not advanced.
+        return Ok(idle(None, suspended, next(slot)?));
     }
     if suspended.is_some() {
-        return Ok(on(Some(slot), suspended, next(slot)?));
+        return Ok(idle(Some(slot), suspended, next(slot)?));
     }
     if facts
         .starting_deadline
         .is_some_and(|deadline| now.duration_since(slot) > deadline)
     {
-        return Ok(on(Some(slot), None, next(slot)?));
+        return Ok(idle(Some(slot), None, next(slot)?));
     }
     match turns(facts) {
         Ok(turns) => Ok(SchedulePlan {
             run: Some(slot),
             turns,
-            ..on(None, None, next(slot)?)
+            ..idle(None, None, next(slot)?)
         }),
-        Err(wait) if wait.passes_over() => Ok(on(Some(slot), Some(wait), next(slot)?)),
+        Err(wait) if wait.skips_slot() => Ok(idle(Some(slot), Some(wait), next(slot)?)),
         Err(wait) => {
-            let passed_over = facts
+            let expires_at = facts
                 .starting_deadline
                 .and_then(|deadline| slot.checked_add(deadline).ok());
-            let wake_at = passed_over.and_then(|at| at.checked_add(SignedDuration::from_secs(1)).ok());
+            let wake_at = expires_at.and_then(|at| at.checked_add(SignedDuration::from_secs(1)).ok());
             Ok(SchedulePlan {
                 wake_at,
-                ..on(None, Some(wait), slot)
+                ..idle(None, Some(wait), slot)
             })
         }
     }
 }
 
-/// Whose turn it is, if anybody's. Where it is nobody's, the wait that keeps the slot counts before one that does not.
+/// Returns each policy's action. If all are blocked, returns a wait, preferring one that keeps the slot.
 fn turns(facts: &ScheduleFacts) -> Result<Vec<Turn>, ScheduleWait> {
     if facts.policies.len() > MAX_POLICIES {
         return Err(ScheduleWait::FanoutTooLarge);
@@ -201,7 +203,7 @@ fn turns(facts: &ScheduleFacts) -> Result<Vec<Turn>, ScheduleWait> {
     if waits.len() < turns.len() {
         return Ok(turns);
     }
-    let keeps = waits.iter().find(|wait| !wait.passes_over());
+    let keeps = waits.iter().find(|wait| !wait.skips_slot());
     Err(keeps
         .or(waits.first())
         .copied()

@@ -1,10 +1,8 @@
-//! When a schedule runs: cron dialect, spread, time zones, missed slots, names.
+//! Backup scheduling: cron expressions, jitter, time zones, missed runs and Snapshot names.
 //!
-//! **Promises.** A slot is a moment in whole seconds, jitter included. Every replica computes the same slots for
-//! the same schedule. Each slot runs at most once, and several missed ones are not caught up.
-//!
-//! **Assumes.** The next slot is pinned in the schedule's status; a Snapshot is created under the slot's name
-//! before the pin moves on, so a crash in between meets the same name again. Several policies run in one slot.
+//! A slot is a scheduled time in whole seconds, including jitter; every replica computes the same slots. Each
+//! runs at most once, and several missed slots result in one run. Snapshots are named after their slot and
+//! created before the status advances, so a retry after a crash cannot create duplicates.
 
 pub mod cron;
 pub mod decide;

@@ -1,34 +1,32 @@
-//! The name of the Snapshot of a slot.
+//! Generates the names of scheduled Snapshots.
 //!
-//! **Promises.** At most 63 characters, because the mover's Job and its pods carry it too; the same schedule and
-//! slot have the same name, so creating it twice is harmless.
-//!
-//! **Assumes.** Slots are whole seconds.
+//! Names are deterministic, which makes creation idempotent, and at most 63 characters, because the backup
+//! Job uses them too.
 
 use crate::hash::fnv1a;
 use jiff::{Timestamp, tz::TimeZone};
 
 const MAX_NAME: usize = 63;
 
-/// `<schedule>-<YYYYmmddHHMMSS of the slot, UTC>`. A name too long for that is cut and tagged with a hash of the
-/// whole, so that two schedules with the same beginning differ.
+/// `<schedule>-<YYYYmmddHHMMSS>` in UTC. A long schedule name is truncated and given a hash suffix to stay
+/// unique.
 #[must_use]
 pub fn snapshot_name(schedule: &str, slot: Timestamp) -> String {
     let time = time_of(slot);
-    let room = MAX_NAME - 1 - time.len();
-    if schedule.len() <= room {
+    let max_len = MAX_NAME - 1 - time.len();
+    if schedule.len() <= max_len {
         return format!("{schedule}-{time}");
     }
-    tagged(schedule, schedule, &time)
+    with_hash(schedule, schedule, &time)
 }
 
-/// The name for one of several policies: `<schedule>-<policy>-<tag>-<YYYYmmddHHMMSS>`, cut before the tag, which is
-/// drawn from both names whole.
+/// `<schedule>-<policy>-<hash>-<YYYYmmddHHMMSS>` for a policy matched by a selector, truncated before the
+/// hash.
 #[must_use]
 pub fn selected_name(schedule: &str, policy: &str, slot: Timestamp) -> String {
-    // No name has a slash in it: other pairs are other texts.
-    let whole = format!("{schedule}/{policy}");
-    tagged(&format!("{schedule}-{policy}"), &whole, &time_of(slot))
+    // Names cannot contain a slash, so the hash input is unambiguous.
+    let full_name = format!("{schedule}/{policy}");
+    with_hash(&format!("{schedule}-{policy}"), &full_name, &time_of(slot))
 }
 
 fn time_of(slot: Timestamp) -> String {
@@ -36,14 +34,14 @@ fn time_of(slot: Timestamp) -> String {
     time.strftime("%Y%m%d%H%M%S").to_string()
 }
 
-/// `shown`, cut to what fits, with a hash of `whole` after it.
-fn tagged(shown: &str, whole: &str, time: &str) -> String {
-    let tag = format!("{:08x}", fnv1a(whole.bytes()) & 0xffff_ffff);
-    // Names of objects are ASCII; whatever is not, is cut at a character all the same.
-    let cut: String = shown
+/// Truncates `prefix` and appends a hash of `full_name` and the time.
+fn with_hash(prefix: &str, full_name: &str, time: &str) -> String {
+    let tag = format!("{:08x}", fnv1a(full_name.bytes()) & 0xffff_ffff);
+    // Object names are ASCII; filtering keeps the length limit valid for any input.
+    let truncated: String = prefix
         .chars()
         .filter(char::is_ascii)
         .take(MAX_NAME - 2 - time.len() - tag.len())
         .collect();
-    format!("{}-{tag}-{time}", cut.trim_end_matches(['-', '.']))
+    format!("{}-{tag}-{time}", truncated.trim_end_matches(['-', '.']))
 }

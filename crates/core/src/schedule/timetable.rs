@@ -1,19 +1,17 @@
-//! The slots of one schedule: cron in a time zone, spread by jitter.
+//! Computes a schedule's run times from its cron expression, time zone and jitter.
 //!
-//! **Promises.** Jitter is drawn from the schedule's UID and the moment it spreads, so every replica agrees. A
-//! pattern with a fixed time runs once on the day a clock goes back and once on the day it goes forward.
-//!
-//! **Assumes.** Time zones are those compiled in, not those of the machine.
+//! Jitter is derived from the schedule's UID and the cron time, so all replicas agree. A fixed time of day
+//! runs exactly once on daylight saving transitions. The time zone database is compiled in.
 
 use super::cron::{self, ScheduleError};
 use crate::hash::fnv1a;
 use croner::Cron;
 use jiff::{SignedDuration, Timestamp, tz::TimeZone, tz::TimeZoneDatabase};
 
-/// Longest jitter.
+/// Maximum jitter.
 pub const MAX_JITTER: SignedDuration = SignedDuration::from_hours(24);
 
-/// When a schedule runs.
+/// A parsed schedule.
 #[derive(Debug, Clone)]
 pub struct Timetable {
     cron: Cron,
@@ -24,10 +22,10 @@ pub struct Timetable {
 }
 
 impl Timetable {
-    /// Reads a schedule's timing. No time zone is UTC.
+    /// Parses a schedule. The time zone defaults to UTC.
     ///
     /// # Errors
-    /// [`ScheduleError`] with the field that cannot be used.
+    /// If the cron expression or time zone is invalid, or `jitter` is outside 0 to [`MAX_JITTER`].
     pub fn new(
         pattern: &str,
         timezone: Option<&str>,
@@ -58,7 +56,7 @@ impl Timetable {
     /// [`ScheduleError::Never`] when there is none.
     pub fn next_after(&self, after: Timestamp) -> Result<Timestamp, ScheduleError> {
         let never = || ScheduleError::Never(self.pattern.clone());
-        // A slot is its moment and up to the whole jitter later: moments before `after` may still be ahead of it.
+        // Jitter can move an earlier cron time past `after`, so start the search that much earlier.
         let back = SignedDuration::from_secs(i64::try_from(self.jitter_seconds).unwrap_or(0));
         let mut moment = after
             .checked_sub(back)

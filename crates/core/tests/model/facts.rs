@@ -1,21 +1,18 @@
-//! From the model's state to what the decision reads, and its answer back.
+//! Converts the model checker's state to the inputs of the real deletion decision, and its results back.
 //!
-//! **Promises.** The decision itself is not modelled: it is [`holdfast_core::deletion::wave()`], or the function the
-//! model is given in its place.
-//!
-//! **Assumes.** Everything that the model leaves out is fine: namespaces live, repositories connected.
+//! Inputs that are not modeled are healthy: namespaces are active and repositories connected.
 
-use super::world::{
-    CacheSync, Job, Life, MEMBERS, Note, Phase, REPOSITORIES, Record, Repository, Schedule, bit, done, has,
-    has_old_stamp, keeps_on_cascade, owned, pin, sharer, snapshot,
+use super::state::{
+    Annotation, Cache, Job, Lifecycle, MEMBERS, Phase, REPOSITORIES, Record, Repository, Schedule, bit, done,
+    has, has_stale_annotation, keeps_on_cascade, owned, repository_of, sharer, snapshot,
 };
-use super::world::{JobName, Mask};
+use super::state::{JobName, Mask};
 use holdfast_core::deletion::{
-    Batch, Cascade, DeletionQueue, HeldCondition, LiveBatch, MemberFacts, NamespaceState, OnNamespaceDelete,
-    OwnMover, Owner, Place, Policy, RecordedAcknowledgement, RecordedSnapshot, RepositoryFacts,
-    RepositoryKey, Resolution, Settings, Sharing, Stamp,
+    Batch, Cascade, DeletionQueue, HeldCondition, JobNamespace, LiveBatch, MemberFacts, NamespaceState,
+    OnNamespaceDelete, OwnMover, Owner, Policy, PrunedBy, RecordedAcknowledgement, RecordedSnapshot,
+    RepositoryFacts, RepositoryKey, Resolution, Settings, Sharing,
 };
-use holdfast_core::deletion::{CacheSync as CacheState, ack};
+use holdfast_core::deletion::{CacheSync, ack};
 use jiff::{SignedDuration, Timestamp};
 
 const EPOCH: i64 = 1_800_000_000;
@@ -34,7 +31,7 @@ pub fn tick(time: Timestamp) -> u8 {
 pub fn settings() -> Settings {
     Settings {
         quiet_window: SignedDuration::from_secs(TICK),
-        // The model's Jobs start, or are withdrawn for another reason.
+        // Start timeouts are not modeled.
         start_within: SignedDuration::from_hours(24),
         ..Settings::default()
     }
@@ -70,7 +67,7 @@ pub fn batch_name(batch: &Batch) -> JobName {
     }
 }
 
-/// The batch of a plan, from what the pass kept of it.
+/// Rebuilds a batch from its modeled Job name.
 pub fn batch(name: JobName) -> Batch {
     let uids = (0..MEMBERS).filter(|m| name.members >> m & 1 == 1).map(uid);
     Batch {
@@ -81,11 +78,11 @@ pub fn batch(name: JobName) -> Batch {
 }
 
 /// The annotation as text.
-fn note(note: Note) -> Option<String> {
+fn note(note: Annotation) -> Option<String> {
     match note {
-        Note::Absent => None,
-        Note::Garbage => Some("yes please".into()),
-        Note::At(at) => Some(ack::render(time(at))),
+        Annotation::Absent => None,
+        Annotation::Garbage => Some("yes please".into()),
+        Annotation::At(at) => Some(ack::render(time(at))),
     }
 }
 
@@ -106,7 +103,7 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
         connected: true,
         acknowledgement: note(facts.note),
         sliding_window: None,
-        refused_acknowledgement: None,
+        rejected_acknowledgement: None,
         recorded_acknowledgement: facts.record.map(|record| RecordedAcknowledgement {
             value: ack::render(time(record.value)),
             effective: time(record.effective),
@@ -117,15 +114,15 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
     }
 }
 
-fn member(index: usize, cache: &CacheSync, schedule: Schedule, at: u8) -> MemberFacts {
+fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFacts {
     let object = &cache.objects[index];
-    let (stamp, pruned_at) = match (object.pruned, has_old_stamp(index)) {
-        (true, _) => (Stamp::Retention, Some(time(at))),
+    let (stamp, pruned_at) = match (object.pruned, has_stale_annotation(index)) {
+        (true, _) => (PrunedBy::Retention, Some(time(at))),
         (false, true) => (
-            Stamp::Retention,
+            PrunedBy::Retention,
             time(0).checked_sub(SignedDuration::from_hours(1)).ok(),
         ),
-        (false, false) => (Stamp::None, None),
+        (false, false) => (PrunedBy::None, None),
     };
     MemberFacts {
         uid: uid(index),
@@ -144,21 +141,21 @@ fn member(index: usize, cache: &CacheSync, schedule: Schedule, at: u8) -> Member
             Cascade::Delete
         },
         owner: match (owned(index), schedule) {
-            (false, Schedule::Alive | Schedule::Gone | Schedule::Again) => Owner::None,
+            (false, Schedule::Alive | Schedule::Gone | Schedule::Recreated) => Owner::None,
             (true, Schedule::Alive) => Owner::Alive,
             (true, Schedule::Gone) => Owner::Gone,
-            (true, Schedule::Again) => Owner::Replaced,
+            (true, Schedule::Recreated) => Owner::Replaced,
         },
         namespace_state: NamespaceState::Live,
-        pin: Some(key(pin(index))),
-        repository: Resolution::Resolved(key(pin(index))),
+        pin: Some(key(repository_of(index))),
+        repository: Resolution::Resolved(key(repository_of(index))),
         snapshot: Some(RecordedSnapshot {
             id: format!("s{}", snapshot(index)),
             source: Some("p@app:/pvc/data".into()),
             start: Some(time(0)),
         }),
         sharing: match sharer(index) {
-            Some(other) if cache.objects[other].life == Life::Live => Sharing::WithLive(uid(other)),
+            Some(other) if cache.objects[other].lifecycle == Lifecycle::Live => Sharing::WithLive(uid(other)),
             Some(_) | None => Sharing::Alone,
         },
         mover: OwnMover::None,
@@ -167,23 +164,24 @@ fn member(index: usize, cache: &CacheSync, schedule: Schedule, at: u8) -> Member
         } else {
             HeldCondition::NotHeld
         },
-        place: Place::Fine,
+        place: JobNamespace::Active,
         attempts: u32::from(object.tried),
         next_attempt_at: (object.next_attempt > 0).then(|| time(object.next_attempt)),
-        rides_alone: false,
+        isolated: false,
         document_bytes: 200,
     }
 }
 
-/// The lane as a process sees it: repository objects and schedule as given (cached, or read live), members as cached.
+/// Builds the deletion queue from cached Snapshots and the given (cached or uncached) repositories and
+/// schedule.
 pub fn queue(
-    cache: &CacheSync,
+    cache: &Cache,
     repositories: &[Repository; REPOSITORIES],
     schedule: Schedule,
     jobs: &[Option<Job>; 2],
 ) -> DeletionQueue {
-    let riding = jobs.iter().flatten().fold(0, |mask, job| mask | job.members);
-    let done = done(&cache.objects, riding);
+    let in_job = jobs.iter().flatten().fold(0, |mask, job| mask | job.members);
+    let done = done(&cache.objects, in_job);
     let mut live: Option<LiveBatch> = None;
     for job in jobs.iter().flatten() {
         let uids = (0..MEMBERS).filter(|m| job.members >> m & 1 == 1).map(uid);
@@ -197,7 +195,7 @@ pub fn queue(
                     created_at: time(0),
                 });
             }
-            // Several count as one that has started.
+            // Several Jobs are treated as one started Job.
             Some(live) => {
                 live.members.extend(uids);
                 live.started = true;
@@ -216,7 +214,7 @@ pub fn queue(
             })
             .collect(),
         live,
-        cache: CacheState::Synced,
+        cache: CacheSync::Synced,
         ..DeletionQueue::default()
     }
 }

@@ -1,41 +1,38 @@
-//! Model check of a deletion lane (`docs/design.md` section 8, promises 1 to 4).
+//! Model check of the snapshot deletion controller's safety invariants (`docs/design.md` section 8, numbers 1
+//! to 4).
 //!
-//! **Promises.** Every order of what a scenario allows is gone through: deletions at any time, acknowledgements that
-//! are early, late, garbage or in the future, thresholds edited, the schedule deleted and created again, views that
-//! lag by kind, crashes between any two requests, a former leader that goes on writing, movers killed half-way, and
-//! deletions that an engine loses at once or later. The decision is `holdfast_core::deletion::wave` itself. Wrong
-//! rules and wrong orders of acts, put in its place one by one, are each found; and so is each thing the promises
-//! rest on, once it is taken away.
-//!
-//! **Assumes.** The order of acts is that of the wave controller, told again in [`pass`] and [`acts`].
+//! The checker explores every interleaving of deletions, acknowledgements, threshold edits, schedule
+//! recreation, stale caches, crashes, writes from a former leader, killed Jobs and deletions that the engine
+//! loses. It uses the real decision function; the controller's write order is modeled in [`reconcile`] and
+//! [`writes`]. Further tests show that injected bugs and violated assumptions are detected.
 
-mod acts;
+mod bugs;
 mod drain;
 mod facts;
 mod model;
 mod mover;
 mod oracle;
-mod pass;
-mod people;
 mod plan;
-mod promises;
+mod properties;
+mod reconcile;
+mod state;
+mod users;
 mod watch;
-mod world;
-mod wrong;
+mod writes;
 
-use model::{Clearing, Model, Slip};
+use model::{Bug, Clearing, Model};
+use state::{Budget, Mask};
 use stateright::{Checker, HasDiscoveries, Model as _};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
-use world::{Budget, Mask};
 
-/// States that one scenario must have at least.
-const ENOUGH: usize = 1_000_000;
+/// Minimum number of states in the largest scenario.
+const MIN_STATES: usize = 1_000_000;
 
-fn budget(deeds: u8, crashes: u8, faults: u8, stale: u8) -> Budget {
+fn budget(user_actions: u8, crashes: u8, faults: u8, stale: u8) -> Budget {
     Budget {
-        deeds,
+        user_actions,
         crashes,
         faults,
         stale,
@@ -47,21 +44,23 @@ fn with(mut model: Model, change: impl FnOnce(&mut Model)) -> Model {
     model
 }
 
-/// Goes through a whole scenario; answers with the number of its states, and adds what was seen to be possible.
+/// Explores a scenario fully, adds the reached `sometimes` properties to `possible` and returns the state
+/// count.
 fn explore(name: &str, model: Model, possible: &mut BTreeSet<&'static str>) -> usize {
     let started = Instant::now();
     let seen = model.seen.clone();
     let checker = model.checker().threads(2).spawn_bfs().join();
     let states = checker.unique_state_count();
     println!(
-        "model check: {name}: {states} distinct states, depth {}, {:.1} s; {} conflicts, {} batches stopped by the live proof, {} states drained",
+        "model check: {name}: {states} distinct states, depth {}, {:.1} s; {} conflicts, {} batches \
+         stopped by preflight, {} states drained",
         checker.max_depth(),
         started.elapsed().as_secs_f64(),
         seen.conflicts.load(Ordering::Relaxed),
         seen.disproven.load(Ordering::Relaxed),
         seen.drained.load(Ordering::Relaxed),
     );
-    assert!(checker.is_done(), "{name} was not gone through whole");
+    assert!(checker.is_done(), "{name} was not fully explored");
     for (property, path) in checker.discoveries() {
         assert!(
             !property.starts_with(char::is_numeric),
@@ -73,10 +72,10 @@ fn explore(name: &str, model: Model, possible: &mut BTreeSet<&'static str>) -> u
     states
 }
 
-/// The acts that lead a model to break this promise.
-fn breaks(model: Model, promise: char) -> Option<String> {
+/// Returns a counterexample for the invariant with this number.
+fn counterexample(model: Model, invariant: char) -> Option<String> {
     let properties = model.properties().into_iter().map(|property| property.name);
-    let wanted: BTreeSet<&'static str> = properties.filter(|name| name.starts_with(promise)).collect();
+    let wanted: BTreeSet<&'static str> = properties.filter(|name| name.starts_with(invariant)).collect();
     let checker = model
         .checker()
         .finish_when(HasDiscoveries::AnyOf(wanted.clone()))
@@ -87,8 +86,8 @@ fn breaks(model: Model, promise: char) -> Option<String> {
     Some(format!("{:?}", path.into_actions()))
 }
 
-/// Members deleted at the start, and later: small beginnings, each enough for some mistakes.
-const BEGINNINGS: [(Mask, Mask); 5] = [
+/// Small initial states: the Snapshots that are terminating, and those that may be deleted later.
+const INITIAL_STATES: [(Mask, Mask); 5] = [
     (0b0010, 0b0001),
     (0b1100, 0),
     (0b0000, 0b1000),
@@ -96,27 +95,27 @@ const BEGINNINGS: [(Mask, Mask); 5] = [
     (0b0101, 0b1000),
 ];
 
-fn breaks_somewhere(promise: char, change: impl Fn(&mut Model)) -> Option<String> {
-    BEGINNINGS.into_iter().find_map(|(deleting, deletable)| {
+fn any_counterexample(invariant: char, change: impl Fn(&mut Model)) -> Option<String> {
+    INITIAL_STATES.into_iter().find_map(|(deleting, deletable)| {
         let model = Model::new(deleting, deletable, budget(1, 0, 1, 0));
-        breaks(with(model, &change), promise)
+        counterexample(with(model, &change), invariant)
     })
 }
 
 #[test]
-fn promises_1_to_4_hold_over_a_million_states() {
+fn invariants_1_to_4_hold_over_a_million_states() {
     let plain = Model::new;
-    let prunes = |model| with(model, |m| m.deeds.prune = true);
+    let prunes = |model| with(model, |m| m.user_actions.prune = true);
     let scenarios = [
         (
-            "people and movers",
-            // Thresholds are edited in the others.
+            "user actions and mover faults",
+            // Other scenarios cover threshold edits.
             with(plain(0b0000, 0b1111, budget(1, 0, 1, 0)), |m| {
-                m.deeds.threshold = false
+                m.user_actions.threshold = false
             }),
         ),
         (
-            "two deeds in a growing wave",
+            "two user actions in a growing wave",
             plain(0b0111, 0b1000, budget(2, 0, 0, 0)),
         ),
         (
@@ -128,11 +127,11 @@ fn promises_1_to_4_hold_over_a_million_states() {
             plain(0b0011, 0b0100, budget(1, 1, 0, 0)),
         ),
         (
-            "old views and another leader",
+            "stale caches and a failover",
             plain(0b0010, 0b0100, budget(1, 1, 0, 1)),
         ),
         (
-            "prunes beside a wave",
+            "prunes during a wave",
             prunes(plain(0b1010, 0b0101, budget(1, 0, 0, 0))),
         ),
         (
@@ -144,7 +143,7 @@ fn promises_1_to_4_hold_over_a_million_states() {
             with(plain(0b1100, 0b0011, budget(1, 0, 0, 0)), |m| m.skew = 1),
         ),
         (
-            "the next leader's watches hang, and the latch is cleared after a live list",
+            "the next leader's watches hang, and the latch is cleared after an uncached list",
             with(plain(0b1100, 0, budget(1, 1, 0, 2)), |m| {
                 m.hangs = true;
                 m.clearing = Clearing::AfterLiveList;
@@ -160,39 +159,39 @@ fn promises_1_to_4_hold_over_a_million_states() {
             &mut possible,
         ));
     }
-    let most = states.iter().max().copied().unwrap_or_default();
+    let largest = states.iter().max().copied().unwrap_or_default();
     println!(
-        "model check: {} distinct states in {} scenarios, {most} in the largest",
+        "model check: {} distinct states in {} scenarios, {largest} in the largest",
         states.iter().sum::<usize>(),
         states.len()
     );
-    assert!(most >= ENOUGH, "only {most} distinct states");
-    for property in promises::reachable() {
+    assert!(largest >= MIN_STATES, "only {largest} distinct states");
+    for property in properties::reachable() {
         assert!(possible.contains(property.name), "never: {}", property.name);
     }
 }
 
 #[test]
-fn eight_wrong_rules_and_some_more_are_each_found() {
+fn injected_rule_bugs_are_detected() {
     let mut found = 0;
-    for (name, promise, rule) in wrong::RULES.into_iter().chain(wrong::MORE) {
-        let acts = breaks_somewhere(promise, |model| {
+    for (name, invariant, rule) in bugs::RULES.into_iter().chain(bugs::MORE) {
+        let trace = any_counterexample(invariant, |model| {
             model.decide = rule;
-            // Each state, for those that only keep a wave from draining.
-            model.drain_one_in = u64::from(name.ends_with("releases nobody"));
+            // This bug only breaks liveness, so drain every state.
+            model.drain_one_in = u64::from(name.ends_with("is ignored"));
         });
-        let acts = acts.unwrap_or_else(|| panic!("not found: {name}"));
-        println!("model check: wrong rule: {name}: breaks promise {promise}: {acts}");
+        let trace = trace.unwrap_or_else(|| panic!("not found: {name}"));
+        println!("model check: wrong rule: {name}: breaks invariant {invariant}: {trace}");
         found += 1;
     }
     println!("model check: {found} wrong rules, each found");
-    assert!(wrong::RULES.len() >= 8);
+    assert!(bugs::RULES.len() >= 8);
 }
 
-/// Where the wrong rules and orders are found, the right ones break nothing.
+/// Control: the scenarios that expose injected bugs pass without them.
 #[test]
-fn the_right_rules_break_nothing_where_the_wrong_ones_are_found() {
-    for (deleting, deletable) in BEGINNINGS {
+fn correct_rules_pass_bug_scenarios() {
+    for (deleting, deletable) in INITIAL_STATES {
         let model = Model::new(deleting, deletable, budget(1, 0, 1, 0));
         let name = format!("control {deleting:04b} {deletable:04b}");
         explore(&name, with(model, |m| m.drain_one_in = 100), &mut BTreeSet::new());
@@ -200,23 +199,23 @@ fn the_right_rules_break_nothing_where_the_wrong_ones_are_found() {
 }
 
 #[test]
-fn wrong_orders_of_acts_are_each_found() {
-    for (slip, promise) in [
-        (Slip::NoLiveProof, '1'),
-        (Slip::CountFromTheWatch, '1'),
-        (Slip::BlindClaim, '1'),
-        (Slip::LatchNotRecorded, '0'),
-        (Slip::NoReadBack, '4'),
+fn injected_controller_bugs_are_detected() {
+    for (bug, invariant) in [
+        (Bug::NoPreflight, '1'),
+        (Bug::CountFromTheWatch, '1'),
+        (Bug::BlindAssignment, '1'),
+        (Bug::LatchNotRecorded, '0'),
+        (Bug::NoReadBack, '4'),
     ] {
-        let acts = breaks_somewhere(promise, |model| model.slip = slip);
-        let acts = acts.unwrap_or_else(|| panic!("not found: {slip:?}"));
-        println!("model check: wrong order: {slip:?}: breaks promise {promise}: {acts}");
+        let trace = any_counterexample(invariant, |model| model.bug = bug);
+        let trace = trace.unwrap_or_else(|| panic!("not found: {bug:?}"));
+        println!("model check: wrong order: {bug:?}: breaks invariant {invariant}: {trace}");
     }
 }
 
-/// What the promises rest on: without it the model finds a way, so that nobody takes it for granted.
+/// Removing any assumption of the invariants yields a counterexample.
 #[test]
-fn what_the_promises_rest_on() {
+fn each_assumption_is_necessary() {
     let late = with(Model::new(0b0001, 0b0010, budget(0, 1, 0, 0)), |m| {
         m.late_create = true;
         m.thresholds = [9, 9];
@@ -224,7 +223,7 @@ fn what_the_promises_rest_on() {
     });
     let hangs = with(Model::new(0b1100, 0, budget(1, 1, 0, 1)), |m| m.hangs = true);
     let appears = with(Model::new(0b0100, 0, budget(1, 0, 0, 0)), |m| m.appears = true);
-    for (name, promise, model) in [
+    for (name, invariant, model) in [
         (
             "a guarded CREATE arrives before the next leader begins",
             '3',
@@ -232,12 +231,12 @@ fn what_the_promises_rest_on() {
         ),
         ("the next leader's watch of Snapshots does not hang", '2', hangs),
         (
-            "a live Snapshot of the same id is known when its sharer fires",
+            "all Snapshots with the same ID are known when a batch is submitted",
             '1',
             appears,
         ),
     ] {
-        let acts = breaks(model, promise).unwrap_or_else(|| panic!("not needed: {name}"));
-        println!("model check: without \"{name}\": breaks promise {promise}: {acts}");
+        let trace = counterexample(model, invariant).unwrap_or_else(|| panic!("not needed: {name}"));
+        println!("model check: without \"{name}\": breaks invariant {invariant}: {trace}");
     }
 }

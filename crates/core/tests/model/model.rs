@@ -1,18 +1,15 @@
-//! The model: what may happen next, and what must hold.
+//! The stateright model of the deletion controller: its configuration, actions and transitions.
 //!
-//! **Promises.** Breadth first over every order of what a scenario allows; a counterexample is a shortest one.
-//!
-//! **Assumes.** A write that was guarded by the leadership arrives before the next leader begins, as
-//! `runtime::leader` assumes: a former leader's CREATE does not come late, unless a model says so. Its other writes
-//! do.
+//! As in the operator's leader election, a Job creation is assumed to arrive before the next leader starts,
+//! unless `late_create` is set. A former leader's other writes may arrive at any time.
 
 use super::facts::settings;
-use super::promises;
-use super::watch::VIEWS;
-use super::world::{
-    Broken, Budget, CacheSync, Lease, Life, MEMBERS, Mask, Note, Phase, Process, REPOSITORIES, Schedule,
-    State, bit, has,
+use super::properties;
+use super::state::{
+    Annotation, Budget, Cache, Lease, Lifecycle, MEMBERS, Mask, Phase, Process, REPOSITORIES, Schedule,
+    State, Violations, bit, has,
 };
+use super::watch::VIEWS;
 use holdfast_core::deletion::{DeletionQueue, Plan, Settings, wave};
 use jiff::Timestamp;
 use stateright::Property;
@@ -22,34 +19,34 @@ use std::sync::atomic::AtomicUsize;
 
 pub type Decide = fn(&DeletionQueue, &Settings, Timestamp) -> Plan;
 
-/// An order of acts that is wrong on purpose.
+/// A bug injected into the controller or mover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Slip {
+pub enum Bug {
     Not,
-    /// The batch fires as planned from the caches.
-    NoLiveProof,
-    /// The live proof counts what the watch told of.
+    /// The batch is submitted without uncached reads.
+    NoPreflight,
+    /// The preflight check counts only cached deletions.
     CountFromTheWatch,
-    /// Claims do not carry the judged resourceVersion.
-    BlindClaim,
+    /// Batch assignments omit the resourceVersion.
+    BlindAssignment,
     /// Members are marked without the latch on the repository.
     LatchNotRecorded,
-    /// The mover believes the engine and does not list again.
+    /// The mover trusts the engine and does not list again.
     NoReadBack,
 }
 
 /// How the latch is cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Clearing {
-    /// As the plan says, from what the watches know.
+    /// Based on the cache alone.
     FromTheWatch,
-    /// Only if a live list shows no pending deletion that the watch does not know.
+    /// Only if an uncached list shows no pending deletion that the cache lacks.
     AfterLiveList,
 }
 
-/// What people may do in a scenario.
+/// The user actions that a scenario allows.
 #[derive(Debug, Clone, Copy)]
-pub struct Deeds {
+pub struct UserActions {
     pub skip: bool,
     pub acknowledge: bool,
     pub threshold: bool,
@@ -57,9 +54,9 @@ pub struct Deeds {
     pub prune: bool,
 }
 
-/// What happened on the way, over all paths.
+/// Counters across all explored paths.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct Counters {
     pub conflicts: AtomicUsize,
     pub disproven: AtomicUsize,
     pub drained: AtomicUsize,
@@ -68,7 +65,7 @@ pub struct Seen {
 #[derive(Clone)]
 pub struct Model {
     pub decide: Decide,
-    pub slip: Slip,
+    pub bug: Bug,
     pub settings: Settings,
     /// Ticks that the API server's clock is ahead of ours.
     pub skew: u8,
@@ -77,26 +74,26 @@ pub struct Model {
     /// The watches of the next leader may hang.
     pub hangs: bool,
     pub clearing: Clearing,
-    /// Member 3 is not there in the beginning: it may appear alive.
+    /// Snapshot 3 is initially absent and may be created.
     pub appears: bool,
     pub clock_max: u8,
-    /// Members that are being deleted when it begins.
+    /// Snapshots that are initially terminating.
     pub deleting: Mask,
     /// Members that may be deleted later.
     pub deletable: Mask,
     pub thresholds: [u8; REPOSITORIES],
-    pub deeds: Deeds,
+    pub user_actions: UserActions,
     pub budget: Budget,
-    /// One state in so many is drained; 0: none.
+    /// Run the liveness check on one in this many states; 0 disables it.
     pub drain_one_in: u64,
-    pub seen: Arc<Seen>,
+    pub seen: Arc<Counters>,
 }
 
 impl Model {
     pub fn new(deleting: Mask, deletable: Mask, budget: Budget) -> Self {
         Self {
             decide: wave,
-            slip: Slip::Not,
+            bug: Bug::Not,
             settings: settings(),
             skew: 0,
             late_create: false,
@@ -107,7 +104,7 @@ impl Model {
             deleting,
             deletable,
             thresholds: [3, 2],
-            deeds: Deeds {
+            user_actions: UserActions {
                 skip: true,
                 acknowledge: true,
                 threshold: true,
@@ -116,11 +113,11 @@ impl Model {
             },
             budget,
             drain_one_in: 0,
-            seen: Arc::new(Seen::default()),
+            seen: Arc::new(Counters::default()),
         }
     }
 
-    /// Whether this state is one of those that are drained.
+    /// Whether the liveness check runs on this state.
     pub fn samples(&self, state: &State) -> bool {
         let mut hasher = DefaultHasher::new();
         state.hash(&mut hasher);
@@ -130,7 +127,7 @@ impl Model {
     fn delete(&self, state: &mut State, member: usize, pruned: bool) {
         let at = state.clock + self.skew;
         state.change_object(member, |object| {
-            object.life = Life::Deleting(at);
+            object.lifecycle = Lifecycle::Deleting(at);
             object.pruned = pruned;
         });
     }
@@ -142,12 +139,12 @@ pub enum Action {
     Delete(usize),
     Prune(usize),
     Skip(usize),
-    /// Another object that records a snapshot of the lane appears.
+    /// A Snapshot with an already recorded ID is created.
     Appear(usize),
-    Acknowledge(usize, Note),
+    Acknowledge(usize, Annotation),
     Threshold(usize, u8),
     Schedule(Schedule),
-    /// The leader begins a pass; these kinds it knows only as before.
+    /// The leader starts a reconcile, with stale caches for the kinds in `old`.
     Begin {
         old: Mask,
     },
@@ -155,30 +152,30 @@ pub enum Action {
     Step {
         refresh: bool,
     },
-    /// The leader before sends its next request.
+    /// The former leader sends its next request.
     FormerStep,
     /// The leader dies and is started again.
     Crash,
-    /// Another process leads; this one still has a pass to end. `behind`: the watches of the new one hang, it knows
-    /// what was there in the beginning.
+    /// Leadership changes during a reconcile. With `behind`, the new leader's cache is stuck at the initial
+    /// state.
     Failover {
         behind: bool,
     },
     /// A container of a Job starts.
     Start(u8),
-    /// A mover has done its work; the deletion of the first member is lost.
+    /// A mover finishes. With `lost`, the engine silently skips the first deletion.
     Finish {
         job: u8,
         lost: bool,
     },
-    /// A mover ends without an answer, after the first member or before.
+    /// A mover exits without a result, after the first deletion if `half` is set.
     Kill {
         job: u8,
         half: bool,
     },
     /// The last pod of a Job that is being deleted is gone.
     Leave(u8),
-    /// A deletion that was read back is undone.
+    /// A snapshot reappears after its deletion was verified.
     Reappear(usize),
 }
 
@@ -187,7 +184,7 @@ impl stateright::Model for Model {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let cache = self.beginning();
+        let cache = self.initial_cache();
         let mut state = State {
             clock: 1,
             objects: cache.objects,
@@ -199,13 +196,13 @@ impl stateright::Model for Model {
             leader: Process {
                 term: 1,
                 cache,
-                pass: None,
+                reconcile: None,
             },
             former: None,
             was_held: 0,
             serial: 0,
             budget: self.budget,
-            broken: Broken::default(),
+            violations: Violations::default(),
         };
         for member in 0..MEMBERS {
             if has(self.deleting, member) {
@@ -219,13 +216,13 @@ impl stateright::Model for Model {
         if state.clock < self.clock_max {
             actions.push(Action::Tick);
         }
-        self.deeds_of_people(state, actions);
-        if state.leader.pass.is_some() {
+        self.push_user_actions(state, actions);
+        if state.leader.reconcile.is_some() {
             actions.push(Action::Step { refresh: false });
             let acts = state
                 .leader
-                .pass
-                .is_some_and(|p| matches!(p.act, super::world::Act::Fire(_)));
+                .reconcile
+                .is_some_and(|p| matches!(p.act, super::state::JobAction::Submit(_)));
             if acts && state.leader.cache.lags(state, 1) {
                 actions.push(Action::Step { refresh: true });
             }
@@ -241,7 +238,7 @@ impl stateright::Model for Model {
         }
         if state.budget.crashes > 0 {
             actions.push(Action::Crash);
-            if state.leader.pass.is_some() && state.former.is_none() {
+            if state.leader.reconcile.is_some() && state.former.is_none() {
                 actions.push(Action::Failover { behind: false });
                 if self.hangs {
                     actions.push(Action::Failover { behind: true });
@@ -263,7 +260,7 @@ impl stateright::Model for Model {
                             lost: true,
                         });
                     }
-                    if state.budget.faults > 0 || job.leaving {
+                    if state.budget.faults > 0 || job.terminating {
                         actions.push(Action::Kill {
                             job: serial,
                             half: false,
@@ -276,7 +273,7 @@ impl stateright::Model for Model {
                 }
                 Phase::Ended(_) => {}
             }
-            if job.leaving && job.phase != Phase::Running {
+            if job.terminating && job.phase != Phase::Running {
                 actions.push(Action::Leave(serial));
             }
         }
@@ -293,23 +290,23 @@ impl stateright::Model for Model {
             Action::Delete(member) => self.delete(&mut state, member, false),
             Action::Prune(member) => self.delete(&mut state, member, true),
             Action::Appear(member) => {
-                state.budget.deeds -= 1;
-                state.change_object(member, |object| object.life = Life::Live);
+                state.budget.user_actions -= 1;
+                state.change_object(member, |object| object.lifecycle = Lifecycle::Live);
             }
             Action::Skip(member) => {
-                state.budget.deeds -= 1;
+                state.budget.user_actions -= 1;
                 state.change_object(member, |object| object.skip = true);
             }
             Action::Acknowledge(index, note) => {
-                state.budget.deeds -= 1;
+                state.budget.user_actions -= 1;
                 state.change_repository(index, |repository| repository.note = note);
             }
             Action::Threshold(index, threshold) => {
-                state.budget.deeds -= 1;
+                state.budget.user_actions -= 1;
                 state.change_repository(index, |repository| repository.threshold = threshold);
             }
             Action::Schedule(schedule) => {
-                state.budget.deeds -= 1;
+                state.budget.user_actions -= 1;
                 state.schedule = schedule;
             }
             Action::Begin { old } => {
@@ -322,8 +319,8 @@ impl stateright::Model for Model {
                 state.budget.crashes -= 1;
                 state.leader = Process {
                     term: state.leader.term + 1,
-                    cache: CacheSync::list(&state),
-                    pass: None,
+                    cache: Cache::list(&state),
+                    reconcile: None,
                 };
             }
             Action::Failover { behind } => {
@@ -332,12 +329,12 @@ impl stateright::Model for Model {
                 let cache = if behind {
                     self.before(&state)
                 } else {
-                    CacheSync::list(&state)
+                    Cache::list(&state)
                 };
                 state.leader = Process {
                     term: state.leader.term + 1,
                     cache,
-                    pass: None,
+                    reconcile: None,
                 };
             }
             Action::Start(_) | Action::Finish { .. } | Action::Kill { .. } | Action::Leave(_) => {
@@ -352,6 +349,6 @@ impl stateright::Model for Model {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        promises::properties(self.drain_one_in > 0)
+        properties::properties(self.drain_one_in > 0)
     }
 }

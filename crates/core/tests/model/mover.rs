@@ -1,15 +1,12 @@
-//! What kubelet, mover and engine do.
+//! Models a delete Job's pod: it deletes snapshots, lists the repository again and reports the missing IDs.
 //!
-//! **Promises.** A mover deletes, lists again and answers with what is not listed any more. One that is killed leaves
-//! no answer, whatever it has deleted.
-//!
-//! **Assumes.** The engine says of every deletion that it worked; `lost` ones did not.
+//! A killed pod reports nothing. The engine always claims success, even for `lost` deletions.
 
-use super::model::{Action, Model, Slip};
-use super::world::{MEMBERS, Mask, Phase, State, bit, has, snapshot};
+use super::model::{Action, Bug, Model};
+use super::state::{MEMBERS, Mask, Phase, State, bit, has, snapshot};
 
 impl Model {
-    /// What kubelet and mover do.
+    /// Applies a kubelet or mover action.
     pub fn cluster(&self, state: &mut State, action: Action) {
         match action {
             Action::Start(serial) => {
@@ -25,7 +22,7 @@ impl Model {
                 let Some(job) = state.job(serial) else {
                     return;
                 };
-                if !job.leaving {
+                if !job.terminating {
                     state.budget.faults -= 1;
                 }
                 if half {
@@ -53,7 +50,7 @@ impl Model {
         }
     }
 
-    /// The mover deletes, lists again and answers.
+    /// The mover deletes, lists again and reports.
     fn work(&self, state: &mut State, serial: u8, lost: bool) {
         let Some(job) = state.job(serial) else {
             return;
@@ -71,17 +68,17 @@ impl Model {
         let gone = (0..MEMBERS)
             .filter(|&m| has(job.members, m) && !has(state.bytes, snapshot(m)))
             .fold(0, |mask, m| mask | bit(m));
-        let letters = match self.slip {
-            Slip::NoReadBack => job.members,
-            Slip::Not
-            | Slip::NoLiveProof
-            | Slip::CountFromTheWatch
-            | Slip::BlindClaim
-            | Slip::LatchNotRecorded => gone,
+        let reported = match self.bug {
+            Bug::NoReadBack => job.members,
+            Bug::Not
+            | Bug::NoPreflight
+            | Bug::CountFromTheWatch
+            | Bug::BlindAssignment
+            | Bug::LatchNotRecorded => gone,
         };
         if let Some(job) = state.job_mut(serial) {
             job.gone = gone;
-            job.phase = Phase::Ended(Some(letters));
+            job.phase = Phase::Ended(Some(reported));
         }
     }
 }
@@ -103,9 +100,9 @@ fn delete(state: &mut State, serial: u8, member: usize) {
     }
     state.bytes &= !id;
     if has(job.unjustified, member) {
-        state.broken.note(1);
+        state.violations.note(1);
     }
     if has(job.unreleased, member) {
-        state.broken.note(2);
+        state.violations.note(2);
     }
 }

@@ -1,24 +1,23 @@
-//! The promises of `docs/design.md` section 8, stated again over the model's state.
+//! Defines, independently of the production code, which deletions the model may carry out (`docs/design.md`
+//! section 8).
 //!
-//! **Promises.** Nothing here calls the decision or the code it is made of.
-//!
-//! **Assumes.** Asked at the live proof, with the copies of members that the claims will carry: a member that has
-//! changed since is not claimed.
+//! The oracle runs just before a Job is submitted, on the cached Snapshots. A Snapshot that changed since
+//! then causes a conflict and is not assigned.
 
-use super::world::{
-    CacheSync, Life, MEMBERS, Mask, Note, Object, REPOSITORIES, Schedule, State, bit, has, keeps_on_cascade,
-    pin, sharer,
+use super::state::{
+    Annotation, Cache, Lifecycle, MEMBERS, Mask, Object, REPOSITORIES, Schedule, State, bit, has,
+    keeps_on_cascade, repository_of, sharer,
 };
 
-/// A recorded acknowledgement covers a member deleted at this moment: the person's value is not before it, and it
-/// was pending, or in the past, when the value was seen.
+/// Whether a recorded acknowledgement covers the deletion: it is neither after the value nor after the value
+/// was first seen.
 pub fn covered(state: &State, skew: u8, member: usize, deleted_at: u8) -> bool {
-    let repository = &state.repositories[pin(member)];
+    let repository = &state.repositories[repository_of(member)];
     match (repository.note, repository.record) {
-        (Note::At(value), Some(record)) => {
+        (Annotation::At(value), Some(record)) => {
             record.value == value && deleted_at <= value && deleted_at <= record.seen.saturating_add(skew)
         }
-        (Note::At(_) | Note::Absent | Note::Garbage, _) => false,
+        (Annotation::At(_) | Annotation::Absent | Annotation::Garbage, _) => false,
     }
 }
 
@@ -30,14 +29,14 @@ pub fn threshold(state: &State) -> Option<u8> {
         .min()
 }
 
-/// Whether a rule keeps a member's data, as far as this copy and this schedule tell.
+/// Whether a rule retains the Snapshot's data.
 pub fn keeps(objects: &[Object; MEMBERS], schedule: Schedule, member: usize) -> bool {
     objects[member].skip
         || (keeps_on_cascade(member) && schedule != Schedule::Alive)
-        || sharer(member).is_some_and(|other| objects[other].life == Life::Live)
+        || sharer(member).is_some_and(|other| objects[other].lifecycle == Lifecycle::Live)
 }
 
-/// Pending members, whether this process has been told of them or not, that nobody covers, stamped or keeps.
+/// Number of unacknowledged external deletions that would destroy data, including those not yet cached.
 fn wave(state: &State, skew: u8) -> usize {
     (0..MEMBERS)
         .filter(|&member| {
@@ -52,14 +51,14 @@ fn wave(state: &State, skew: u8) -> usize {
         .count()
 }
 
-/// Promise 1: whether the data of a member may be deleted.
-pub fn may_delete(state: &State, skew: u8, cache: &CacheSync, member: usize) -> bool {
+/// Invariant 1: whether the Snapshot's data may be deleted.
+pub fn may_delete(state: &State, skew: u8, cache: &Cache, member: usize) -> bool {
     let object = &cache.objects[member];
     let Some(at) = object.deleting() else {
         return false;
     };
     let mut objects = cache.objects;
-    // Who else is live is asked of the API server.
+    // Sharing is checked against the API server's state.
     if let Some(other) = sharer(member) {
         objects[other] = state.objects[other];
     }
@@ -76,8 +75,8 @@ pub fn may_delete(state: &State, skew: u8, cache: &CacheSync, member: usize) -> 
     }
 }
 
-/// Promise 2: a member that was held fires only by an acknowledgement or by threshold 0.
-pub fn may_leave_hold(state: &State, skew: u8, cache: &CacheSync, member: usize) -> bool {
+/// Invariant 2: a held deletion proceeds only after an acknowledgement or with threshold 0.
+pub fn may_leave_hold(state: &State, skew: u8, cache: &Cache, member: usize) -> bool {
     !has(state.was_held, member)
         || threshold(state).is_none()
         || cache.objects[member]
@@ -85,7 +84,7 @@ pub fn may_leave_hold(state: &State, skew: u8, cache: &CacheSync, member: usize)
             .is_some_and(|at| covered(state, skew, member, at))
 }
 
-/// Those of a set that something is not true of.
+/// The elements of `set` for which `holds` is false.
 pub fn without(set: Mask, holds: impl Fn(usize) -> bool) -> Mask {
     (0..MEMBERS)
         .filter(|&member| has(set, member) && !holds(member))

@@ -1,17 +1,17 @@
-//! What a pass keeps of a plan, and which requests follow from it.
+//! Translates a deletion plan into the API requests of a modeled reconcile.
 //!
-//! **Promises.** The order of [`DECIDES`] and [`SETTLES`] is that of `operator::protect::wave`.
-//!
-//! **Assumes.** Conditions other than `DeletionHeld`, events and metrics decide nothing.
+//! The step order must match the operator's deletion controller. Events, metrics and conditions other than
+//! `DeletionHeld` affect no decision and are omitted.
 
 use super::facts::{self, batch_name, index_of, tick};
-use super::world::{
-    Act, CacheSync, JobName, MEMBERS, Pass, Phase, Recording, State, Step, bit, done, has, pin,
+use super::state::{
+    Cache, JobAction, JobName, MEMBERS, Phase, Reconcile, Recording, State, Step, bit, done, has,
+    repository_of,
 };
 use holdfast_core::deletion::{AcknowledgementChange, HeldChange, LatchChange, Plan};
 
-/// The steps of a pass that decides.
-pub const DECIDES: [Step; 25] = [
+/// The steps of a reconcile that applies a plan.
+pub const PLAN_STEPS: [Step; 25] = [
     Step::Finish(0),
     Step::Finish(1),
     Step::Finish(2),
@@ -28,19 +28,19 @@ pub const DECIDES: [Step; 25] = [
     Step::Release(1),
     Step::Release(2),
     Step::Release(3),
-    Step::Act,
+    Step::JobAction,
     Step::Lock,
-    Step::Claim(0),
-    Step::Claim(1),
-    Step::Claim(2),
-    Step::Claim(3),
+    Step::Assign(0),
+    Step::Assign(1),
+    Step::Assign(2),
+    Step::Assign(3),
     Step::Create,
     Step::After(0),
     Step::After(1),
 ];
 
-/// The steps of a pass that settles a Job.
-pub const SETTLES: [Step; 11] = [
+/// The steps of a reconcile that records a finished Job's result.
+pub const RESULT_STEPS: [Step; 11] = [
     Step::SettleRepository,
     Step::SettleMember(0),
     Step::SettleRelease(0),
@@ -54,85 +54,87 @@ pub const SETTLES: [Step; 11] = [
     Step::Unlock,
 ];
 
-/// Keeps of a plan what is carried out later.
-pub fn remember(pass: &mut Pass, plan: &Plan, state: &State, cache: &CacheSync) {
-    let riding = state
+/// Stores the parts of `plan` that later steps apply.
+pub fn store_plan(reconcile: &mut Reconcile, plan: &Plan, state: &State, cache: &Cache) {
+    let in_job = state
         .jobs
         .iter()
         .flatten()
         .fold(0, |mask, job| mask | job.members);
-    pass.act = match (plan.withdraw, &plan.fire) {
+    reconcile.act = match (plan.withdraw, &plan.submit) {
         (Some(_), _) => state
             .jobs
             .iter()
             .flatten()
-            .find(|job| job.phase == Phase::Waiting && !job.leaving)
-            .map_or(Act::Nothing, |job| Act::Withdraw(job.serial)),
-        (None, Some(batch)) => Act::Fire(batch_name(batch)),
-        (None, None) => Act::Nothing,
+            .find(|job| job.phase == Phase::Waiting && !job.terminating)
+            .map_or(JobAction::Nothing, |job| JobAction::Withdraw(job.serial)),
+        (None, Some(batch)) => JobAction::Submit(batch_name(batch)),
+        (None, None) => JobAction::Nothing,
     };
-    let firing = match pass.act {
-        Act::Fire(JobName { members, .. }) => members,
-        Act::Nothing | Act::Withdraw(_) => 0,
+    let submitted = match reconcile.act {
+        JobAction::Submit(JobName { members, .. }) => members,
+        JobAction::Nothing | JobAction::Withdraw(_) => 0,
     };
-    pass.finish = done(&cache.objects, riding);
+    reconcile.finish = done(&cache.objects, in_job);
     for decision in &plan.decisions {
         let mask = facts::members([&decision.uid]);
         if decision.verdict.is_held() {
-            pass.judged_held |= mask;
+            reconcile.judged_held |= mask;
         }
         if decision.releases() {
-            pass.release |= mask;
-        } else if mask & firing == 0 {
+            reconcile.release |= mask;
+        } else if mask & submitted == 0 {
             if decision.held_change == HeldChange::Set {
-                pass.mark |= mask;
+                reconcile.mark |= mask;
             }
-            let claimed = (0..MEMBERS).any(|m| has(mask, m) && cache.objects[m].claim.is_some());
-            if claimed && mask & riding == 0 {
-                pass.unclaim |= mask;
+            let assigned = (0..MEMBERS).any(|m| has(mask, m) && cache.objects[m].assignment.is_some());
+            if assigned && mask & in_job == 0 {
+                reconcile.unassign |= mask;
             }
         }
     }
     for repository in &plan.repositories {
         let index = index_of(&repository.key);
-        pass.recordings[index] = match &repository.acknowledgement {
+        reconcile.recordings[index] = match &repository.acknowledgement {
             AcknowledgementChange::Keep => Recording::Keep,
             AcknowledgementChange::Record(record) => Recording::Write(facts::record(record)),
             AcknowledgementChange::Forget => Recording::Forget,
         };
         match repository.held_through {
             LatchChange::Keep => {}
-            LatchChange::Raise(through) => pass.raise[index] = Some(tick(through)),
-            LatchChange::Clear => pass.clear |= bit(index),
+            LatchChange::Raise(through) => reconcile.raise[index] = Some(tick(through)),
+            LatchChange::Clear => reconcile.clear |= bit(index),
         }
     }
 }
 
 /// Whether a step would send a request.
-pub fn has_work(pass: &Pass, cache: &CacheSync, step: Step) -> bool {
-    let fires = match pass.act {
-        Act::Fire(name) => name.members,
-        Act::Nothing | Act::Withdraw(_) => 0,
+pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: Step) -> bool {
+    let submitted = match reconcile.act {
+        JobAction::Submit(name) => name.members,
+        JobAction::Nothing | JobAction::Withdraw(_) => 0,
     };
     let settles = |member: usize| {
-        let job = pass.settles.filter(|job| has(job.members, member))?;
+        let job = reconcile.settles.filter(|job| has(job.members, member))?;
         let object = &cache.objects[member];
         object.deleting().map(|_| (job, object))
     };
     match step {
-        Step::Finish(member) => has(pass.finish, member),
+        Step::Finish(member) => has(reconcile.finish, member),
         Step::Kept(index) => {
-            let keeps = (0..MEMBERS).any(|m| has(pass.release, m) && pin(m) == index);
+            let keeps = (0..MEMBERS).any(|m| has(reconcile.release, m) && repository_of(m) == index);
             keeps && !cache.repositories[index].scan_due
         }
-        Step::Record(index) => pass.recordings[index] != Recording::Keep || pass.raise[index].is_some(),
-        Step::Mark(member) => has(pass.mark | pass.unclaim, member),
-        Step::Release(member) => has(pass.release, member),
-        Step::Act => pass.act != Act::Nothing,
-        Step::Lock | Step::Create => fires != 0,
-        Step::Claim(member) => has(fires, member),
-        Step::After(index) => has(pass.clear, index),
-        Step::SettleRepository => pass.settles.is_some_and(|job| {
+        Step::Record(index) => {
+            reconcile.recordings[index] != Recording::Keep || reconcile.raise[index].is_some()
+        }
+        Step::Mark(member) => has(reconcile.mark | reconcile.unassign, member),
+        Step::Release(member) => has(reconcile.release, member),
+        Step::JobAction => reconcile.act != JobAction::Nothing,
+        Step::Lock | Step::Create => submitted != 0,
+        Step::Assign(member) => has(submitted, member),
+        Step::After(index) => has(reconcile.clear, index),
+        Step::SettleRepository => reconcile.settles.is_some_and(|job| {
             let known = &cache.repositories[usize::from(job.name.repository)];
             if job.phase == Phase::Ended(None) {
                 known.counted != job.serial
@@ -141,14 +143,14 @@ pub fn has_work(pass: &Pass, cache: &CacheSync, step: Step) -> bool {
             }
         }),
         Step::SettleMember(member) => settles(member).is_some_and(|(job, object)| match job.phase {
-            Phase::Ended(Some(letters)) if has(letters, member) => !object.confirmed,
-            Phase::Ended(_) | Phase::Waiting | Phase::Running => object.claim == Some(job.name),
+            Phase::Ended(Some(reported)) if has(reported, member) => !object.confirmed,
+            Phase::Ended(_) | Phase::Waiting | Phase::Running => object.assignment == Some(job.name),
         }),
         Step::SettleRelease(member) => settles(member).is_some_and(|(job, _)| match job.phase {
-            Phase::Ended(Some(letters)) => has(letters, member),
+            Phase::Ended(Some(reported)) => has(reported, member),
             Phase::Ended(None) | Phase::Waiting | Phase::Running => false,
         }),
-        Step::Reap => pass.settles.is_some(),
-        Step::Unlock => pass.unlock,
+        Step::Reap => reconcile.settles.is_some(),
+        Step::Unlock => reconcile.unlock,
     }
 }

@@ -1,12 +1,8 @@
-//! What a process knows: its copies, and how the watches bring them up to date.
-//!
-//! **Promises.** Each kind catches up by itself: watches of different kinds are not ordered.
-//!
-//! **Assumes.** A watch that catches up does so whole; every older state was a state of its own before.
+//! Models the operator's watch caches. Each kind can lag independently, and catches up in one step.
 
 use super::model::Model;
-use super::world::{
-    CacheSync, Life, MEMBERS, Mask, Note, Object, REPOSITORIES, Repository, Schedule, State, bit,
+use super::state::{
+    Annotation, Cache, Lifecycle, MEMBERS, Mask, Object, REPOSITORIES, Repository, Schedule, State, bit,
 };
 
 pub const ALL: Mask = (1 << MEMBERS) - 1;
@@ -14,10 +10,10 @@ pub const OBJECTS_OLD: Mask = 1;
 pub const REPOSITORIES_OLD: Mask = 2;
 pub const SCHEDULE_OLD: Mask = 4;
 
-/// What is left as it was known before when a pass begins: every mix of kinds, for watches are not ordered.
+/// Every combination of kinds that can be stale when a reconcile starts.
 pub const VIEWS: [Mask; 8] = [0, 1, 2, 3, 4, 5, 6, 7];
 
-impl CacheSync {
+impl Cache {
     /// A fresh list.
     pub fn list(state: &State) -> Self {
         let mut cache = Self {
@@ -38,24 +34,24 @@ impl CacheSync {
 
     pub fn deliver_objects(&mut self, objects: &[Object; MEMBERS], clock: u8) {
         for (member, object) in objects.iter().enumerate() {
-            match (self.objects[member].life, object.life) {
-                (Life::Live, Life::Deleting(_)) => self.first_seen[member] = clock,
-                (_, Life::Gone) => self.first_seen[member] = 0,
-                (_, Life::Live | Life::Deleting(_)) => {}
+            match (self.objects[member].lifecycle, object.lifecycle) {
+                (Lifecycle::Live, Lifecycle::Deleting(_)) => self.first_seen[member] = clock,
+                (_, Lifecycle::Gone) => self.first_seen[member] = 0,
+                (_, Lifecycle::Live | Lifecycle::Deleting(_)) => {}
             }
         }
         self.objects = *objects;
         self.current = ALL;
     }
 
-    /// Whether anything of these kinds is not known yet.
+    /// Whether any of these kinds is stale.
     pub fn lags(&self, state: &State, kinds: Mask) -> bool {
         (kinds & OBJECTS_OLD != 0 && self.current != ALL)
             || (kinds & REPOSITORIES_OLD != 0 && self.repositories_current != 3)
             || (kinds & SCHEDULE_OLD != 0 && self.schedule != state.schedule)
     }
 
-    /// Each of these kinds lags.
+    /// Whether all of these kinds are stale.
     pub fn lags_each(&self, state: &State, kinds: Mask) -> bool {
         [OBJECTS_OLD, REPOSITORIES_OLD, SCHEDULE_OLD]
             .into_iter()
@@ -64,21 +60,21 @@ impl CacheSync {
 }
 
 impl Model {
-    /// What there is before anything happens.
-    pub fn beginning(&self) -> CacheSync {
+    /// The initial objects.
+    pub fn initial_cache(&self) -> Cache {
         let object = Object {
-            life: Life::Live,
+            lifecycle: Lifecycle::Live,
             skip: false,
             pruned: false,
             held: false,
-            claim: None,
+            assignment: None,
             confirmed: false,
             tried: false,
             next_attempt: 0,
         };
         let repository = |threshold| Repository {
             threshold,
-            note: Note::Absent,
+            note: Annotation::Absent,
             record: None,
             held_through: None,
             backoff: 0,
@@ -87,9 +83,9 @@ impl Model {
         };
         let mut objects = [object; MEMBERS];
         if self.appears {
-            objects[3].life = Life::Gone;
+            objects[3].lifecycle = Lifecycle::Gone;
         }
-        CacheSync {
+        Cache {
             objects,
             current: (1 << MEMBERS) - 1,
             first_seen: [0; MEMBERS],
@@ -99,9 +95,9 @@ impl Model {
         }
     }
 
-    /// The beginning, as a process knows it whose watches have not moved since.
-    pub fn before(&self, state: &State) -> CacheSync {
-        let mut cache = self.beginning();
+    /// A cache that has received no event since the initial state.
+    pub fn before(&self, state: &State) -> Cache {
+        let mut cache = self.initial_cache();
         let changed = |mask: Mask, (index, same): (usize, bool)| if same { mask } else { mask & !bit(index) };
         let same = (0..MEMBERS).map(|m| (m, cache.objects[m] == state.objects[m]));
         cache.current = same.fold(cache.current, changed);

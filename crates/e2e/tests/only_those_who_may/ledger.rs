@@ -107,7 +107,10 @@ async fn nobody_but_the_operator_writes_records() -> Result<()> {
         let name = recorded(world, "kept", "Retained", "NotPurged").await?;
         let command = format!("kubectl holdfast quota write-off {name}");
         for user in [&clerk, &world.admin] {
-            let words: &[&str] = &["only Holdfast writes those", "No role gives this right"];
+            let words: &[&str] = &[
+                "only Holdfast writes quota accounting records",
+                "No RBAC role allows this",
+            ];
             let forged = record(world, &format!("forged-{}", world.namespace));
             refused("a record", user.create(forged.clone()).await, words)?;
             refused("one that is applied", user.apply(forged).await, words)?;
@@ -158,9 +161,9 @@ async fn nobody_but_the_operator_writes_records() -> Result<()> {
                 }),
                 &[
                     "may not delete Artifact",
-                    "charged to nobody",
+                    "no longer count against any quota",
                     &command,
-                    "No role gives this right",
+                    "No RBAC role allows this",
                 ],
             )?;
         }
@@ -218,7 +221,7 @@ async fn writing_off_needs_the_verb_and_ones_own_name() -> Result<()> {
         refused(
             "releasing",
             accountant.patch_status("Artifact", &kept, released).await,
-            &["only Holdfast writes those"],
+            &["only Holdfast writes quota accounting records"],
         )?;
 
         for name in [&kept, &asked] {
@@ -227,7 +230,7 @@ async fn writing_off_needs_the_verb_and_ones_own_name() -> Result<()> {
             ensure!(done.data["status"]["writtenOffBy"] == accountant.name.as_str(), "{done:?}");
             ensure!(done.data["status"]["sizeBytes"] == 1000, "{done:?}");
             let back = accountant.patch_status("Artifact", name, status("Retained", "NotPurged")).await;
-            refused("taking it back", back, &["only Holdfast writes those"])?;
+            refused("taking it back", back, &["only Holdfast writes quota accounting records"])?;
         }
 
         // The role is no more than that.

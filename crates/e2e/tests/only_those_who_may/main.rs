@@ -131,7 +131,7 @@ async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
             )?;
             for weak in [window("59m", 20), window("1h", 21), none.clone()] {
                 let answer = editor.patch(kind, name, weak.clone()).await;
-                let words: &[&str] = &[words, &["take away, shorten or raise"]].concat();
+                let words: &[&str] = &[words, &["remove, shorten or raise"]].concat();
                 refused(&format!("from 20 in an hour to {weak}"), answer, words)?;
             }
             allowed(

@@ -83,7 +83,7 @@ async fn a_pod_without_a_place() -> Result<()> {
             anyhow::bail!("{events:?}");
         };
         assert!(
-            note.contains("no container of the delete Job started in time") && note.contains("Unschedulable"),
+            note.contains("the delete Job did not start in time") && note.contains("Unschedulable"),
             "{note}"
         );
         scenario

@@ -19,7 +19,7 @@ async fn three_of_twelve_are_rescued_and_nine_stay_held() -> Result<()> {
         scenario
             .repository_condition(conditions::MASS_DELETION_HELD, |c| {
                 c.status == "True"
-                    && c.message.contains("9 held here")
+                    && c.message.contains("9 held for approval")
                     && c.message.contains("below the threshold of 10")
             })
             .await?;

@@ -131,7 +131,9 @@ async fn of_a_cluster_repository() -> Result<()> {
     tear_down(&lab, &many).await?;
     held.held(&wave).await?;
     let said = condition(conditions::MASS_DELETION_HELD, &|status, _, message| {
-        status == "True" && message.contains("4 held here") && message.contains(&format!("{many} (4)"))
+        status == "True"
+            && message.contains("4 held for approval")
+            && message.contains(&format!("{many} (4)"))
     })
     .await?;
     assert!(

@@ -34,7 +34,7 @@ async fn without_its_repository_it_is_let_go_and_the_data_stays() -> Result<()> 
         for event in scenario.events("SnapshotOrphaned", &about).await? {
             let note = event.note.unwrap_or_default();
             assert!(
-                note.contains("the repository object it belongs to no longer exists"),
+                note.contains("its Repository or ClusterRepository no longer exists"),
                 "{note}"
             );
         }

@@ -20,13 +20,14 @@ mod output;
 mod policy;
 mod progress;
 mod restore;
+mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
 
 use crate::{
     BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
     Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
-    TAG_CLUSTER, TAG_SNAPSHOT, request,
+    TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::{Cache, CacheLimits};
 use classify::Phase;
@@ -356,7 +357,12 @@ impl Connection {
         ))
     }
 
-    fn create_snapshot(&self, request: &BackupRequest, source: &str) -> Result<SnapshotInfo, EngineError> {
+    fn create_snapshot(
+        &self,
+        request: &BackupRequest,
+        source: &str,
+        files: &policy::Files,
+    ) -> Result<SnapshotInfo, EngineError> {
         let context = format!("the backup for {} failed", request.snapshot_uid);
         let unreadable = |why: String| {
             let advice = "No snapshot was saved. Check that the source volume is mounted and readable by the \
@@ -367,27 +373,8 @@ impl Connection {
         fs::read_dir(&request.read_from).map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let read_from = std::path::absolute(&request.read_from)
             .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
-        let mut arguments: Vec<OsString> = vec!["snapshot".into(), "create".into(), read_from.into()];
-        // Without `--fail-fast`, kopia saves a partly read source as a complete snapshot.
-        let fixed = [
-            "--fail-fast",
-            "--json",
-            "--no-send-snapshot-report",
-            "--force-disable-actions",
-        ];
-        arguments.extend(fixed.map(Into::into));
-        arguments.push(format!("--override-source={source}").into());
-        let own_tags = [
-            (TAG_CLUSTER, &request.cluster),
-            (TAG_SNAPSHOT, &request.snapshot_uid),
-        ];
-        let user_tags = request.tags.iter().map(|(key, value)| (key.as_str(), value));
-        for (key, value) in own_tags.into_iter().chain(user_tags) {
-            arguments.push(format!("--tags={key}:{value}").into());
-        }
-        if let Some(description) = &request.description {
-            arguments.push(format!("--description={description}").into());
-        }
+        let omitted = source_scan::omissions(&read_from, files, &request.options)?;
+        let arguments = create_arguments(request, &read_from, omitted);
         let result = self
             .session
             .run(&Call::new(&context, Access::ReadWrite, arguments).without_timeout())?;
@@ -441,6 +428,38 @@ impl Connection {
     }
 }
 
+/// Arguments of `snapshot create`.
+fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<String>) -> Vec<OsString> {
+    let mut arguments: Vec<OsString> = vec!["snapshot".into(), "create".into(), read_from.into()];
+    // Without `--fail-fast`, kopia saves a partly read source as a complete snapshot.
+    let fixed = [
+        "--fail-fast",
+        "--json",
+        "--no-send-snapshot-report",
+        "--force-disable-actions",
+    ];
+    arguments.extend(fixed.map(Into::into));
+    arguments.push(format!("--override-source={}", request.source).into());
+    let own_tags = [
+        (TAG_CLUSTER, &request.cluster),
+        (TAG_SNAPSHOT, &request.snapshot_uid),
+    ];
+    let user_tags = request.tags.iter().map(|(key, value)| (key.as_str(), value));
+    for (key, value) in own_tags.into_iter().chain(user_tags) {
+        arguments.push(format!("--tags={key}:{value}").into());
+    }
+    if let Some(description) = &request.description {
+        arguments.push(format!("--description={description}").into());
+    }
+    if let Some(omitted) = omitted {
+        arguments.push(format!("--tags={TAG_OMITTED}:{omitted}").into());
+    }
+    if let Some(percent) = request.options.force_hash_percent {
+        arguments.push(format!("--force-hash={percent}").into());
+    }
+    arguments
+}
+
 /// Whether kopia parses `user@host:path` as this source rather than as a different source or a flag.
 fn is_unambiguous(source: &SourceIdentity) -> bool {
     let invalid = |text: &str| text.is_empty() || text.contains(['@', ':']) || text.starts_with('-');
@@ -490,15 +509,16 @@ impl Repository for Connection {
         self.writable(CONTEXT)?;
         self.verify_identity(CONTEXT)?;
         let mut applied = None;
+        let mut files = policy::Files::default();
         for (number, request) in requests.iter().enumerate() {
             validate(request)?;
             let source = request.source.to_string();
             // Requests for the same source may have different options.
             if applied != Some((&request.source, &request.options)) {
-                policy::apply(&self.session, &request.source, &request.options)?;
+                files = policy::apply(&self.session, &request.source, &request.options)?;
                 applied = Some((&request.source, &request.options));
             }
-            let done = self.create_snapshot(request, &source)?;
+            let done = self.create_snapshot(request, &source, &files)?;
             taken(number, &done);
         }
         Ok(())

@@ -84,9 +84,12 @@ struct ErrorHandling {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct Files {
-    ignore: Vec<String>,
-    ignore_cache_dirs: Option<bool>,
+pub(super) struct Files {
+    pub(super) ignore: Vec<String>,
+    pub(super) ignore_cache_dirs: Option<bool>,
+    pub(super) ignore_dot_files: Vec<String>,
+    /// In bytes; 0 means no limit.
+    pub(super) max_file_size: u64,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -113,6 +116,7 @@ impl EffectivePolicy {
             ignore_unknown_types,
             compressor,
             never_compress,
+            force_hash_percent: _,
         } = options;
         let mut flags = Vec::new();
         if !self.keeps_all() {
@@ -267,11 +271,12 @@ pub(super) fn expiring(
 
 /// Disables kopia's retention for `source` and applies the backup options. After an error, no snapshot may be
 /// taken.
+/// Returns the effective file policy.
 pub(super) fn apply(
     session: &Session,
     source: &SourceIdentity,
     options: &BackupOptions,
-) -> Result<(), EngineError> {
+) -> Result<Files, EngineError> {
     const CONTEXT: &str = "cannot set the kopia policy of the source";
     let name = source.to_string();
     let parent = format!("{}@{}", source.username, source.hostname);
@@ -282,7 +287,7 @@ pub(super) fn apply(
     );
     let changes = current.changes(&inherited, options);
     if changes.is_empty() {
-        return Ok(());
+        return Ok(current.files);
     }
     let arguments = ["policy".to_owned(), "set".to_owned(), name.clone()];
     let arguments = arguments.into_iter().chain(changes).map(OsString::from);
@@ -296,7 +301,7 @@ pub(super) fn apply(
         .flat_map(|now| now.unapplied(&inherited, options))
         .collect();
     if unapplied.is_empty() {
-        return Ok(());
+        return Ok(now.into_iter().next().unwrap_or_default().files);
     }
     Err(EngineError::new(
         ErrorClass::Failed,

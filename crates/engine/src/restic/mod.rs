@@ -34,6 +34,7 @@ use source_errors::{SourceErrors, WatchedSource};
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::hash::{BuildHasher, RandomState};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -280,6 +281,9 @@ impl Connection {
             inner: source,
             source_errors: Arc::clone(&self.source_errors),
         };
+        // Without a parent every file is read. rustic cannot do that for only some of the files.
+        let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
+        let parent = parent.filter(|_| RandomState::new().hash_one(uid) % 100 >= percent);
         // The parent is named, so that rustic need not read every snapshot to find it.
         let parents = ParentOptions::default()
             .force(parent.is_none())
@@ -314,6 +318,7 @@ fn exclusions(
         ignore_unknown_types,
         compressor,
         never_compress,
+        force_hash_percent: _,
     } = &request.options;
     let other = compressor.as_deref().is_some_and(|name| name != "zstd") || !never_compress.is_empty();
     if *ignore_file_errors || *ignore_dir_errors || ignore_unknown_types.is_some() || other {

@@ -9,8 +9,10 @@ use holdfast_engine::{
     BackupOptions, Engine, EngineError, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions,
     Restored, SnapshotInfo,
 };
+use std::ffi::OsStr;
 use std::fs;
 use std::io::Write;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -163,12 +165,17 @@ macro_rules! on_both_engines {
     )*};
 }
 
+pub(crate) use on_both_engines;
+
 on_both_engines!(
     growing_file_restores_as_stored,
     vanishing_files_do_not_affect_others,
     single_file_snapshot_restores_into_target,
     corrupt_blob_loses_only_its_file,
     missing_pack_is_damage,
+    default_omissions_are_reported,
+    non_utf8_names_are_preserved_or_fail_backup,
+    force_hash_detects_change_with_same_size_and_mtime,
     skip_existing_restores_modes_of_new_files,
 );
 
@@ -328,4 +335,116 @@ fn restic_stdin_and_multi_path_snapshots_restore_as_stored() {
         assert_eq!(fs::read(setup.restore_fresh(&id).join(file)).unwrap().len(), size);
         setup.assert_deletion_is_rejected(&id);
     }
+}
+
+fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {
+    let source = setup.fixture.source();
+    let names = [&b"caf\xe9.txt"[..], b"caf\xe8.txt", b"cafe.kopia-entry"];
+    for name in names {
+        setup.write(OsStr::from_bytes(name), name);
+    }
+    std::os::unix::fs::symlink(OsStr::from_bytes(names[0]), source.join("link")).unwrap();
+    let mut expected = tree(&source);
+    let mut options = BackupOptions::default();
+    if setup.kopia.is_some() {
+        let error = setup.back_up(options.clone()).unwrap_err();
+        assert_eq!(error.class(), ErrorClass::SourceUnreadable);
+        assert!(setup.repository.list().unwrap().snapshots.is_empty());
+        for name in names {
+            assert!(
+                error.to_string().contains(&name.escape_ascii().to_string()),
+                "{error}"
+            );
+            expected.remove(Path::new(OsStr::from_bytes(name)));
+        }
+        options.ignore = Some(vec!["/caf*".to_owned()]);
+    }
+    let id = setup.back_up(options).unwrap().id;
+    assert_eq!(tree(&setup.restore_fresh(&id)), expected);
+}
+
+fn force_hash_detects_change_with_same_size_and_mtime(mut setup: Setup) {
+    let modified = setup
+        .write("file", "AAAA")
+        .metadata()
+        .unwrap()
+        .modified()
+        .unwrap();
+    setup.snapshot();
+    fs::File::open(setup.write("file", "BBBB"))
+        .unwrap()
+        .set_modified(modified)
+        .unwrap();
+    // Restic also compares the ctime.
+    let by_default = if setup.kopia.is_some() {
+        ("AAAA", 3)
+    } else {
+        ("BBBB", 2)
+    };
+    for (force_hash_percent, expected) in [(None, by_default), (Some(100), ("BBBB", 0))] {
+        let taken = setup
+            .back_up(BackupOptions {
+                force_hash_percent,
+                ..BackupOptions::default()
+            })
+            .unwrap();
+        let contents = fs::read_to_string(setup.restore_fresh(&taken.id).join("file")).unwrap();
+        assert_eq!(
+            (contents.as_str(), taken.sizes.unwrap().files_unchanged),
+            expected
+        );
+    }
+}
+
+fn default_omissions_are_reported(mut setup: Setup) {
+    let source = setup.fixture.source();
+    setup.write(
+        "cache/CACHEDIR.TAG",
+        "Signature: 8a477f597d28d172789f06886806bc55",
+    );
+    setup.write(".kopiaignore", "hidden");
+    setup.write(".gitignore", "a");
+    setup.write("hidden", "");
+    setup.write("x.log", "");
+    setup.write("large", noise(1, 20_000));
+    assert!(
+        Command::new("mkfifo")
+            .arg(source.join("pipe"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let has_xattrs = xattr::set(source.join("a"), "user.colour", b"green").is_ok();
+    let is_kopia = setup.kopia.is_some();
+    if is_kopia {
+        setup.cli(&[
+            "policy",
+            "set",
+            "--global",
+            "--add-ignore=*.log",
+            "--max-file-size=10000",
+        ]);
+    }
+    let mut taken = setup.back_up(BackupOptions::default()).unwrap();
+    let omitted = taken
+        .tags
+        .remove(holdfast_engine::TAG_OMITTED)
+        .unwrap_or_default();
+    let target = setup.restore_fresh(&taken.id);
+    for (file, example) in [
+        ("cache/CACHEDIR.TAG", "cache"),
+        ("hidden", ".kopiaignore"),
+        ("pipe", "pipe"),
+        ("x.log", "*.log"),
+        ("large", "large"),
+    ] {
+        assert_eq!(target.join(file).exists(), !is_kopia, "{file}");
+        assert_eq!(
+            omitted.contains(&format!("such as {example})")),
+            is_kopia,
+            "{omitted}"
+        );
+    }
+    assert!(target.join("a").exists());
+    assert_eq!(omitted.contains("extended attributes"), is_kopia && has_xattrs);
 }

@@ -3,6 +3,7 @@
 
 mod cli;
 mod conformance;
+mod differential;
 mod fake;
 mod fidelity;
 mod kopia;

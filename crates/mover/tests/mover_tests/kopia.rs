@@ -186,6 +186,7 @@ fn backup_applies_options_tags_and_description() {
         ignore_unknown_types: Some(false),
         compressor: Some("zstd".to_owned()),
         never_compress: vec![".jpg".to_owned()],
+        force_hash_percent: None,
     };
     let mut other = fixture.item("uid-1");
     other.source.path = "/pvc/other".to_owned();
@@ -321,4 +322,14 @@ fn failures_are_classified_without_leaking_password() {
         OperationResult::None,
         "nothing is confirmed"
     );
+}
+
+#[test]
+fn omissions_are_reported_also_by_a_retried_job() {
+    let Some(fixture) = fixture() else { return };
+    fs::hard_link(fixture.path("source/a"), fixture.path("source/link")).unwrap();
+    for _ in 0..2 {
+        let omitted = fixture.back_up(0..1).remove(0).omitted.unwrap();
+        assert!(omitted.contains("hard links"), "{omitted}");
+    }
 }

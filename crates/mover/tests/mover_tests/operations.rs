@@ -372,3 +372,13 @@ fn unwritable_termination_message_fails_job() {
     assert_eq!(output.status.code(), Some(1));
     assert!(!String::from_utf8_lossy(&output.stderr).contains(PASSWORD));
 }
+
+#[test]
+fn force_hash_percent_rereads_unchanged_files() {
+    let fixture = Fixture::new();
+    fixture.back_up(0..1);
+    let mut item = fixture.item("uid-1");
+    item.options.force_hash_percent = Some(100);
+    let run = fixture.run(Operation::Backup { items: vec![item] });
+    assert_eq!(run.taken()[0].files_unchanged, 0);
+}

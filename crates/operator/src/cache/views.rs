@@ -6,7 +6,6 @@
 use super::keys::{self, ObjectKey, RepositoryKey};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::policy::SnapshotPolicySpec;
-use holdfast_api::reading;
 use holdfast_api::repository::{
     Backend, ClusterRepository, DeletionProtectionStatus, Engine, FilesystemBackend, Repository,
     RepositorySpec, RepositoryStatus, S3Backend,
@@ -17,6 +16,7 @@ use holdfast_api::snapshot::{
     DeletionStatus, Interrupted, JobStatus, PinStatus, RecordedSnapshot, Resolved, RunFailure, Snapshot,
     SnapshotPhase, Stats, Timing,
 };
+use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, conditions, names};
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
@@ -411,7 +411,7 @@ impl RepositoryView {
         match self.spec.engine {
             Engine::Kopia => Vec::new(),
             // One of a newer release is refused itself.
-            Engine::Restic | Engine::Unknown => reading::restic_refusals(policy),
+            Engine::Restic | Engine::Unknown => source_options::restic_violations(policy),
         }
     }
 }

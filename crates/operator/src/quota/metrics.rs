@@ -61,7 +61,7 @@ pub struct QuotaMetrics {
     limit_count: PerNamespace,
     stranded: PerNamespace,
     writes: Family<ByReason, Counter>,
-    refused: Family<ByQuota, Gauge>,
+    denied: Family<ByQuota, Gauge>,
     misconfigured: Family<ByQuotaAndReason, Gauge>,
     transitions: Family<ByTransition, Counter>,
     removed: Family<ByReason, Counter>,
@@ -180,7 +180,7 @@ impl QuotaMetrics {
         r.register(
             "cozystack_backup_quota_write_refused",
             "1 while the API server denies updates of the ResourceQuota's status",
-            self.refused.clone(),
+            self.denied.clone(),
         );
         r.register(
             "cozystack_backup_quota_misspelt_keys",
@@ -341,14 +341,14 @@ impl QuotaMetrics {
     }
 
     /// Sets whether status updates of a quota are denied; `None` removes the series.
-    pub fn refused(&self, namespace: &str, quota: &str, refused: Option<bool>) {
+    pub fn denied(&self, namespace: &str, quota: &str, denied: Option<bool>) {
         let labels = ByQuota {
             namespace: namespace.to_owned(),
             quota: quota.to_owned(),
         };
-        match refused {
-            Some(refused) => _ = self.refused.get_or_create(&labels).set(i64::from(refused)),
-            None => _ = self.refused.remove(&labels),
+        match denied {
+            Some(denied) => _ = self.denied.get_or_create(&labels).set(i64::from(denied)),
+            None => _ = self.denied.remove(&labels),
         }
     }
 
@@ -414,7 +414,7 @@ impl QuotaMetrics {
         for family in self.per_namespace() {
             family.clear();
         }
-        self.refused.clear();
+        self.denied.clear();
         self.misconfigured.clear();
         self.complete.set(0);
     }

@@ -34,7 +34,7 @@ pub struct PublishState {
     /// The last published usage, by quota UID.
     published: HashMap<String, Published>,
     /// The backoff after denied writes, by quota UID.
-    refused: HashMap<String, Denial>,
+    denied: HashMap<String, Denial>,
     /// Keys already warned about, by quota UID.
     warned: HashMap<String, BTreeSet<(WarningReason, String)>>,
     /// UID and name of the quotas with metric series, by namespace.
@@ -124,13 +124,13 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
                 Ok(()) => {}
                 Err(error) if is_deleted_or_recreated(&error) => {}
                 Err(error) if is_forbidden(&error) => {
-                    next = sooner(next, refused(ctx, view, &error).await);
+                    next = sooner(next, denied(ctx, view, &error).await);
                     continue;
                 }
                 Err(error) => return Err(error.into()),
             }
         }
-        if !ctx.publish_state().refused.contains_key(&view.uid) {
+        if !ctx.publish_state().denied.contains_key(&view.uid) {
             ctx.publish_state().published.insert(view.uid.clone(), published);
         }
     }
@@ -147,7 +147,7 @@ fn sooner(next: Next, wait: Duration) -> Next {
 /// The remaining backoff of a quota.
 fn remaining_backoff(ctx: &QuotaContext, view: &QuotaView) -> Option<Duration> {
     let publish_state = ctx.publish_state();
-    let denial = publish_state.refused.get(&view.uid)?;
+    let denial = publish_state.denied.get(&view.uid)?;
     if denial.hard != view.quota.hard {
         return None;
     }
@@ -179,11 +179,11 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
     ctx.metrics.quota.written(write.reason);
     // Cache the response, so that the old value is not mistaken for drift before the watch catches up.
     ctx.observe(Change::Set(wire::quota(response)));
-    let before = ctx.publish_state().refused.remove(&view.uid);
+    let before = ctx.publish_state().denied.remove(&view.uid);
     if before.is_some() {
         ctx.metrics
             .quota
-            .refused(&view.namespace, &write.quota, Some(false));
+            .denied(&view.namespace, &write.quota, Some(false));
         emit_event(
             ctx,
             view,
@@ -226,11 +226,11 @@ fn is_forbidden(error: &kube::Error) -> bool {
 }
 
 /// Records a denied write and returns the backoff.
-async fn refused(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Duration {
+async fn denied(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> Duration {
     let (backoff, first) = {
         let mut publish_state = ctx.publish_state();
         let attempts = publish_state
-            .refused
+            .denied
             .get(&view.uid)
             .map_or(0, |denial| denial.attempts);
         let backoff = INITIAL_BACKOFF
@@ -241,11 +241,11 @@ async fn refused(ctx: &QuotaContext, view: &QuotaView, error: &kube::Error) -> D
             attempts: attempts + 1,
             hard: view.quota.hard.clone(),
         };
-        publish_state.refused.insert(view.uid.clone(), denial);
+        publish_state.denied.insert(view.uid.clone(), denial);
         (backoff, attempts == 0)
     };
     let name = &view.quota.name;
-    ctx.metrics.quota.refused(&view.namespace, name, Some(true));
+    ctx.metrics.quota.denied(&view.namespace, name, Some(true));
     if first {
         tracing::warn!(namespace = view.namespace, quota = name, %error, "ResourceQuota status update was denied; retrying with backoff");
         let note = format!(
@@ -353,11 +353,11 @@ fn forget_quotas(ctx: &QuotaContext, namespace: &str, views: &[Arc<QuotaView>]) 
         if now.contains_key(&uid) {
             continue;
         }
-        publish_state.refused.remove(&uid);
+        publish_state.denied.remove(&uid);
         publish_state.published.remove(&uid);
         let warned = publish_state.warned.remove(&uid).unwrap_or_default();
         // A recreated quota sets its own series.
-        ctx.metrics.quota.refused(namespace, &name, None);
+        ctx.metrics.quota.denied(namespace, &name, None);
         for (reason, _) in warned {
             ctx.metrics.quota.misconfigured(namespace, &name, reason, 0);
         }

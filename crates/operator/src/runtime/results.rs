@@ -18,7 +18,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use axum::{Json, Router};
 use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
-use holdfast_protocol::chunks::{Assembly, CHUNK_LIMIT, ListedSnapshot, ScanVoid};
+use holdfast_protocol::chunks::{Assembly, CHUNK_LIMIT, InvalidScan, ListedSnapshot};
 use holdfast_protocol::restore::Progress;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -140,7 +140,7 @@ impl Results {
     /// Reading a large listing takes a moment of computing.
     ///
     /// # Errors
-    /// [`ScanVoid`]: nothing of it may be used; ask again with a new scan. A scan that was never announced here
+    /// [`InvalidScan`]: nothing of it may be used; ask again with a new scan. A scan that was never announced here
     /// (the leader changed in between) is missing its chunks.
     pub fn finish(
         &self,
@@ -148,11 +148,11 @@ impl Results {
         chunks: u32,
         snapshots: u64,
         digest: &str,
-    ) -> Result<Vec<ListedSnapshot>, ScanVoid> {
+    ) -> Result<Vec<ListedSnapshot>, InvalidScan> {
         let taken = self.scans().remove(scan);
         match taken {
             Some(scan) => scan.assembly.finish(chunks, snapshots, digest),
-            None => Err(ScanVoid::Missing(0, chunks)),
+            None => Err(InvalidScan::Missing(0, chunks)),
         }
     }
 
@@ -349,14 +349,15 @@ impl Refusal {
     }
 }
 
-impl From<ScanVoid> for Refusal {
-    fn from(void: ScanVoid) -> Self {
+impl From<InvalidScan> for Refusal {
+    fn from(void: InvalidScan) -> Self {
         let status = match &void {
-            ScanVoid::Conflict(_) => StatusCode::CONFLICT,
-            ScanVoid::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-            ScanVoid::Missing(..) | ScanVoid::Digest | ScanVoid::Malformed(..) | ScanVoid::Count(..) => {
-                StatusCode::UNPROCESSABLE_ENTITY
-            }
+            InvalidScan::Conflict(_) => StatusCode::CONFLICT,
+            InvalidScan::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            InvalidScan::Missing(..)
+            | InvalidScan::Digest
+            | InvalidScan::Malformed(..)
+            | InvalidScan::Count(..) => StatusCode::UNPROCESSABLE_ENTITY,
         };
         Self(status, void.to_string())
     }

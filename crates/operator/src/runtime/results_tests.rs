@@ -75,7 +75,7 @@ fn scans_expire_and_are_forgotten_with_their_bytes() {
         .expect_at("new", "a", start + SCAN_LIFE + SCAN_LIFE / 2)
         .expect("announced");
     assert_eq!(results.scans().bytes, 0);
-    assert_eq!(results.finish("old", 1, 0, ""), Err(ScanVoid::Missing(0, 1)));
+    assert_eq!(results.finish("old", 1, 0, ""), Err(InvalidScan::Missing(0, 1)));
     results.push("new", "a", 0, vec![b' '; 7]).expect("taken");
     results.forget("new");
     assert_eq!(results.scans().bytes, 0);
@@ -126,5 +126,5 @@ fn a_contradiction_voids_the_scan_and_frees_its_memory() {
     );
     assert_eq!(results.scans().bytes, 0);
     let sum = digest([b"[]".as_slice()]);
-    assert_eq!(results.finish("scan", 1, 0, &sum), Err(ScanVoid::Conflict(0)));
+    assert_eq!(results.finish("scan", 1, 0, &sum), Err(InvalidScan::Conflict(0)));
 }

@@ -34,7 +34,7 @@ impl HttpWebhook {
     async fn open(tenant: &Tenant, touch: bool) -> Self {
         let ctx = tenant.operator.ctx();
         let (client, events) = (ctx.client.clone(), ctx.events.clone());
-        let (plans, refusals) = PlanNotifier::new();
+        let (plans, rejections) = PlanNotifier::new();
         let admission = AdmissionWebhook::new(
             ctx.clone(),
             Arc::new(KubeJobLookup(client.clone())),
@@ -50,7 +50,7 @@ impl HttpWebhook {
         ));
         tokio::spawn(admission::notify_plans(
             Arc::clone(&admission),
-            refusals,
+            rejections,
             client,
             events,
             touch,

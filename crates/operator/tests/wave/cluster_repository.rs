@@ -100,7 +100,7 @@ async fn one_tenants_wave_holds_the_deletions_of_all_and_the_condition_says_wher
     for part in [
         "one (3), two (1)",
         "kubectl annotate clusterrepository/shared",
-        "held here since 20",
+        "held for approval since 20",
     ] {
         assert!(message.contains(part), "{part}: {message}");
     }

@@ -180,6 +180,7 @@ async fn a_source_is_read_and_stored_as_its_policy_says() {
     assert_eq!(told, json!({ "ignore": usual }));
     let policy = json!({
         "compression": { "compressor": "s2-default", "neverCompress": ["*.jpg", ".gz"] },
+        "upload": { "forceHashPercent": 10 },
         "files": { "ignoreRules": ["*.tmp"], "ignoreCacheDirs": false },
         "errorHandling": { "ignoreFileErrors": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false },
     });
@@ -188,7 +189,7 @@ async fn a_source_is_read_and_stored_as_its_policy_says() {
         json!({
             "ignore": ["*.tmp"], "ignoreCacheDirs": false,
             "ignoreFileErrors": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false,
-            "compressor": "s2-default", "neverCompress": [".jpg", ".gz"],
+            "compressor": "s2-default", "neverCompress": [".jpg", ".gz"], "forceHashPercent": 10,
         })
     );
     let told = how("Kopia", json!({ "files": { "ignoreRules": [] } }))

@@ -210,7 +210,10 @@ async fn in_a_cluster_repository_a_policy_cannot_take_another_namespaces_host_na
     let a = story.server.get(&snapshot_path("a")).unwrap();
     let (_, reason, message) = story.condition(&a, "Ready");
     assert_eq!(reason, "IdentityInvalid");
-    assert!(message.contains("spec.identity.hostname says bank"), "{message}");
+    assert!(
+        message.contains("spec.identity.hostname resolves to bank"),
+        "{message}"
+    );
     assert!(story.server.writes(&Method::POST, JOBS).is_empty());
     story.server.edit(SHARED, |r| {
         r["spec"]["identityDefaults"] = json!({ "cluster": "lab" })

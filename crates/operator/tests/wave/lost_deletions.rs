@@ -8,8 +8,8 @@ use crate::reappeared::look_at;
 use crate::server::objects::Objects;
 use crate::story::{Story, snapshot_path};
 use holdfast_engine::{
-    BackupRequest, Depth, Effort, EngineError, ErrorClass, Listing, Maintainer, Meter, Reclaimed, Repository,
-    RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
+    BackupRequest, Depth, Effort, EngineError, ErrorClass, Listing, Maintainer, ProgressCounter, Reclaimed,
+    Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
 };
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
@@ -98,7 +98,13 @@ impl Repository for Kopia {
         panic!("asked to pin {id}: {on}");
     }
 
-    fn restore(&self, id: &str, _: &Path, _: &RestoreOptions, _: &Meter) -> Result<Restored, EngineError> {
+    fn restore(
+        &self,
+        id: &str,
+        _: &Path,
+        _: &RestoreOptions,
+        _: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
         panic!("asked to restore {id}");
     }
 
@@ -168,7 +174,7 @@ fn work(story: &Story, kopia: &Kopia) -> bool {
         return false;
     }
     let document = &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION];
-    let outcome = holdfast_mover::on(&mut kopia.clone(), document.as_str().unwrap());
+    let outcome = holdfast_mover::run_with_repository(&mut kopia.clone(), document.as_str().unwrap());
     let letters = serde_json::to_value(&outcome).unwrap()["result"]["batch"]["letters"].clone();
     let well = letters.as_str().unwrap().chars().all(|l| matches!(l, 'D' | 'A'));
     story.end(&path, &outcome.encode(), well);

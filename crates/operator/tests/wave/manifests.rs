@@ -28,7 +28,7 @@ fn written(file: &str) -> Vec<Value> {
 fn repository(file: &str, with: &Value) -> Value {
     let mut object = written(file).remove(0);
     merge(&mut object["spec"], with);
-    let refusals = holdfast_api::written::refusals(&object).unwrap();
+    let refusals = holdfast_api::manifest::violations(&object).unwrap();
     assert!(refusals.is_empty(), "{refusals:?}");
     object
 }

@@ -125,7 +125,7 @@ pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> 
                     failures,
                     next_attempt_at: Some(at),
                     deadline_seconds: Some(if slow {
-                        core_health::longer(seconds)
+                        core_health::extended_deadline(seconds)
                     } else {
                         seconds
                     })

@@ -549,6 +549,10 @@ fn how(policy: &SnapshotPolicySpec) -> BackupOptions {
         ignore_dir_errors: errors.ignore_dir_errors,
         ignore_unknown_types: errors.ignore_unknown_types,
         compressor: compression.compressor,
+        force_hash_percent: policy
+            .upload
+            .as_ref()
+            .and_then(|upload| upload.force_hash_percent),
         never_compress: never
             .map(|end| source_options::extension(end).to_owned())
             .collect(),

@@ -230,8 +230,12 @@ fn taken_message(taken: &TakenSnapshot) -> String {
         .bytes_new
         .map_or_else(String::new, |bytes| format!("; the repository grew by {bytes}"));
     let without = lacks(taken).map_or_else(String::new, |lacks| format!(" {lacks}"));
+    let omitted = taken
+        .omitted
+        .as_ref()
+        .map_or_else(String::new, |omitted| format!(" Not stored: {omitted}."));
     format!(
-        "Snapshot {} holds {} bytes{grew}.{without}",
+        "Snapshot {} holds {} bytes{grew}.{without}{omitted}",
         taken.snapshot_id, taken.size_bytes
     )
 }

@@ -511,7 +511,7 @@ async fn rejection_matches_native_format_and_notifies_plan_unless_dry_run() {
         "backupjobs.backups.cozystack.io \"db-29790000\" is forbidden: exceeded quota: cap, requested: \
          backups.cozystack.io/count=1, used: backups.cozystack.io/count=0, limited: backups.cozystack.io/count=0"
     );
-    let reported = fixture.rejections.try_recv().expect("told");
+    let reported = fixture.rejections.try_recv().expect("reported");
     assert_eq!((reported.plan.as_str(), reported.reason), ("db", "ExceededQuota"));
     assert!(
         fixture.rejections.try_recv().is_err(),

@@ -5,7 +5,7 @@
 //! said beforehand, by snapshot id or by run.
 
 use holdfast_protocol::WORK_ANNOTATION;
-use holdfast_protocol::work::{Operation, WorkDocument, cut};
+use holdfast_protocol::work::{MoverJobSpec, Operation, short_id};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,7 +62,7 @@ impl Model {
     /// Carries out the work document of a Job.
     pub fn work(&mut self, job: &Value, trouble: Option<Trouble>) -> Left {
         let text = &job["spec"]["template"]["metadata"]["annotations"][WORK_ANNOTATION];
-        let document: WorkDocument = serde_json::from_str(text.as_str().unwrap()).unwrap();
+        let document: MoverJobSpec = serde_json::from_str(text.as_str().unwrap()).unwrap();
         let Operation::DeleteBatch { members, kept, .. } = document.operation else {
             unreachable!("only deletions are modelled");
         };
@@ -94,7 +94,7 @@ impl Model {
             .flatten()
             .cloned()
             .collect();
-        let is_listed = |id: &String| listed.iter().any(|known| cut(known) == id);
+        let is_listed = |id: &String| listed.iter().any(|known| short_id(known) == id);
         for member in members.iter().take(upto) {
             let justified = member.justified_by.is_none_or(|group| {
                 kept.get(group as usize)

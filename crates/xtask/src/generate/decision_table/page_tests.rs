@@ -34,7 +34,7 @@ fn expected_cells(row: &Row) -> Vec<String> {
         Some([first @ .., last]) => format!("{} or {last}", first.join(", ")),
     });
     let (verdict, rule) = match row.outcome {
-        Outcome::Continues(rule) => (format!("goes on with rule {rule}"), String::new()),
+        Outcome::Continues(rule) => (format!("continue with rule {rule}"), String::new()),
         Outcome::Decided(Verdict::InFlight, rule) => {
             ("InFlight: the Job's result decides".to_owned(), name(rule))
         }

@@ -1,0 +1,79 @@
+//! Computes when to reconcile a repository's pending deletions again if no watch event arrives.
+//!
+//! Timed waits requeue when they expire and failed reads after a short interval. All other waits end with an
+//! event.
+
+use super::verdict::{Verdict, Wait};
+use jiff::Timestamp;
+
+/// Tracks the earliest requeue time.
+pub(crate) struct Requeue {
+    now: Timestamp,
+    recheck: Timestamp,
+    at: Option<Timestamp>,
+}
+
+impl Requeue {
+    pub(crate) fn new(now: Timestamp, recheck: Timestamp) -> Self {
+        Self {
+            now,
+            recheck,
+            at: None,
+        }
+    }
+
+    pub(crate) fn earliest(&self) -> Option<Timestamp> {
+        self.at
+    }
+
+    pub(crate) fn at(&mut self, time: Timestamp) {
+        if time > self.now {
+            self.at = Some(self.at.map_or(time, |at| at.min(time)));
+        }
+    }
+
+    pub(crate) fn waits(&mut self, verdict: Verdict, deferred_by: Option<Wait>) {
+        match verdict.wait().or(deferred_by) {
+            Some(Wait::QuietWindow(until) | Wait::BackingOff(until) | Wait::RepositoryBackingOff(until)) => {
+                self.at(until);
+            }
+            // A finishing backup Job does not trigger a reconcile of this queue.
+            Some(Wait::WritersRunning(until) | Wait::WritersFirst(until)) => {
+                self.at(until.min(self.recheck));
+            }
+            // Failed reads and changes in other queues produce no event, so poll.
+            Some(
+                Wait::ForeignManager
+                | Wait::CacheCold
+                | Wait::OwnMoverUnknown
+                | Wait::PlaceUnknown
+                | Wait::OwnerUnknown
+                | Wait::SharingUnknown
+                | Wait::RepositoryUnreadable
+                | Wait::RepositoryMismatch
+                | Wait::NamespaceUnreadable
+                | Wait::JobCapReached
+                | Wait::MaintenanceRunning,
+            ) => self.at(self.recheck),
+            // An event ends these.
+            Some(
+                Wait::OwnMoverRunning
+                | Wait::OwnResultUnread
+                | Wait::PolicyUnreadable
+                | Wait::CascadeUnreadable
+                | Wait::SharedWithPending
+                | Wait::SourceNotRecorded
+                | Wait::RepositoryNotConnected
+                | Wait::RepositorySuspended
+                | Wait::DeletionsPaused
+                | Wait::MemberTooLarge
+                | Wait::BatchLive
+                | Wait::JobNotStarted
+                | Wait::Withdrawing
+                | Wait::NextBatch
+                | Wait::RidesAlone,
+            )
+            | None => {}
+        }
+    }
+}

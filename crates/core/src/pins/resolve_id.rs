@@ -1,0 +1,158 @@
+//! Finds a snapshot's current ID in a repository listing. Rewriting a snapshot, as pinning does, changes its
+//! ID.
+//!
+//! The recorded ID wins if it is listed. Otherwise exactly one entry must match the source and start time,
+//! not be recorded by any object, and not be tagged for another existing object or cluster. A start time in
+//! whole seconds is too coarse, so the entry must then be tagged for this object. Delete Jobs use a stricter
+//! rule, because they do not know which objects exist.
+
+use jiff::Timestamp;
+
+/// The snapshot as recorded in a Snapshot object.
+#[derive(Debug, Clone, Copy)]
+pub struct Recorded<'a> {
+    /// The object's UID.
+    pub uid: &'a str,
+    /// The recorded snapshot ID.
+    pub id: &'a str,
+    /// Start time reported by the repository.
+    pub start: Option<Timestamp>,
+    /// Cluster of the object.
+    pub cluster: &'a str,
+}
+
+/// A listed snapshot with the same source.
+#[derive(Debug, Clone, Copy)]
+pub struct Found<'a> {
+    /// Snapshot ID.
+    pub id: &'a str,
+    /// Start time.
+    pub start: Timestamp,
+    /// Value of the cluster tag.
+    pub cluster: Option<&'a str>,
+    /// UID in the object tag, and whether that object exists.
+    pub of: Option<(&'a str, bool)>,
+    /// Some Snapshot object records this ID.
+    pub recorded: bool,
+}
+
+/// Returns the current ID, or `None` if `same_source` has no unambiguous match.
+#[must_use]
+pub fn resolve_id<'a>(
+    recorded: &Recorded<'_>,
+    same_source: impl Iterator<Item = Found<'a>> + Clone,
+) -> Option<&'a str> {
+    if let Some(found) = same_source.clone().find(|found| found.id == recorded.id) {
+        return Some(found.id);
+    }
+    let start = recorded.start?;
+    let coarse = start.subsec_nanosecond() == 0;
+    let is_match = |found: &Found<'_>| {
+        let same_backup = if coarse {
+            let own = found.of.is_some_and(|(uid, _)| uid == recorded.uid);
+            own && found.start.as_second() == start.as_second()
+        } else {
+            // This object may have adopted a snapshot tagged for a deleted object.
+            found.start == start
+                && found
+                    .of
+                    .is_none_or(|(uid, exists)| uid == recorded.uid || !exists)
+        };
+        same_backup && found.cluster.is_none_or(|tagged| tagged == recorded.cluster)
+    };
+    let mut candidates = same_source.filter(is_match);
+    let only = candidates.next()?;
+    (candidates.next().is_none() && !only.recorded).then_some(only.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn start() -> Timestamp {
+        Timestamp::new(50, 7).expect("a time")
+    }
+
+    const NEW: Found<'static> = Found {
+        id: "new",
+        start: Timestamp::UNIX_EPOCH,
+        cluster: Some("here"),
+        of: Some(("u", true)),
+        recorded: false,
+    };
+
+    fn resolve(start: Option<Timestamp>, found: &[Found<'static>]) -> Option<&'static str> {
+        let recorded = Recorded {
+            uid: "u",
+            id: "old",
+            start,
+            cluster: "here",
+        };
+        resolve_id(&recorded, found.iter().copied())
+    }
+
+    #[test]
+    fn listed_recorded_id_wins() {
+        let new = Found {
+            start: start(),
+            ..NEW
+        };
+        let old = Found { id: "old", ..new };
+        assert_eq!(resolve(Some(start()), &[new, old]), Some("old"));
+        assert_eq!(resolve(None, &[old]), Some("old"));
+    }
+
+    #[test]
+    fn new_id_requires_unambiguous_match() {
+        let new = Found {
+            start: start(),
+            ..NEW
+        };
+        assert_eq!(resolve(Some(start()), &[new]), Some("new"));
+        let adopted = Found {
+            of: Some(("gone", false)),
+            ..new
+        };
+        assert_eq!(resolve(Some(start()), &[adopted]), Some("new"));
+        let rejected = [
+            vec![],
+            vec![new, Found { id: "newer", ..new }],
+            vec![Found {
+                recorded: true,
+                ..new
+            }],
+            vec![Found {
+                of: Some(("other", true)),
+                ..new
+            }],
+            vec![Found {
+                cluster: Some("there"),
+                ..new
+            }],
+            vec![Found {
+                start: Timestamp::UNIX_EPOCH,
+                ..new
+            }],
+        ];
+        for found in rejected {
+            assert_eq!(resolve(Some(start()), &found), None, "{found:?}");
+        }
+        assert_eq!(resolve(None, &[new]), None, "a source alone proves nothing");
+    }
+
+    #[test]
+    fn second_precision_requires_own_tag() {
+        let coarse = Timestamp::from_second(50).expect("a time");
+        let new = Found {
+            start: start(),
+            ..NEW
+        };
+        assert_eq!(resolve(Some(coarse), &[new]), Some("new"));
+        assert_eq!(resolve(Some(coarse), &[Found { of: None, ..new }]), None);
+        let adopted = Found {
+            of: Some(("gone", false)),
+            ..new
+        };
+        assert_eq!(resolve(Some(coarse), &[adopted]), None);
+    }
+}

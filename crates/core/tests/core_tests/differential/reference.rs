@@ -1,0 +1,348 @@
+//! Reference implementation of the snapshot deletion decision (`docs/design.md` 3.3 to 3.6). It never calls
+//! the production decision code.
+
+use super::columns::{Columns, NamespaceEffect, Requester, certain, covered, latched, resolved};
+use super::rows::{Outcome, matching_row};
+use holdfast_core::deletion::{
+    CacheSync, DeleteReason, DeletionQueue, HeldReason, MemberFacts, NamespaceState, OnNamespaceDelete,
+    OwnMover, Owner, RepositoryKey, Rule, Settings, Verdict, Wait,
+};
+use jiff::Timestamp;
+
+/// The expected decision for one Snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expected {
+    pub verdict: Verdict,
+    pub rule: Rule,
+    /// Every reason that defers the verdict; empty means act now.
+    pub obstacles: Vec<&'static str>,
+}
+
+/// Returns the expected decision for each of `queue.members`, and the breaker's count.
+pub fn expect(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> (Vec<Expected>, usize) {
+    if let Some(wait) = nothing_is_decided(queue) {
+        let undecided = Expected {
+            verdict: Verdict::Wait(wait),
+            rule: Rule::DeletionQueue,
+            obstacles: Vec::new(),
+        };
+        return (vec![undecided; queue.members.len()], 0);
+    }
+    let count = count(queue);
+    let mut all: Vec<Expected> = queue
+        .members
+        .iter()
+        .map(|member| {
+            let row = matching_row(&Columns::of(member, queue, member.namespace_state));
+            let verdict = match row.outcome {
+                Outcome::Is(verdict) => verdict,
+                Outcome::Prune => Verdict::Delete(DeleteReason::OwnPrune),
+                Outcome::AskBreaker => breaker(member, queue, settings, count, now),
+            };
+            Expected {
+                verdict,
+                rule: row.rule,
+                obstacles: Vec::new(),
+            }
+        })
+        .collect();
+    let uncertain: Vec<bool> = queue
+        .members
+        .iter()
+        .zip(&all)
+        .map(|(member, expected)| is_uncertain(member, expected.verdict))
+        .collect();
+    for (member, expected) in queue.members.iter().zip(&mut all) {
+        let mut reasons = obstacles(expected.verdict, member, queue, settings, now);
+        let twin = |other: &MemberFacts| other.uid != member.uid && same_snapshot(member, other);
+        let shared = queue.members.iter().zip(&uncertain).any(|(m, d)| *d && twin(m));
+        if expected.verdict.deletes() && (shared || queue.unplaced.iter().any(twin)) {
+            reasons.push("SharedWithPending");
+        }
+        expected.obstacles = reasons;
+    }
+    add_batch_waits(&mut all, queue, settings, now);
+    (all, count)
+}
+
+/// The reason, if any, that blocks the whole queue.
+fn nothing_is_decided(queue: &DeletionQueue) -> Option<Wait> {
+    match (queue.foreign_manager, queue.cache) {
+        (true, CacheSync::Synced | CacheSync::Cold) => Some(Wait::ForeignManager),
+        (false, CacheSync::Cold) => Some(Wait::CacheCold),
+        (false, CacheSync::Synced) => None,
+    }
+}
+
+/// The smallest non-zero threshold, or 0 if all are 0.
+fn threshold(queue: &DeletionQueue, settings: &Settings) -> usize {
+    queue
+        .repositories
+        .iter()
+        .map(|repository| repository.threshold.unwrap_or(settings.default_threshold) as usize)
+        .filter(|threshold| *threshold != 0)
+        .min()
+        .unwrap_or(0)
+}
+
+/// The possible states of the Snapshot's namespace.
+fn possible_states(member: &MemberFacts) -> &'static [NamespaceState] {
+    match member.namespace_state {
+        NamespaceState::Live => &[NamespaceState::Live],
+        NamespaceState::Terminating => &[NamespaceState::Terminating],
+        NamespaceState::Unreadable => &[NamespaceState::Live, NamespaceState::Terminating],
+    }
+}
+
+/// Whether the deletion is unacknowledged and, in the worst case, external and destructive.
+fn counts(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+    !covered(member, queue)
+        && possible_states(member).iter().any(|state| {
+            let columns = Columns::of(member, queue, *state);
+            if columns.in_flight {
+                // The Job deletes the data regardless of the current inputs.
+                return columns.requester != Requester::Prune;
+            }
+            matching_row(&columns.at_worst()).outcome == Outcome::AskBreaker
+        })
+}
+
+/// Like [`counts`] for a Snapshot that may resolve to any of the queue's repository objects.
+fn counts_unplaced(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+    let opted_in = queue
+        .repositories
+        .iter()
+        .any(|repository| repository.on_namespace_delete == OnNamespaceDelete::Delete);
+    possible_states(member).iter().any(|state| {
+        let columns = Columns::of(member, queue, *state).at_worst();
+        let namespace_effect = match columns.namespace_effect {
+            NamespaceEffect::TornDown | NamespaceEffect::OptedIn if opted_in => NamespaceEffect::OptedIn,
+            NamespaceEffect::TornDown | NamespaceEffect::OptedIn => NamespaceEffect::TornDown,
+            NamespaceEffect::Stays => NamespaceEffect::Stays,
+        };
+        matching_row(&Columns {
+            namespace_effect,
+            ..columns
+        })
+        .outcome
+            == Outcome::AskBreaker
+    })
+}
+
+/// The breaker's count.
+fn count(queue: &DeletionQueue) -> usize {
+    let placed = queue.members.iter().filter(|member| counts(member, queue));
+    let unplaced = queue
+        .unplaced
+        .iter()
+        .filter(|member| counts_unplaced(member, queue));
+    placed.count() + unplaced.count()
+}
+
+/// Whether any repository object, existing or deleted during the hold, has a non-zero threshold.
+fn latch_applies(queue: &DeletionQueue, settings: &Settings) -> bool {
+    let present = |key: &RepositoryKey| queue.repositories.iter().any(|repository| repository.key == *key);
+    threshold(queue, settings) != 0
+        || queue.latch.iter().any(|latch| {
+            let gone = latch.thresholds.iter().filter(|(key, _)| !present(key));
+            gone.map(|(_, threshold)| *threshold)
+                .any(|threshold| threshold != 0)
+        })
+}
+
+/// Whether pending and recently submitted deletions reach a sliding window's threshold.
+fn window_is_full(queue: &DeletionQueue, count: usize, now: Timestamp) -> bool {
+    let pending = |uid: &str| queue.members.iter().any(|member| member.uid == uid);
+    queue
+        .repositories
+        .iter()
+        .filter_map(|repository| repository.sliding_window)
+        .any(|window| {
+            let since = now.as_second() - window.duration.as_secs();
+            let fired = queue
+                .fired
+                .iter()
+                .filter(|f| f.at.as_second() > since && !pending(&f.uid));
+            fired.count() + count >= window.threshold as usize
+        })
+}
+
+fn breaker(
+    member: &MemberFacts,
+    queue: &DeletionQueue,
+    settings: &Settings,
+    count: usize,
+    now: Timestamp,
+) -> Verdict {
+    let threshold = threshold(queue, settings);
+    if covered(member, queue) {
+        Verdict::Delete(DeleteReason::Acknowledged)
+    } else if latched(member, queue) && latch_applies(queue, settings) {
+        Verdict::Held(HeldReason::MassDeletionBreaker)
+    } else if threshold == 0 {
+        Verdict::Delete(DeleteReason::BreakerDisabled)
+    } else if count >= threshold || window_is_full(queue, count, now) {
+        Verdict::Held(HeldReason::MassDeletionBreaker)
+    } else {
+        Verdict::Delete(DeleteReason::BelowThreshold)
+    }
+}
+
+/// A wait reason and its predicate.
+type Obstacle = (
+    &'static str,
+    fn(&MemberFacts, &DeletionQueue, &Settings, Timestamp) -> bool,
+);
+
+/// Unknown inputs of the Snapshot itself.
+const UNCERTAINTIES: &[Obstacle] = &[
+    ("NamespaceUnreadable", |m, _, _, _| {
+        m.namespace_state == NamespaceState::Unreadable
+    }),
+    ("OwnerUnknown", |m, _, _, _| m.owner == Owner::Unknown),
+    ("OwnMoverRunning", |m, _, _, _| m.mover == OwnMover::Running),
+    ("OwnResultUnread", |m, _, _, _| m.mover == OwnMover::Unread),
+    ("OwnMoverUnknown", |m, _, _, _| m.mover == OwnMover::Unknown),
+    ("SourceNotRecorded", |m, _, _, _| {
+        m.snapshot.as_ref().is_none_or(|s| s.source.is_none())
+    }),
+];
+
+/// A retry time beyond the maximum backoff came from a wrong clock and is ignored.
+fn is_ahead(at: Timestamp, now: Timestamp, longest: i64) -> bool {
+    at > now && (at.as_second() - now.as_second()) <= longest
+}
+
+/// Independent reasons that defer an allowed deletion.
+const OBSTACLES: &[Obstacle] = &[
+    ("RepositoryNotConnected", |_, queue, _, _| {
+        queue.repositories.iter().any(|repository| !repository.connected)
+    }),
+    ("RepositorySuspended", |_, queue, _, _| {
+        queue.repositories.iter().any(|repository| repository.suspend)
+    }),
+    ("DeletionsPaused", |_, _, settings, _| settings.paused),
+    ("RepositoryBackingOff", |m, queue, _, now| {
+        certain(m, queue)
+            .and_then(|repository| repository.backoff_until)
+            .is_some_and(|until| is_ahead(until, now, 600))
+    }),
+    ("BackingOff", |m, _, _, now| {
+        m.next_attempt_at.is_some_and(|at| is_ahead(at, now, 3600))
+    }),
+    ("MemberTooLarge", |m, _, settings, _| {
+        m.document_bytes > settings.max_bytes
+    }),
+    ("BatchLive", |m, queue, _, _| {
+        queue
+            .live
+            .as_ref()
+            .is_some_and(|batch| !batch.members.contains(&m.uid))
+    }),
+];
+
+/// Whether this Snapshot blocks other deletions of the same snapshot ID.
+fn is_uncertain(member: &MemberFacts, verdict: Verdict) -> bool {
+    let undecided = verdict.is_held() || verdict.wait().is_some();
+    let doubt = |(_, applies): &Obstacle| {
+        // These predicates read only the Snapshot.
+        applies(
+            member,
+            &DeletionQueue::default(),
+            &Settings::default(),
+            Timestamp::UNIX_EPOCH,
+        )
+    };
+    undecided || (verdict.deletes() && UNCERTAINTIES.iter().any(doubt))
+}
+
+fn same_snapshot(first: &MemberFacts, other: &MemberFacts) -> bool {
+    match (&first.snapshot, &other.snapshot) {
+        (Some(first), Some(other)) => first.id == other.id,
+        (None, _) | (_, None) => false,
+    }
+}
+
+/// Whether the Snapshot is assigned to a Job that has not started.
+fn bound(member: &MemberFacts, queue: &DeletionQueue) -> bool {
+    queue
+        .live
+        .as_ref()
+        .is_some_and(|batch| !batch.started && batch.members.contains(&member.uid))
+}
+
+fn obstacles(
+    verdict: Verdict,
+    member: &MemberFacts,
+    queue: &DeletionQueue,
+    settings: &Settings,
+    now: Timestamp,
+) -> Vec<&'static str> {
+    let mut reasons: Vec<&'static str> = Vec::new();
+    if bound(member, queue) && (verdict.deletes() || verdict.finalizes_without_deleting()) {
+        reasons.extend(["JobNotStarted", "Withdrawing"]);
+    }
+    if verdict.deletes() {
+        let present = UNCERTAINTIES
+            .iter()
+            .chain(OBSTACLES)
+            .filter(|(_, applies)| applies(member, queue, settings, now));
+        reasons.extend(present.map(|(reason, _)| *reason));
+    }
+    reasons
+}
+
+/// Adds the waits that depend on other deletions: quiet window, Job limit and batch membership.
+fn add_batch_waits(all: &mut [Expected], queue: &DeletionQueue, settings: &Settings, now: Timestamp) {
+    let ready = |all: &[Expected]| -> Vec<usize> {
+        let mut ready: Vec<usize> = (0..all.len())
+            .filter(|index| all[*index].verdict.deletes() && all[*index].obstacles.is_empty())
+            .collect();
+        ready.sort_by_key(|index| (queue.members[*index].deleted_at, &queue.members[*index].uid));
+        ready
+    };
+    let external = |expected: &Expected| expected.verdict != Verdict::Delete(DeleteReason::OwnPrune);
+    let object = |index: usize| resolved(&queue.members[index], queue).map(|r| &r.key);
+    let fresh = |all: &[Expected], index: usize| {
+        queue.members[index].attempts == 0
+            && all[index].verdict != Verdict::Delete(DeleteReason::Acknowledged)
+    };
+    let candidates = ready(all);
+    let mut quiet = Vec::new();
+    for index in candidates.iter().copied().filter(|index| fresh(all, *index)) {
+        let alone = queue.members[index].pin.is_none();
+        let oldest = candidates
+            .iter()
+            .copied()
+            .filter(|other| {
+                let together =
+                    !alone && queue.members[*other].pin.is_some() && object(*other) == object(index);
+                // External deletions do not share the window of an older prune.
+                let same_kind = external(&all[*other]) || !external(&all[index]);
+                *other == index || (together && same_kind && fresh(all, *other))
+            })
+            .map(|other| queue.members[other].first_seen)
+            .min();
+        if oldest.is_some_and(|seen| now.duration_since(seen) < settings.quiet_window) {
+            quiet.push(index);
+        }
+    }
+    for index in quiet {
+        all[index].obstacles.push("QuietWindow");
+    }
+    let capped = settings.max_jobs > 0 && queue.live_jobs_in_cluster >= settings.max_jobs;
+    let ready = ready(all);
+    for index in ready.iter().copied() {
+        let alone = queue.members[index].pin.is_none();
+        let first = ready[0];
+        if capped {
+            all[index].obstacles.push("JobCapReached");
+        } else if index == first {
+            // The oldest is always submitted.
+        } else if alone {
+            all[index].obstacles.push("RidesAlone");
+        } else if queue.members[first].pin.is_none() || object(index) != object(first) {
+            all[index].obstacles.push("NextBatch");
+        }
+    }
+}

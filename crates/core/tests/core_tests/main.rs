@@ -1,0 +1,17 @@
+//! Integration tests of `holdfast-core`. The model check of snapshot deletion is a separate binary, `model`.
+
+#![allow(clippy::unwrap_used)]
+
+mod adopt;
+mod deletion;
+mod differential;
+mod health;
+mod identity;
+mod maintenance;
+mod maintenance_managed;
+mod quota;
+mod restore;
+mod retention;
+mod retention_matrix;
+mod schedule;
+mod schedule_clock;

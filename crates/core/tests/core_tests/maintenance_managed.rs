@@ -1,0 +1,115 @@
+//! Tests when the operator creates, updates or deletes the Maintenance object that it manages for a
+//! repository.
+
+use holdfast_core::maintenance::managed::{Facts, ManagedAction, ManagedState, Reason, provide};
+use std::collections::BTreeSet;
+
+/// A connected kopia repository without `spec.maintenance`.
+const BASELINE: Facts = Facts {
+    enabled: None,
+    records_owner: true,
+    settled: true,
+    in_place: true,
+    overlaps: false,
+    other: false,
+    own: ManagedState::Absent,
+};
+
+type Change = fn(&mut Facts);
+
+fn with(change: Change) -> Facts {
+    let mut facts = BASELINE;
+    change(&mut facts);
+    facts
+}
+
+#[test]
+fn maintenance_is_created_by_default_if_format_records_owner() {
+    assert_eq!(
+        provide(&BASELINE),
+        (ManagedAction::Create, Reason::MaintenancePending)
+    );
+    let without: [(Change, Reason); 4] = [
+        (|f| f.enabled = Some(false), Reason::MaintenanceDisabled),
+        (|f| f.records_owner = false, Reason::MaintenanceNotConfigured),
+        (|f| f.in_place = false, Reason::MaintenanceNamespaceUnresolved),
+        (|f| f.other = true, Reason::MaintenanceConfigured),
+    ];
+    for (change, reason) in without {
+        let mut facts = with(change);
+        assert_eq!(provide(&facts), (ManagedAction::Keep, reason));
+        for own in [ManagedState::UpToDate, ManagedState::Differs] {
+            facts.own = own;
+            assert_eq!(
+                provide(&facts),
+                (ManagedAction::Remove, reason),
+                "the managed object is deleted"
+            );
+        }
+    }
+    let opted_in = with(|f| (f.records_owner, f.enabled) = (false, Some(true)));
+    assert_eq!(provide(&opted_in).0, ManagedAction::Create, "explicitly enabled");
+}
+
+#[test]
+fn managed_maintenance_is_updated_only_on_difference() {
+    let same = with(|f| f.own = ManagedState::UpToDate);
+    assert_eq!(
+        provide(&same),
+        (ManagedAction::Keep, Reason::MaintenanceConfigured)
+    );
+    let other = with(|f| f.own = ManagedState::Differs);
+    assert_eq!(
+        provide(&other),
+        (ManagedAction::Update, Reason::MaintenanceConfigured)
+    );
+}
+
+#[test]
+fn suspended_or_unconnected_repository_changes_nothing() {
+    let none = with(|f| f.settled = false);
+    assert_eq!(provide(&none), (ManagedAction::Keep, Reason::MaintenancePending));
+    for enabled in [None, Some(true), Some(false)] {
+        for own in [ManagedState::UpToDate, ManagedState::Differs] {
+            let facts = Facts { enabled, own, ..none };
+            assert_eq!(
+                provide(&facts),
+                (ManagedAction::Keep, Reason::MaintenanceConfigured)
+            );
+        }
+    }
+}
+
+#[test]
+fn overlapping_repository_has_no_managed_maintenance() {
+    for enabled in [None, Some(true)] {
+        for settled in [true, false] {
+            for own in [
+                ManagedState::Absent,
+                ManagedState::UpToDate,
+                ManagedState::Differs,
+            ] {
+                let facts = Facts {
+                    enabled,
+                    settled,
+                    own,
+                    overlaps: true,
+                    ..BASELINE
+                };
+                let act = if own == ManagedState::Absent {
+                    ManagedAction::Keep
+                } else {
+                    ManagedAction::Remove
+                };
+                assert_eq!(provide(&facts), (act, Reason::MaintenanceOverlaps));
+            }
+        }
+    }
+}
+
+#[test]
+fn managed_reasons_are_unique_and_prefixed() {
+    let names: BTreeSet<&str> = Reason::ALL.iter().map(|reason| reason.as_str()).collect();
+    assert_eq!(names.len(), Reason::ALL.len());
+    assert!(names.iter().all(|name| name.starts_with("Maintenance")));
+}

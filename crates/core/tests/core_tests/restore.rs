@@ -1,0 +1,271 @@
+//! Tests how a restore selects its snapshot and handles a missing one.
+
+use holdfast_core::restore::{
+    Candidate, Choice, Missing, OnMissing, Reason, ReasonClass, SearchScope, Wanted, choose, may_restore,
+    missing, other_names, pvc_size_for,
+};
+use jiff::{SignedDuration, Timestamp};
+use proptest::collection::vec;
+use proptest::option;
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+
+fn at(second: i64) -> Timestamp {
+    Timestamp::from_second(second).expect("a time")
+}
+
+fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candidate {
+    Candidate {
+        id: id.into(),
+        username: "p".into(),
+        hostname: "n".into(),
+        path: path.into(),
+        start: at(start),
+        cluster: cluster.map(str::to_owned),
+    }
+}
+
+fn wanted(offset: u32, as_of: Option<i64>) -> Wanted {
+    Wanted {
+        username: "p".into(),
+        hostname: "n".into(),
+        path: Some("/pvc/a".into()),
+        offset,
+        as_of: as_of.map(at),
+        cluster: "here".into(),
+    }
+}
+
+fn id<'a>(choice: &'a Choice<'a>) -> &'a str {
+    match choice {
+        Choice::Found(found) => &found.id,
+        Choice::Nothing { .. } => "nothing",
+        Choice::Ambiguous(_) => "ambiguous",
+    }
+}
+
+#[test]
+fn offset_and_as_of_go_back_from_the_newest() {
+    let all = [
+        candidate("b", "/pvc/a", 20, Some("here")),
+        candidate("c", "/pvc/a", 30, Some("here")),
+        candidate("a", "/pvc/a", 10, Some("here")),
+        candidate("x", "/pvc/other", 40, Some("here")),
+    ];
+    for (offset, as_of, expected) in [
+        (0, None, "c"),
+        (1, None, "b"),
+        (2, None, "a"),
+        (3, None, "nothing"),
+        (0, Some(30), "c"),
+        (0, Some(29), "b"),
+        (1, Some(29), "a"),
+        (0, Some(9), "nothing"),
+    ] {
+        assert_eq!(
+            id(&choose(&all, &wanted(offset, as_of))),
+            expected,
+            "{offset} {as_of:?}"
+        );
+    }
+    let mut any = wanted(0, None);
+    any.path = None;
+    assert_eq!(
+        choose(&all, &any),
+        Choice::Ambiguous(vec!["/pvc/a".into(), "/pvc/other".into()])
+    );
+}
+
+#[test]
+fn other_cluster_snapshots_are_only_a_fallback() {
+    let theirs = candidate("t", "/pvc/a", 90, Some("there"));
+    let has_local = candidate("o", "/pvc/a", 10, Some("here"));
+    assert_eq!(
+        id(&choose(&[theirs.clone(), has_local.clone()], &wanted(0, None))),
+        "o"
+    );
+    assert_eq!(id(&choose(std::slice::from_ref(&theirs), &wanted(0, None))), "t");
+    // No fallback if local snapshots exist but are too new.
+    assert_eq!(id(&choose(&[theirs, has_local], &wanted(0, Some(5)))), "nothing");
+}
+
+#[test]
+fn cluster_repository_restricts_restore_to_owning_namespace() {
+    assert!(may_restore(false, "anything", "n"));
+    assert!(may_restore(true, "n", "n"));
+    assert!(!may_restore(true, "other", "n"));
+}
+
+#[test]
+fn restore_reasons_are_unique_and_explained() {
+    let names: BTreeSet<&str> = Reason::ALL.iter().map(|r| r.as_str()).collect();
+    assert_eq!(names.len(), Reason::ALL.len());
+    for reason in Reason::ALL {
+        assert!(reason.meaning().ends_with('.'), "{reason:?}");
+        assert_eq!(format!("{reason:?}"), reason.as_str());
+    }
+    assert!(Reason::ALL.iter().any(|r| r.means() == ReasonClass::Done));
+}
+
+prop_compose! {
+    fn any_candidate()(
+        id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
+        cluster in option::of("here|there"),
+    ) -> Candidate {
+        Candidate { id, username: user, hostname: host, path, start: at(start), cluster }
+    }
+}
+
+prop_compose! {
+    fn any_query()(
+        path in option::of("/pvc/[ab]"), offset in 0u32..4, as_of in option::of(0i64..6),
+    ) -> Wanted {
+        let mut wanted = wanted(offset, as_of);
+        wanted.path = path;
+        wanted
+    }
+}
+
+#[test]
+fn other_identities_are_scoped_to_namespace() {
+    let listed = |username: &str, hostname: &str, path: &str, cluster: Option<&str>| Candidate {
+        username: username.into(),
+        hostname: hostname.into(),
+        ..candidate("i", path, 1, cluster)
+    };
+    let own = SearchScope {
+        namespace: None,
+        cluster: None,
+    };
+    let shared = |cluster: Option<&str>| SearchScope {
+        namespace: Some("n".into()),
+        cluster: cluster.map(str::to_owned),
+    };
+    let reported = |all: &[Candidate], scope: &SearchScope| -> Vec<String> {
+        other_names(all, &wanted(0, None), scope).into_iter().collect()
+    };
+    let all = [
+        listed("q", "n", "/pvc/a", Some("here")),
+        listed("q", "n", "/pvc/a", Some("there")),
+        listed("p", "n.lab", "/pvc/a", Some("here")),
+        listed("r", "n.lab", "/pvc/a", Some("there")),
+        listed("p", "m", "/pvc/a", Some("here")),
+        listed("p", "m", "/pvc/b", Some("here")),
+        listed("p", "n", "/pvc/b", Some("here")),
+    ];
+    assert_eq!(reported(&all, &own), ["p@m", "p@n.lab", "q@n", "r@n.lab"]);
+    assert_eq!(reported(&all, &shared(None)), ["p@n.lab", "q@n"]);
+    assert_eq!(
+        reported(&all, &shared(Some("lab"))),
+        ["p@n.lab", "q@n", "r@n.lab"]
+    );
+    let elsewhere = SearchScope {
+        namespace: Some("x".into()),
+        cluster: None,
+    };
+    assert_eq!(
+        reported(&all, &elsewhere),
+        ["q@n"],
+        "the requested hostname is always in scope"
+    );
+    let mut with_its_own = all.to_vec();
+    with_its_own.push(candidate("i", "/pvc/a", 0, Some("there")));
+    assert!(reported(&with_its_own, &own).is_empty(), "the name has snapshots");
+    let any_path = Wanted {
+        path: None,
+        ..wanted(0, None)
+    };
+    assert!(other_names(&all, &any_path, &own).is_empty());
+}
+
+#[test]
+fn other_paths_are_reported_except_other_pvcs() {
+    let scope = SearchScope {
+        namespace: Some("n".into()),
+        cluster: None,
+    };
+    let reported = |paths: &[&str]| -> Vec<String> {
+        let all: Vec<_> = paths.iter().map(|path| candidate("i", path, 1, None)).collect();
+        other_names(&all, &wanted(0, None), &scope).into_iter().collect()
+    };
+    assert_eq!(
+        reported(&["/data", "/pvc/n/a", "/pvc/b"]),
+        ["p@n:/data", "p@n:/pvc/n/a"]
+    );
+    assert!(
+        reported(&["/data", "/pvc/a"]).is_empty(),
+        "it has been backed up since"
+    );
+}
+
+proptest! {
+    #[test]
+    fn selected_snapshot_matches_criteria_and_offset(
+        all in vec(any_candidate(), 0..12), wanted in any_query(),
+    ) {
+        let fits = |c: &Candidate| {
+            c.username == wanted.username
+                && c.hostname == wanted.hostname
+                && wanted.path.as_ref().is_none_or(|p| *p == c.path)
+        };
+        let has_local = all.iter().any(|c| fits(c) && c.cluster.as_deref() == Some("here"));
+        let counts = |c: &&Candidate| {
+            fits(c)
+                && (!has_local || c.cluster.as_deref() == Some("here"))
+                && wanted.as_of.is_none_or(|t| c.start <= t)
+        };
+        match choose(&all, &wanted) {
+            Choice::Found(found) => {
+                prop_assert!(counts(&found));
+                let newer = all.iter().filter(counts).filter(|c| (c.start, &c.id) > (found.start, &found.id));
+                prop_assert!(newer.count() <= wanted.offset as usize);
+                let not_older =
+                    all.iter().filter(counts).filter(|c| (c.start, &c.id) >= (found.start, &found.id));
+                prop_assert!(not_older.count() > wanted.offset as usize);
+            }
+            Choice::Nothing { of_identity } => {
+                prop_assert!(all.iter().filter(counts).count() <= wanted.offset as usize);
+                prop_assert_eq!(of_identity, all.iter().filter(|c| fits(c)).count());
+            }
+            Choice::Ambiguous(paths) => {
+                prop_assert!(wanted.path.is_none() && paths.len() > 1);
+            }
+        }
+    }
+
+    #[test]
+    fn selection_ignores_listing_order(
+        all in vec(any_candidate(), 0..12).prop_shuffle(), wanted in any_query(),
+    ) {
+        let mut sorted = all.clone();
+        sorted.sort_by(|a, b| a.id.cmp(&b.id));
+        let reported = |choice: Choice<'_>| match choice {
+            Choice::Found(found) => (found.id.clone(), Some(found.start)),
+            Choice::Nothing { of_identity } => (format!("nothing of {of_identity}"), None),
+            Choice::Ambiguous(paths) => (paths.join(","), None),
+        };
+        prop_assert_eq!(reported(choose(&all, &wanted)), reported(choose(&sorted, &wanted)));
+    }
+
+    #[test]
+    fn missing_snapshot_waits_until_timeout(since in 0i64..100, wait in 0i64..100, now in 0i64..300) {
+        for (on, others, end) in [
+            (OnMissing::Fail, false, Missing::Fail),
+            (OnMissing::Fail, true, Missing::Fail),
+            (OnMissing::Continue, false, Missing::Continue),
+            (OnMissing::Continue, true, Missing::OtherIdentity),
+        ] {
+            let decided = missing(on, at(since), SignedDuration::from_secs(wait), at(now), others);
+            if now < since + wait {
+                prop_assert_eq!(decided, Missing::RetryUntil(at(since + wait)));
+            } else {
+                prop_assert_eq!(decided, end);
+            }
+        }
+    }
+
+    #[test]
+    fn pvc_size_fits_snapshot(bytes in any::<u64>()) {
+        prop_assert!(pvc_size_for(bytes) >= bytes && pvc_size_for(bytes) >= 1 << 30);
+    }
+}
