@@ -19,6 +19,8 @@ maxConcurrentDeleteJobs: 0
 deletions:
   paused: false
 
+trustedLeaseNamespaces: [kopiur-system, holdfast-system]
+
 admissionPolicies:
   enabled: true
 

@@ -85,6 +85,8 @@ spec:
               value: {{ .Values.image.mover | quote }}
             - name: HOLDFAST_MOVER_PULL_POLICY
               value: {{ .Values.image.pullPolicy | quote }}
+            - name: HOLDFAST_TRUSTED_LEASE_NAMESPACES
+              value: {{ prepend .Values.trustedLeaseNamespaces .Release.Namespace | join "," | quote }}
             - name: HOLDFAST_DELETIONS_PAUSED
               value: {{ .Values.deletions.paused | quote }}
             - name: HOLDFAST_CREDENTIAL_PROJECTION

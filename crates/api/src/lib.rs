@@ -13,6 +13,7 @@ pub mod backups;
 pub mod catalog;
 pub mod conditions;
 pub mod crd;
+pub mod diff;
 pub mod format;
 pub mod ledger;
 pub mod maintenance;

@@ -10,11 +10,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_cache::dry_run::{self, Unread};
+use holdfast_cache::keys::QueueKey;
+use holdfast_cache::views::{JobView, RepositoryView, SnapshotView};
+use holdfast_cache::{Cache, Change, Kind, NamespaceView, Observed};
 use holdfast_core::deletion::{Decision, DeletionQueue, Plan, RepositoryPlan, Settings, wave};
-use holdfast_operator::cache::keys::QueueKey;
-use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::cache::{Cache, Change, Kind, NamespaceView, Observed};
-use holdfast_operator::controllers::deletion::foresee::{self, Unread};
 use jiff::{SignedDuration, Timestamp};
 
 /// See the module.
@@ -86,7 +86,7 @@ impl Cluster {
         Ok(keys
             .into_iter()
             .map(|key| {
-                let queue = foresee::queue(&cache, &self.home, &key, &self.unread);
+                let queue = dry_run::queue(&cache, &self.home, &key, &self.unread);
                 let plan = wave(&queue, &settings, at);
                 Foreseen { queue, plan }
             })
@@ -99,7 +99,7 @@ impl Cluster {
         for foreseen in self.decide(now, now)? {
             for plan in &foreseen.plan.repositories {
                 for view in self.repositories.iter_mut().filter(|view| view.key == plan.key) {
-                    foresee::record(view, plan);
+                    dry_run::record(view, plan);
                 }
             }
         }

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_cache::keys::{ObjectKey, resolve};
+use holdfast_cache::views::{JobView, RepositoryView};
 use holdfast_core::deletion::RepositoryKey;
-use holdfast_operator::cache::keys::{ObjectKey, resolve};
-use holdfast_operator::cache::views::{JobView, RepositoryView};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{ListParams, PartialObjectMeta};
@@ -189,7 +189,7 @@ impl Reader<'_> {
     fn referred(&self) -> Result<BTreeSet<RepositoryKey>> {
         let mut keys = BTreeSet::new();
         for snapshot in &self.seen.snapshots {
-            keys.extend(view_of(snapshot)?.pin());
+            keys.extend(view_of(snapshot)?.recorded_repository());
         }
         for policy in &self.seen.policies {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();

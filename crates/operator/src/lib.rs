@@ -1,15 +1,17 @@
-//! The Holdfast operator: the only crate that writes to the API server as the operator.
+//! The Holdfast Kubernetes operator: controllers for backups and restores, and an independent backup storage
+//! quota.
 //!
-//! **Promises.** One way through: observe (the [`cache`]), decide (`holdfast_core`), act, report. Every write
-//! carries the resourceVersion that was judged or a precondition; a conflict means look again.
-//!
-//! **Assumes.** Only the leader writes; a standby keeps its world warm (`docs/design.md` section 7).
+//! Each reconciler observes the [`cache`], decides with `holdfast_core`, and then acts. Imports go one way:
+//! [`controllers`], [`jobs`], [`repository`], [`runtime`]. [`quota`] uses only [`runtime`] (`docs/design.md`
+//! section 7).
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod cache;
+pub use holdfast_cache as cache;
 pub mod context;
 pub mod controllers;
 pub mod jobs;
+pub mod metrics;
 pub mod quota;
+pub mod repository;
 pub mod runtime;
 pub mod settings;

@@ -1,90 +1,68 @@
-//! Wiring: flags, log, client, election, servers, watches, workers.
+//! The operator's entry point: starts leader election, servers, watches and controllers, and shuts them down
+//! in order.
 
 use anyhow::Context as _;
 use clap::Parser;
-use holdfast_operator::cache::Cache;
-use holdfast_operator::context::{Context, Endpoint, Gates, Queues};
+use holdfast_operator::context::{Context, Endpoint};
 use holdfast_operator::controllers;
 use holdfast_operator::quota::gate::{self, Gate};
 use holdfast_operator::quota::settings::AccountSettings;
 use holdfast_operator::quota::{self, Account};
-use holdfast_operator::runtime::certs::{self, Certs, KubeCerts};
-use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::endpoints::{self, Here};
-use holdfast_operator::runtime::events::Events;
-use holdfast_operator::runtime::foreign::{self, Foreign};
+use holdfast_operator::runtime::certs::{self, Certs, KubeCerts, SERVICE};
+use holdfast_operator::runtime::endpoints::{self, Replica};
+use holdfast_operator::runtime::foreign;
 use holdfast_operator::runtime::leader::{self, Leadership};
 use holdfast_operator::runtime::lease_store::KubeLease;
-use holdfast_operator::runtime::metrics::Metrics;
-use holdfast_operator::runtime::results::Results;
-use holdfast_operator::runtime::review::{KubeReviewer, Reviews};
-use holdfast_operator::runtime::{server, shutdown, watch};
+use holdfast_operator::runtime::{server, shutdown};
 use holdfast_operator::settings::{LogFormat, Settings};
-use k8s_openapi::api::core::v1::{Namespace, ObjectReference, Service};
+use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::core::PartialObjectMeta;
-use kube::runtime::events::EventType;
 use kube::{Api, Client};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Name of the Service without selector that movers call.
-const SERVICE: &str = "holdfast";
-/// How long a leader that ends waits until what it admitted is in the ledger.
-const HAND_OVER: Duration = Duration::from_secs(8);
+/// How long shutdown waits for admitted backups to be recorded against their quota.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[tokio::main(worker_threads = 2)]
 async fn main() -> anyhow::Result<()> {
     let settings = Settings::parse();
-    log(settings.log_format);
+    init_logging(settings.log_format);
     rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .map_err(|_| {
             anyhow::anyhow!("another TLS provider was installed before ours; this is a bug in Holdfast")
         })?;
-    let told_to_end = shutdown::on_signal().context("signals cannot be received")?;
-    // Cancelled later than that: what was admitted is handed over first.
+    let signalled = shutdown::on_signal().context("cannot install the signal handlers")?;
+    // Cancelled only after the admission webhook has drained.
     let end = CancellationToken::new();
     let client = Client::try_default()
         .await
         .context("no access to a Kubernetes API server: run inside a cluster, or set KUBECONFIG")?;
     let cluster = cluster_uid(&client).await?;
     let election = settings.leader.settings()?;
-    // Ends after the workers have: what they had begun must not arrive after the next leader's first look.
-    let abdicate = CancellationToken::new();
-    let leadership = Leadership::standby();
-    let cache = Cache::new();
-    let identity = leader::identity(&settings.pod_name);
-    let reviews = Reviews::new(Arc::new(KubeReviewer::new(client.clone())));
-    let ctx = Arc::new(Context {
-        client: client.clone(),
-        cache: Arc::clone(&cache),
-        clock: Clock::system(),
-        leadership: leadership.clone(),
-        events: Events::new(client.clone(), &settings.pod_name),
-        metrics: Arc::new(Metrics::new()),
-        results: Results::new(reviews, leadership.clone()),
-        endpoint: RwLock::new(None),
-        cluster,
-        identity: identity.clone(),
-        queues: Queues::new(),
-        foreign: Foreign::unknown(),
-        gates: Gates::default(),
+    // Cancelled after the workers stop, so that none of their writes arrives under the next leader.
+    let release_lease = CancellationToken::new();
+    let ctx = Arc::new(Context::new(
+        client.clone(),
         settings,
-    });
+        Leadership::standby(),
+        &cluster,
+    ));
     let elected = tokio::spawn(leader::run(
         KubeLease::new(
             client.clone(),
             &ctx.settings.namespace,
             &ctx.settings.leader.lease_name,
         ),
-        identity,
+        ctx.identity.clone(),
         election,
-        leadership,
-        abdicate.clone(),
+        ctx.leadership.clone(),
+        release_lease.clone(),
     ));
     let account = ctx.settings.quota.is_on().then(|| {
         Account::new(
@@ -93,13 +71,13 @@ async fn main() -> anyhow::Result<()> {
             ctx.clock.clone(),
             ctx.leadership.clone(),
             ctx.events.clone(),
-            Arc::clone(&ctx.metrics),
+            Arc::clone(&ctx.metrics.runtime),
         )
     });
     let gate = account
         .as_ref()
         .filter(|_| ctx.settings.quota.enforcement)
-        .map(|account| open_gate(&ctx, account, &end));
+        .map(|account| start_webhook(&ctx, account, &end));
     serve(&ctx, gate.as_ref(), &end)?;
     tokio::spawn(foreign::run(
         client.clone(),
@@ -108,33 +86,23 @@ async fn main() -> anyhow::Result<()> {
             ctx.settings.namespace.clone(),
             ctx.settings.leader.lease_name.clone(),
         ),
+        ctx.settings.trusted_lease_namespaces.clone(),
         ctx.clock.clone(),
         end.clone(),
     ));
-    tokio::spawn(tell_of_foreign(Arc::clone(&ctx)));
-    let sink_ctx = Arc::clone(&ctx);
-    let sink: watch::Sink = Arc::new(move |dirty| sink_ctx.queues.add(dirty));
-    let mut watches = watch::start(
-        &client,
-        &cache,
-        &sink,
-        ctx.settings.streaming_lists,
-        &ctx.clock,
-        &ctx.foreign,
-    );
+    let mut watches = controllers::watch::start(&ctx, |ctx, dirty| ctx.queues.add(dirty));
     let mut workers = controllers::start(&ctx, &end);
     if let Some(account) = &account {
-        // Its workers end with the others; the set is kept until they have.
-        let mut of_account = quota::start(account, &end);
-        workers.spawn(async move { while of_account.join_next().await.is_some() {} });
+        let mut quota_workers = quota::start(account, &end);
+        workers.spawn(async move { while quota_workers.join_next().await.is_some() {} });
     }
     let broken = tokio::select! {
-        () = told_to_end.cancelled() => None,
-        // Without one of them the world would grow old and nobody would notice: begin anew.
+        () = signalled.cancelled() => None,
+        // Exit rather than run with a cache that no longer updates.
         ended = watches.join_next() => Some(ended),
     };
     if let Some(gate) = &gate
-        && !gate.close(HAND_OVER).await
+        && !gate.close(DRAIN_TIMEOUT).await
     {
         ctx.leadership.keep_lease();
     }
@@ -145,10 +113,9 @@ async fn main() -> anyhow::Result<()> {
     .await
     .is_err()
     {
-        tracing::warn!("passes were still under way after 10 s; ending without waiting for them");
+        tracing::warn!("reconciles are still running after 10 s; shutting down anyway");
     }
-    // The Lease is released, so that the other replica takes over at once.
-    abdicate.cancel();
+    release_lease.cancel();
     let _ = tokio::time::timeout(Duration::from_secs(10), elected).await;
     match broken {
         None => Ok(()),
@@ -156,40 +123,7 @@ async fn main() -> anyhow::Result<()> {
     }
 }
 
-/// What follows from the answer about other managers: an event on our Lease, and another look at everything when the
-/// other one is gone.
-async fn tell_of_foreign(ctx: Arc<Context>) {
-    let mut answer = ctx.foreign.changed();
-    while answer.changed().await.is_ok() {
-        answer.borrow_and_update();
-        let Some(why) = ctx.foreign.alive() else {
-            ctx.queues.add(ctx.cache.everything());
-            continue;
-        };
-        if ctx.leadership.is_leader() {
-            let about = ObjectReference {
-                api_version: Some("coordination.k8s.io/v1".to_owned()),
-                kind: Some("Lease".to_owned()),
-                name: Some(ctx.settings.leader.lease_name.clone()),
-                namespace: Some(ctx.settings.namespace.clone()),
-                ..ObjectReference::default()
-            };
-            let note = format!("{why}; nothing is decided until it is stopped");
-            let _ = ctx
-                .events
-                .publish(
-                    &about,
-                    EventType::Warning,
-                    foreign::REASON,
-                    &note,
-                    "StopOtherManager",
-                )
-                .await;
-        }
-    }
-}
-
-fn log(format: LogFormat) {
+fn init_logging(format: LogFormat) {
     let filter = tracing_subscriber::EnvFilter::try_from_default_env()
         .unwrap_or_else(|_| tracing_subscriber::EnvFilter::new("info"));
     let terminal = std::io::IsTerminal::is_terminal(&std::io::stdout());
@@ -202,7 +136,7 @@ fn log(format: LogFormat) {
     }
 }
 
-/// UID of `kube-system`: which cluster this is (`docs/design.md` 3.7).
+/// Reads the UID of `kube-system`, which identifies the cluster (`docs/design.md` 3.7).
 async fn cluster_uid(client: &Client) -> anyhow::Result<String> {
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(client.clone());
     loop {
@@ -221,14 +155,14 @@ async fn cluster_uid(client: &Client) -> anyhow::Result<String> {
     }
 }
 
-/// The gate, and what goes on beside its answers.
-fn open_gate(ctx: &Arc<Context>, account: &Arc<Account>, end: &CancellationToken) -> Arc<Gate> {
+/// Creates the quota admission webhook and starts its background tasks.
+fn start_webhook(ctx: &Arc<Context>, account: &Arc<Account>, end: &CancellationToken) -> Arc<Gate> {
     let (plans, refusals) = gate::Plans::new();
     let gate = Gate::new(
         Arc::<Account>::clone(account),
         Arc::new(gate::KubeNames(ctx.client.clone())),
         ctx.leadership.clone(),
-        Arc::<Metrics>::clone(&ctx.metrics),
+        account.metrics.clone(),
         plans,
     );
     tokio::spawn(gate::take_over(
@@ -251,23 +185,28 @@ fn open_gate(ctx: &Arc<Context>, account: &Arc<Account>, end: &CancellationToken
 fn serve(ctx: &Arc<Context>, gate: Option<&Arc<Gate>>, end: &CancellationToken) -> anyhow::Result<()> {
     let namespace = ctx.settings.namespace.clone();
     let certs = Certs::default();
-    tokio::spawn(certs::run(
-        KubeCerts::new(ctx.client.clone(), &namespace),
-        certs::names(&namespace),
-        certs.clone(),
-        ctx.leadership.clone(),
-        end.clone(),
-    ));
+    match ctx.settings.server.tls_dir.clone() {
+        Some(directory) => tokio::spawn(certs.clone().follow_directory(directory)),
+        None => tokio::spawn(certs::run(
+            KubeCerts::new(ctx.client.clone(), &namespace),
+            certs::names(&namespace),
+            certs.clone(),
+            ctx.leadership.clone(),
+            end.clone(),
+        )),
+    };
+    serve_probes(ctx, end)?;
+    serve_https(ctx, gate, certs, end)
+}
+
+fn serve_probes(ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
     let (ready, is_ready) = tokio::sync::watch::channel(false);
     let cache = Arc::clone(&ctx.cache);
     tokio::spawn(async move {
         while !cache.is_synced() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
-        tracing::info!(
-            snapshots = cache.snapshot_count(),
-            "the cluster's objects are read"
-        );
+        tracing::info!(snapshots = cache.snapshot_count(), "the cache is synced");
         ready.send_replace(true);
     });
     let addresses = &ctx.settings.server;
@@ -275,11 +214,21 @@ fn serve(ctx: &Arc<Context>, gate: Option<&Arc<Gate>>, end: &CancellationToken) 
         server::bind(addresses.http_addr).context("the port for health and metrics cannot be opened")?;
     let router = server::plain_router(
         is_ready,
-        Arc::clone(&ctx.metrics),
+        Arc::clone(&ctx.metrics.runtime),
         ctx.leadership.clone(),
         ctx.foreign.clone(),
     );
     tokio::spawn(server::serve_plain(plain, router, end.clone()));
+    Ok(())
+}
+
+fn serve_https(
+    ctx: &Arc<Context>,
+    gate: Option<&Arc<Gate>>,
+    certs: Certs,
+    end: &CancellationToken,
+) -> anyhow::Result<()> {
+    let (namespace, addresses) = (&ctx.settings.namespace, &ctx.settings.server);
     let https = server::bind(addresses.https_addr).context("the HTTPS port cannot be opened")?;
     let mut router = ctx.results.router();
     if let Some(gate) = gate {
@@ -295,12 +244,12 @@ fn serve(ctx: &Arc<Context>, gate: Option<&Arc<Gate>>, end: &CancellationToken) 
     tokio::spawn(async move {
         let tls = served.ready().await;
         if let Err(error) = server::serve_https(https, tls, router, leadership, until).await {
-            tracing::error!(%error, "the HTTPS server ended; movers cannot post listings");
+            tracing::error!(%error, "the HTTPS server stopped; Jobs cannot upload snapshot listings");
         }
     });
     match ctx.settings.pod_ip {
         Some(pod_ip) => {
-            let here = Here {
+            let replica = Replica {
                 namespace: namespace.clone(),
                 pod_ip,
                 pod: ctx.settings.pod_name.clone(),
@@ -308,20 +257,20 @@ fn serve(ctx: &Arc<Context>, gate: Option<&Arc<Gate>>, end: &CancellationToken) 
             };
             tokio::spawn(endpoints::run(
                 ctx.client.clone(),
-                here,
+                replica,
                 ctx.leadership.clone(),
                 end.clone(),
             ));
         }
         None => {
-            tracing::warn!("POD_IP is not set: movers cannot reach this process, listings will not arrive")
+            tracing::warn!("POD_IP is not set, so Jobs cannot upload snapshot listings to this replica")
         }
     }
     tokio::spawn(find_endpoint(Arc::clone(ctx), certs));
     Ok(())
 }
 
-/// Keeps the address and the CA that movers are told up to date.
+/// Keeps the Service address and CA bundle that are passed to Jobs up to date.
 async fn find_endpoint(ctx: Arc<Context>, certs: Certs) {
     let api: Api<Service> = Api::namespaced(ctx.client.clone(), &ctx.settings.namespace);
     loop {

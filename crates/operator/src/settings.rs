@@ -1,5 +1,5 @@
-//! What the operator is told at start: each flag is also an environment variable (flag before environment
-//! before default).
+//! The operator's command-line flags. Each can also be set by an environment variable; the flag takes
+//! precedence.
 
 use clap::{Parser, ValueEnum};
 use std::net::IpAddr;
@@ -17,31 +17,51 @@ pub struct Settings {
     /// Address of this pod; the leader writes it into the EndpointSlice of its Service.
     #[arg(long, env = "POD_IP")]
     pub pod_ip: Option<IpAddr>,
-    /// Image of the mover.
+    /// Container image for backup, restore and other repository Jobs (movers).
     #[arg(long, env = "HOLDFAST_MOVER_IMAGE", default_value = "holdfast-mover:dev")]
     pub mover_image: String,
     /// Pull policy of the mover's image.
     #[arg(long, env = "HOLDFAST_MOVER_PULL_POLICY", default_value = "IfNotPresent")]
     pub mover_pull_policy: String,
-    /// Most batch delete Jobs alive in the cluster at once; 0 is no cap.
+    /// Maximum number of concurrent delete Jobs in the cluster. 0 means unlimited.
     #[arg(long, env = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS", default_value_t = 0)]
     pub max_concurrent_delete_jobs: u32,
+    /// Seconds a Snapshot deletion waits so that related deletions share one Job. A shorter window lets a
+    /// slow mass deletion start before it reaches the repository's threshold.
+    #[arg(long, env = "HOLDFAST_BATCH_WINDOW_SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    pub batch_window_seconds: u32,
+    /// Seconds a delete Job may take to start a container before the Job is replaced.
+    #[arg(long, env = "HOLDFAST_DELETE_START_TIMEOUT_SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    pub delete_start_timeout_seconds: u32,
+    /// Minimum seconds between deleting a Snapshot whose data is retained and rescanning its repository.
+    #[arg(long, env = "HOLDFAST_SCAN_DELAY_SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=400))]
+    pub scan_delay_seconds: u32,
     /// Stops every deletion from every repository (for use after restoring etcd or a bucket).
     #[arg(long, env = "HOLDFAST_DELETIONS_PAUSED", default_value_t = false, action = clap::ArgAction::Set)]
     pub deletions_paused: bool,
-    /// Whether the chart gave the operator the right to copy Secrets to where movers run.
+    /// Allows copying repository Secrets to the namespaces where Jobs run. Requires the matching RBAC
+    /// permissions.
     #[arg(long, env = "HOLDFAST_CREDENTIAL_PROJECTION", default_value_t = false, action = clap::ArgAction::Set)]
     pub credential_projection: bool,
-    /// For tests: treats every engine as one whose deletions need silence (`docs/design.md` 3.6).
+    /// For tests: deletions require exclusive repository access with every engine (`docs/design.md` 3.6).
     #[arg(long, env = "HOLDFAST_TEST_NEEDS_SILENCE", default_value_t = false, action = clap::ArgAction::Set, hide = true)]
     pub needs_silence: bool,
     /// For tests: seconds that each mover waits before it connects.
     #[arg(long, env = holdfast_protocol::TEST_CONNECT_DELAY, default_value_t = 0, hide = true)]
     pub connect_delay_seconds: u32,
-    /// Objects of one kind worked on at once.
+    /// Namespaces, besides the operator's own, in which another operator's leader Lease pauses backups and deletions.
+    /// Tenants must not be able to create Leases in them.
+    #[arg(
+        long,
+        env = "HOLDFAST_TRUSTED_LEASE_NAMESPACES",
+        value_delimiter = ',',
+        default_value = "kopiur-system,holdfast-system"
+    )]
+    pub trusted_lease_namespaces: Vec<String>,
+    /// Number of concurrent reconciles per kind.
     #[arg(long, env = "KOPIUR_RECONCILE_CONCURRENCY", default_value_t = 8)]
     pub reconcile_concurrency: usize,
-    /// Reads first lists as streams: less memory on the API server, which needs etcd 3.4.31, 3.5.13 or newer.
+    /// Uses streaming lists, which reduce API server memory. Requires etcd 3.4.31, 3.5.13 or newer.
     #[arg(long, env = "KOPIUR_STREAMING_LISTS", default_value_t = false, action = clap::ArgAction::Set)]
     pub streaming_lists: bool,
     /// Format of the log.
@@ -50,7 +70,7 @@ pub struct Settings {
     /// Backup storage quota.
     #[command(flatten)]
     pub quota: crate::quota::settings::QuotaArgs,
-    /// Where it listens.
+    /// Listen addresses.
     #[command(flatten)]
     pub server: crate::runtime::server::ServerArgs,
     /// Leader election.
@@ -61,8 +81,8 @@ pub struct Settings {
 /// Format of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For machines.
+    /// One JSON object per line.
     Json,
 }

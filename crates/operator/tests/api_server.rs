@@ -5,9 +5,9 @@
 use holdfast_api::names;
 use holdfast_operator::runtime::certs::{self, Certs, KubeCerts};
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::endpoints::{self, Here};
+use holdfast_operator::runtime::endpoints::{self, Replica};
 use holdfast_operator::runtime::events::{Events, Published};
-use holdfast_operator::runtime::foreign::{self, Answer, Foreign};
+use holdfast_operator::runtime::foreign::{self, Foreign, Presence};
 use holdfast_operator::runtime::leader::{self, Leadership, Standing};
 use holdfast_operator::runtime::lease::Settings;
 use holdfast_operator::runtime::lease_store::KubeLease;
@@ -160,7 +160,7 @@ async fn the_leader_writes_itself_into_the_endpoint_slice_whatever_stood_there()
     };
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &namespace);
     for ip in ["10.1.2.3", "10.1.2.4", "fd00::7"] {
-        let here = Here {
+        let here = Replica {
             namespace: namespace.clone(),
             pod_ip: ip.parse().expect("an address"),
             pod: "holdfast-0".into(),
@@ -295,9 +295,9 @@ async fn an_event_is_published_once_and_not_in_a_terminating_namespace() {
         .expect("let go");
 }
 
-/// The Lease of the Kopia operator, in a namespace that nobody told us of.
+/// The Lease of Kopiur, in a trusted namespace.
 #[tokio::test]
-async fn a_lease_of_another_manager_is_found_wherever_it_is_and_noticed_when_it_is_given_back() {
+async fn trusted_foreign_lease_is_detected_until_released() {
     let Some((client, namespace)) = cluster("foreign").await else {
         return;
     };
@@ -330,11 +330,12 @@ async fn a_lease_of_another_manager_is_found_wherever_it_is_and_noticed_when_it_
             names::OPERATOR_NAMESPACE.to_owned(),
             names::LEADER_LEASE.to_owned(),
         ),
+        vec![namespace.clone()],
         Clock::system(),
         end.clone(),
     ));
     let minute = Duration::from_secs(60);
-    let alive = answer.wait_for(|now| matches!(now, Answer::Alive(_)));
+    let alive = answer.wait_for(|now| matches!(now, Presence::Alive(_)));
     drop(
         tokio::time::timeout(minute, alive)
             .await
@@ -347,7 +348,7 @@ async fn a_lease_of_another_manager_is_found_wherever_it_is_and_noticed_when_it_
         .patch("kopiur-leader", &PatchParams::default(), &given_back)
         .await
         .expect("given back");
-    let gone_now = answer.wait_for(|now| *now == Answer::None);
+    let gone_now = answer.wait_for(|now| *now == Presence::None);
     drop(
         tokio::time::timeout(minute, gone_now)
             .await

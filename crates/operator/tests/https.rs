@@ -10,7 +10,7 @@ use holdfast_operator::runtime::leader::Leadership;
 use holdfast_operator::runtime::results::Results;
 use holdfast_operator::runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
 use holdfast_operator::runtime::server;
-use holdfast_operator::runtime::tls::{Material, settle};
+use holdfast_operator::runtime::tls::{Material, renew};
 use holdfast_protocol::chunks::{CHUNK_LIMIT, ListedSnapshot, ScanVoid, digest, path, split};
 use holdfast_protocol::work::Source;
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ struct Operator {
 }
 
 fn material() -> Material {
-    let (made, _) = settle(None, &certs::names("ns"), jiff::Timestamp::now()).expect("made");
+    let (made, _) = renew(None, &certs::names("ns"), jiff::Timestamp::now()).expect("made");
     made.expect("new")
 }
 
@@ -176,7 +176,7 @@ async fn only_the_mover_of_the_announced_namespace_may_post() {
     assert!(
         answer(&text)["error"]
             .as_str()
-            .is_some_and(|error| error.contains("not expected"))
+            .is_some_and(|error| error.contains("unknown scan"))
     );
     assert_eq!(
         operator.results.finish("scan", 1, 0, &digest([b"[]".as_slice()])),
@@ -216,7 +216,7 @@ async fn a_standby_answers_nothing_but_that_it_does_not_lead() {
     assert!(
         answer(&text)["error"]
             .as_str()
-            .is_some_and(|error| error.contains("does not lead"))
+            .is_some_and(|error| error.contains("not the leader"))
     );
     assert_eq!(operator.tokens.0.load(Ordering::SeqCst), 0);
 }

@@ -2,12 +2,13 @@
 
 use holdfast_api::ledger::{BackupStoreStatus, convert};
 use holdfast_core::quota::publish::{Published, WarningReason, WriteReason};
+use holdfast_operator::metrics::{
+    BackupMetrics, BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult,
+    MemberOutcome, ProbeOutcome, RepositoryKind,
+};
 use holdfast_operator::quota::enumerate::reason::StoreReason;
 use holdfast_operator::quota::metrics::Limits;
-use holdfast_operator::runtime::metrics::{
-    BackupResult, BatchOutcome, DeletionOutcome, ErrorClass, Kind, MaintenanceMode, MaintenanceResult,
-    MemberOutcome, Metrics, ProbeOutcome, RepositoryKind,
-};
+use holdfast_operator::runtime::metrics::{ErrorClass, Kind};
 use promql_parser::parser::{self, Expr, VectorSelector};
 use promql_parser::util::{ExprVisitor, walk_expr};
 use serde_json::{Value, json};
@@ -25,8 +26,11 @@ fn checkout() -> PathBuf {
 
 /// Every figure once; one that is missing here is not known to dashboards either.
 fn exported() -> Exported {
-    let metrics = Metrics::new();
-    metrics.reconciled(Kind::Snapshot, Duration::ZERO, Some(ErrorClass::Transient));
+    let metrics = BackupMetrics::new(Default::default());
+    let exported = holdfast_operator::quota::Exporter::new(metrics.runtime.clone());
+    metrics
+        .runtime
+        .reconciled(Kind::Snapshot, Duration::ZERO, Some(ErrorClass::Transient));
     for outcome in [
         DeletionOutcome::Deleted,
         DeletionOutcome::Orphaned,
@@ -53,9 +57,9 @@ fn exported() -> Exported {
         Some(1),
     );
     metrics.maintenance_configured(RepositoryKind::Repository, "a", true);
-    metrics.leader(true);
-    metrics.foreign(true);
-    let quota = &metrics.quota;
+    metrics.runtime.leader(true);
+    metrics.runtime.foreign(true);
+    let quota = &exported.quota;
     let published = Published {
         own: Default::default(),
         stranded: Default::default(),
@@ -86,14 +90,19 @@ fn exported() -> Exported {
     quota.bad_declarations(1);
     quota.answered("NoLimit", Duration::ZERO);
     quota.reserved(1);
-    metrics.stores.attempted("a", StoreReason::Listed);
+    exported.stores.attempted("a", StoreReason::Listed);
     let status = json!({ "lastCompleteListing": {
         "startedAt": "2026-01-01T00:00:00Z", "completedAt": "2026-01-01T00:00:00Z", "objects": 1, "bytes": 1,
     } });
     let status: BackupStoreStatus = serde_json::from_value(status).expect("a status");
-    metrics.stores.stands("a", &status);
+    exported.stores.stands("a", &status);
     let mut all = Exported::new();
-    for line in metrics.text().lines().filter(|line| !line.starts_with('#')) {
+    for line in metrics
+        .runtime
+        .text()
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+    {
         let end = line.find(['{', ' ']).expect("a name");
         let labels = line[end..]
             .strip_prefix('{')

@@ -3,6 +3,7 @@
 mod cases;
 mod examples;
 mod fields;
+mod layers;
 mod links;
 mod purity;
 mod quota_cases;
@@ -13,6 +14,7 @@ use std::process::Command;
 pub use self::cases::every_case_has_a_test;
 pub use self::examples::examples_are_accepted;
 pub use self::fields::every_field_has_a_test;
+pub use self::layers::layers_are_respected;
 pub use self::links::links_lead_somewhere;
 pub use self::purity::{api_has_no_client, core_is_pure};
 pub use self::quota_cases::every_quota_case_has_a_test;

@@ -9,20 +9,15 @@ use holdfast_api::{Repository, SnapshotPolicy, SnapshotSchedule, names};
 use holdfast_operator::cache::keys::QueueKey;
 use holdfast_operator::cache::views::{RepositoryView, SnapshotView};
 use holdfast_operator::cache::{Cache, Change, Kind, NamespaceView, Observed};
-use holdfast_operator::context::{Context, Gates, Queues};
+use holdfast_operator::context::Context;
 use holdfast_operator::controllers::deletion;
-use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::events::Events;
 use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::leader::Leadership;
-use holdfast_operator::runtime::metrics::Metrics;
-use holdfast_operator::runtime::results::Results;
-use holdfast_operator::runtime::review::{KubeReviewer, Reviews};
 use holdfast_operator::settings::Settings;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 #[global_allocator]
@@ -115,22 +110,10 @@ fn figures(times: &mut [Duration], unit: f64) -> Value {
 fn context() -> Result<Arc<Context>> {
     let client = kube::Client::try_from(kube::Config::new("http://127.0.0.1:9".parse()?))?;
     let leadership = Leadership::always();
-    let reviews = Reviews::new(Arc::new(KubeReviewer::new(client.clone())));
+
     Ok(Arc::new(Context {
-        events: Events::new(client.clone(), "bench"),
-        client,
-        clock: Clock::system(),
-        cache: Cache::new(),
-        settings: Settings::parse_from(["bench"]),
-        results: Results::new(reviews, leadership.clone()),
-        leadership,
-        metrics: Arc::new(Metrics::new()),
-        endpoint: RwLock::new(None),
-        cluster: "bench".to_owned(),
-        identity: "bench".to_owned(),
-        queues: Queues::new(),
         foreign: Foreign::none(),
-        gates: Gates::default(),
+        ..Context::new(client, Settings::parse_from(["bench"]), leadership, "bench")
     }))
 }
 

@@ -254,7 +254,8 @@ fn remarks(cluster: &Cluster, target: &Target, parts: &[Part], unguarded: usize)
             .iter()
             .filter(|snapshot| {
                 crate::cluster::view_of(snapshot).is_ok_and(|view| {
-                    view.pin().as_ref() == Some(key) && view.metadata.deletion_timestamp.is_none()
+                    view.recorded_repository().as_ref() == Some(key)
+                        && view.metadata.deletion_timestamp.is_none()
                 })
             })
             .count();
@@ -276,7 +277,7 @@ fn volumes(before: &Cluster, target: &Target) -> Vec<String> {
         .iter()
         .filter(|view| view.key.namespace() == Some(namespace.as_str()))
         .filter_map(|view| {
-            let claim = view.claim()?;
+            let claim = view.pvc_name()?;
             Some(format!(
                 "The {} lies on the claim {claim} of this namespace, which goes with it: what is kept in it is only as safe as that volume, look at its reclaim policy.",
                 view.key

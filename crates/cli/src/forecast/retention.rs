@@ -13,9 +13,9 @@ use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::Retention;
+use holdfast_cache::keys::ObjectKey;
+use holdfast_cache::retention::{completed, decide, observe};
 use holdfast_core::retention::Why;
-use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::policy::{completed, decide, observe};
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -227,7 +227,7 @@ pub fn forecast(
         pruned: count(Fate::Pruned),
         held: count(Fate::Held),
         to_prune: decision.held.clone(),
-        stopped: (!decision.asked).then(|| decision.message.clone()),
+        stopped: (!decision.evaluated).then(|| decision.message.clone()),
         histories,
         notes: cluster.notes.clone(),
     })

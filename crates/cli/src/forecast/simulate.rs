@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, anyhow, bail};
 use holdfast_api::names;
 use holdfast_api::shared::{CascadePolicy, Origin};
-use holdfast_operator::cache::views::ScheduleView;
+use holdfast_cache::views::ScheduleView;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 

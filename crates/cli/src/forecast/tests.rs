@@ -3,8 +3,8 @@
 use super::*;
 use crate::cluster::Cluster;
 use holdfast_api::{ClusterRepository, Repository, SnapshotPolicy, SnapshotSchedule, names};
-use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::cache::views::RepositoryView;
+use holdfast_cache::keys::{ObjectKey, RepositoryKey};
+use holdfast_cache::views::RepositoryView;
 use serde_json::{Value, json};
 
 const NOW: &str = "2026-01-02T03:04:05Z";
@@ -66,7 +66,7 @@ fn shared(on_namespace_delete: &str) -> RepositoryView {
     }))
     .unwrap();
     let mut view = RepositoryView::cluster(object);
-    view.refusals.clear();
+    view.spec_errors.clear();
     view
 }
 

@@ -3,11 +3,11 @@
 //! **Promises.** Every verdict and every wait has an outcome; a new one does not compile until it has. What is known
 //! only in part is unknown.
 
+use holdfast_cache::facts::ANNOTATION_KEYS;
 use holdfast_core::deletion::messages::describe;
 use holdfast_core::deletion::{
     Decision, DeleteReason, MemberFacts, RepositoryKey, RepositoryPlan, Verdict, Wait,
 };
-use holdfast_operator::controllers::deletion::foresee::WORDS;
 use serde::Serialize;
 
 use crate::waves::without_commands;
@@ -78,10 +78,10 @@ impl Judged {
                     not_yet: None,
                     ..decision.clone()
                 };
-                describe(WORDS, member, &now, plan)
+                describe(ANNOTATION_KEYS, member, &now, plan)
             }
             (Outcome::Held | Outcome::Kept | Outcome::Waits | Outcome::Unknown, _) => {
-                without_commands(&describe(WORDS, member, decision, plan)).to_owned()
+                without_commands(&describe(ANNOTATION_KEYS, member, decision, plan)).to_owned()
             }
         };
         Self {

@@ -305,7 +305,7 @@ fn the_decision_changes_five_fields_of_the_status_and_no_other() {
     let plan = write_off::plan(&all, &["etcd-2".to_owned()], "ada", at(9));
     let status = before.status.unwrap();
     let after = write_off::decided(&status, &plan.write[0]);
-    let patch = holdfast_operator::runtime::diff::merge_patch(&status, &after).unwrap();
+    let patch = holdfast_api::diff::merge_patch(&status, &after).unwrap();
     assert_eq!(
         patch,
         json!({

@@ -5,11 +5,11 @@
 //! is deleted.
 
 use anyhow::{Result, anyhow};
+use holdfast_api::diff::merge_patch;
 use holdfast_api::ledger::{Artifact, ArtifactStatus, convert};
 use holdfast_api::names;
 use holdfast_core::quota::transitions::{WriteOff, write_off};
 use holdfast_core::quota::{Change, Ledger, Record, State};
-use holdfast_operator::runtime::diff::merge_patch;
 use jiff::Timestamp;
 use kube::Api;
 use kube::api::{Patch, PatchParams};

@@ -292,7 +292,7 @@ pub fn json(snapshot: &Snapshot, explained: &Explained) -> Result<String> {
 mod tests {
     use super::*;
     use crate::forecast::tests::{cluster, nightly, now, snapshot};
-    use holdfast_operator::cache::keys::ObjectKey;
+    use holdfast_cache::keys::ObjectKey;
 
     fn text(cluster: Cluster, name: &str) -> String {
         let found = cluster

@@ -9,6 +9,7 @@
 pub mod cron;
 pub mod decide;
 pub mod naming;
+pub mod status;
 pub mod timetable;
 
 pub use cron::ScheduleError;

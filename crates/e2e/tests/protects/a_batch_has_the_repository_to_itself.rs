@@ -151,7 +151,7 @@ async fn backups_and_a_batch_take_turns() -> Result<()> {
         // Who wants to write now waits, and says for what.
         let late = wanted(scenario, "late").await?;
         let said = held_back(scenario, "late").await?;
-        assert!(said.contains("A delete Job runs on"), "{said}");
+        assert!(said.contains("Waiting for snapshot deletion"), "{said}");
         let said = held_back(scenario, "queued").await?;
         assert!(said.contains("is suspended"), "{said}");
         let suspended = jobs_of(scenario, &queued).await?;

@@ -120,7 +120,11 @@ async fn after_it(scenario: &Scenario, stuck: Instant) -> Result<()> {
     let said = scenario
         .snapshot_condition("meanwhile", conditions::READY, |c| c.reason == "DeletionsRunning")
         .await?;
-    assert!(said.message.contains("A delete Job runs on"), "{}", said.message);
+    assert!(
+        said.message.contains("Waiting for snapshot deletion"),
+        "{}",
+        said.message
+    );
     scenario
         .succeeded_within("meanwhile", FIVE_MINUTES + Duration::from_secs(420))
         .await?;

@@ -192,7 +192,7 @@ async fn of_a_repository_in_another_namespace() -> Result<()> {
         })
         .await?;
     assert!(
-        said.message.contains("a Repository serves its own namespace"),
+        said.message.contains("can only be used from its own namespace"),
         "{}",
         said.message
     );

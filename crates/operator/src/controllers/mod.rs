@@ -1,14 +1,15 @@
-//! Protect: the controllers, one folder per kind, each `observe -> decide -> act -> report`.
+//! The controllers for the backup custom resources, with their watches and workers. No controller imports
+//! another.
 
-pub mod catalog;
 pub mod deletion;
 pub mod maintenance;
+mod pin;
 pub mod policy;
 pub mod repository;
 pub mod restore;
 pub mod schedule;
-pub mod snapshot;
+mod snapshot;
+pub mod watch;
 mod worker;
 
-pub use worker::start;
-pub(crate) use worker::work;
+pub use worker::{reconcile_snapshot, start};

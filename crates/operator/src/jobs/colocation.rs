@@ -1,14 +1,14 @@
-//! A mover goes where its volume is (`docs/design.md` section 7).
+//! Schedules a backup pod on the node where its ReadWriteOnce source PVC is in use (`docs/design.md` section
+//! 7).
 //!
-//! **Promises.** A volume that one node at a time can have is read on the node whose pod uses it: the scheduler does not
-//! know of that, and a mover elsewhere would wait for the volume until its deadline. What people say of nodes counts as well.
-//! Only a Job whose pod waits, and cannot get the volume where it waits, is ever called misplaced.
-//!
-//! **Assumes.** Movers end by themselves, so one never has to follow another.
+//! The scheduler ignores this constraint, and a pod on another node would wait for the volume until its
+//! deadline. User-defined affinity still applies. Other mover pods are ignored because they exit on their
+//! own.
 
-use super::build::Mover;
-use super::outcome;
+use super::Mover;
+use super::output;
 use crate::cache::views::JobView;
+use crate::runtime::read;
 use holdfast_api::mover::{ColocationMode, MoverAffinity, MoverDefaults};
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSpec, Toleration};
@@ -16,30 +16,26 @@ use kube::Client;
 use kube::api::{Api, ListParams};
 use serde_json::{Value, json};
 
-/// Where a claim is in use.
+/// The placement of a pod that uses a PVC.
 struct Holder {
     node: String,
-    /// What let the pod onto that node.
     tolerations: Vec<Toleration>,
 }
 
-/// Sends a mover to the node on which `claim` is in use, if it has to be there.
-///
-/// # Errors
-/// When the claim or the pods of its namespace cannot be read.
-pub async fn place(client: &Client, mover: &mut Mover, claim: &str) -> Result<(), kube::Error> {
+/// Restricts the mover to the node where `pvc` is in use, if only one node can mount the volume.
+pub async fn colocate(client: &Client, mover: &mut Mover, pvc: &str) -> Result<(), kube::Error> {
     match mover.settings.source_colocation.unwrap_or_default().mode {
         ColocationMode::Auto => {}
-        // What is unknown is refused before any Job is made.
+        // Validation rejects unknown modes.
         ColocationMode::Disabled | ColocationMode::Unknown => return Ok(()),
     }
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.namespace);
-    if !claims.get_opt(claim).await?.is_some_and(is_of_one_node) {
+    let pvcs: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &mover.owner.key.namespace);
+    if !read::find(&pvcs, pvc).await?.is_some_and(is_single_node) {
         return Ok(());
     }
-    let holder = holder(client, &mover.namespace, claim).await?;
+    let holder = holder(client, &mover.owner.key.namespace, pvc).await?;
     if let Some(holder) = &holder {
-        join(&mut mover.settings, holder);
+        require_node(&mut mover.settings, holder);
     }
     mover
         .annotations
@@ -47,37 +43,36 @@ pub async fn place(client: &Client, mover: &mut Mover, claim: &str) -> Result<()
     Ok(())
 }
 
-/// Whether a Job waits to begin, and `claim` is not where it was when the Job was made: a node was drained, or the
-/// application came a moment later.
-///
-/// # Errors
-/// When the pods of its namespace cannot be read.
-pub async fn is_misplaced(client: &Client, job: &JobView, claim: &str) -> Result<bool, kube::Error> {
+/// Whether the Job's pod is pending and `pvc` has moved since the Job was created, for example after a node
+/// drain.
+pub async fn is_misplaced(client: &Client, job: &JobView, pvc: &str) -> Result<bool, kube::Error> {
     let Some(node) = job.annotation(names::SOURCE_NODE) else {
         return Ok(false);
     };
-    let mut pods = outcome::pods(client, job).await?;
+    let mut pods = output::pods(client, job).await?;
     pods.retain(|pod| phase(pod) != "Failed");
     let pod = match pods.as_slice() {
         [pod] if phase(pod) == "Pending" => pod,
         _ => return Ok(false),
     };
-    let in_use = node_of(holder(client, &job.key().namespace, claim).await?);
-    // A Job made again has its whole deadline again: an application that merely comes and goes is no reason.
+    let in_use = node_of(holder(client, &job.key().namespace, pvc).await?);
+    // Re-creating a Job resets its deadline, so a workload that only restarts must not trigger it.
     Ok(match pod.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) {
-        Some(given) => !in_use.is_empty() && in_use != *given,
+        Some(assigned) => !in_use.is_empty() && in_use != *assigned,
         None => !node.is_empty() && in_use != node,
     })
 }
 
-/// Lets a mover onto the nodes that the pods waiting for `claim` may use: their volume is made on one of these.
-///
-/// # Errors
-/// When the pods of its namespace cannot be read.
-pub async fn admit(client: &Client, mover: &mut Mover, claim: &str) -> Result<(), kube::Error> {
-    let users = users(client, &mover.namespace, claim).await?;
-    if let Some(theirs) = users.into_iter().find_map(|spec| spec.tolerations) {
-        mover.settings.tolerations.get_or_insert_default().extend(theirs);
+/// Copies the tolerations of a pod that waits for `pvc`, because the volume is provisioned on that pod's
+/// node.
+pub async fn inherit_tolerations(client: &Client, mover: &mut Mover, pvc: &str) -> Result<(), kube::Error> {
+    let consumers = consumers(client, &mover.owner.key.namespace, pvc).await?;
+    if let Some(tolerations) = consumers.into_iter().find_map(|spec| spec.tolerations) {
+        mover
+            .settings
+            .tolerations
+            .get_or_insert_default()
+            .extend(tolerations);
     }
     Ok(())
 }
@@ -86,10 +81,11 @@ fn node_of(holder: Option<Holder>) -> String {
     holder.map(|holder| holder.node).unwrap_or_default()
 }
 
-/// What the bound volume can do counts, which may be more than was asked for. ReadWriteOncePod is the scheduler's to heed.
-fn is_of_one_node(claim: PersistentVolumeClaim) -> bool {
-    let bound = claim.status.and_then(|status| status.access_modes);
-    let modes = bound.or_else(|| claim.spec?.access_modes);
+/// Prefers the access modes of the bound volume to the requested ones. The scheduler handles
+/// ReadWriteOncePod.
+fn is_single_node(pvc: PersistentVolumeClaim) -> bool {
+    let bound = pvc.status.and_then(|status| status.access_modes);
+    let modes = bound.or_else(|| pvc.spec?.access_modes);
     let has = |mode| modes.iter().flatten().any(|has| has == mode);
     has("ReadWriteOnce") && !has("ReadWriteMany")
 }
@@ -99,9 +95,9 @@ fn phase(pod: &Pod) -> &str {
     status.and_then(|s| s.phase.as_deref()).unwrap_or("Pending")
 }
 
-async fn holder(client: &Client, namespace: &str, claim: &str) -> Result<Option<Holder>, kube::Error> {
-    let users = users(client, namespace, claim).await?;
-    Ok(users.into_iter().find_map(|spec| {
+async fn holder(client: &Client, namespace: &str, pvc: &str) -> Result<Option<Holder>, kube::Error> {
+    let consumers = consumers(client, namespace, pvc).await?;
+    Ok(consumers.into_iter().find_map(|spec| {
         Some(Holder {
             node: spec.node_name?,
             tolerations: spec.tolerations.unwrap_or_default(),
@@ -109,29 +105,30 @@ async fn holder(client: &Client, namespace: &str, claim: &str) -> Result<Option<
     }))
 }
 
-/// The pods that use a claim or wait to, but for movers; those that run come first.
-async fn users(client: &Client, namespace: &str, claim: &str) -> Result<Vec<PodSpec>, kube::Error> {
+/// Returns the non-mover pods that reference `pvc`, running pods first.
+async fn consumers(client: &Client, namespace: &str, pvc: &str) -> Result<Vec<PodSpec>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
-    let mut pods = api.list(&no_movers).await?.items;
+    let mut pods = read::list(&api, &no_movers).await?;
     pods.retain(|pod| {
         pod.metadata.deletion_timestamp.is_none() && matches!(phase(pod), "Running" | "Pending")
     });
-    // One that has not begun may itself be waiting for the volume, on another node.
+    // A pending pod may itself be waiting for the volume on another node.
     pods.sort_by_key(|pod| phase(pod) != "Running");
     let uses = |spec: &PodSpec| {
-        let mut claims = spec
+        let mut pvcs = spec
             .volumes
             .iter()
             .flatten()
             .flat_map(|v| &v.persistent_volume_claim);
-        claims.any(|used| used.claim_name == claim)
+        pvcs.any(|used| used.claim_name == pvc)
     };
     Ok(pods.into_iter().filter_map(|pod| pod.spec).filter(uses).collect())
 }
 
-/// By affinity and not by `nodeName`: the scheduler waits for room on the node, the kubelet would fail the pod.
-fn join(settings: &mut MoverDefaults, holder: &Holder) {
+/// Uses affinity because the scheduler then waits for capacity; with `nodeName` the kubelet would fail the
+/// pod.
+fn require_node(settings: &mut MoverDefaults, holder: &Holder) {
     let tolerations = settings.tolerations.get_or_insert_default();
     tolerations.extend(holder.tolerations.iter().cloned());
     let MoverAffinity(affinity) = settings.affinity.get_or_insert(MoverAffinity(Value::Null));
@@ -141,7 +138,7 @@ fn join(settings: &mut MoverDefaults, holder: &Holder) {
     if terms.is_empty() {
         terms.push(json!({}));
     }
-    // Any one term is enough for a node, so each has to name it.
+    // Terms are ORed, so each one must name the node.
     for term in &mut terms {
         let mut fields = list(&term["matchFields"]);
         fields.push(json!({ "key": "metadata.name", "operator": "In", "values": [holder.node] }));

@@ -1,219 +1,151 @@
-//! Movers that read or set whatever a volume holds, where its namespace agreed to that.
+//! Runs a backup or restore container as root with a minimal set of capabilities, if its namespace allows
+//! that.
 //!
-//! **Promises.** The agreement is an annotation on the namespace, read live right before the Job is created. Nothing on a
-//! policy, a Restore or a repository counts as one, so whoever may write only those cannot give it; nor can the operator,
-//! which may not change namespaces. The container starts as root with the capabilities of its task and no other; without
-//! privilege escalation, with a read-only root file system and without a token for the API server it is as every mover.
-//! What is written to a repository's volume belongs to the user that it always belongs to.
+//! The permission is a Namespace annotation, read uncached just before the Job is created, so neither tenants
+//! nor the operator can grant it. All other pod hardening stays in place, and repository files keep their
+//! usual owner.
 
-use super::build::{BuildError, MOVER_UID, Mover, Storage};
-use crate::context::{Context, Error};
-use holdfast_api::names;
-use k8s_openapi::api::batch::v1::Job;
+use super::backend::Backend;
+use super::mover::MOVER_UID;
+use super::{Mover, StartError, blocked};
+use crate::cache::keys::ObjectKey;
+use crate::context::Context;
+use crate::runtime::condition_set::ConditionSet;
+use crate::runtime::read::find;
+use holdfast_api::{conditions, names};
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::Api;
 use kube::core::PartialObjectMeta;
+use serde_json::{Value, json};
 
-/// What a privileged mover does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Task<'a> {
-    /// Reads sources, and writes the repository.
-    Read,
-    /// Reads the repository, and writes this claim.
-    Set(&'a str),
-}
+/// Omits DAC_READ_SEARCH, which the `baseline` Pod Security level rejects and which can open any file on the node.
+const BACKUP_CAPABILITIES: &[&str] = &["DAC_OVERRIDE"];
+/// Omits MKNOD, so that tenants cannot create device nodes. They are reported as not restored.
+const RESTORE_CAPABILITIES: &[&str] = &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
 
-impl Task<'_> {
-    /// What its container is given. A namespace that enforces the level `baseline` of Pod Security admits all of them.
-    fn capabilities(self) -> &'static [&'static str] {
-        match self {
-            // Not DAC_READ_SEARCH, which baseline refuses and which opens any file of the node by its handle. A source is
-            // mounted read-only, whoever reads it.
-            Self::Read => &["DAC_OVERRIDE"],
-            // No MKNOD: a device that a tenant could name is none that a restore makes. It is listed as not restored.
-            Self::Set(_) => &["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"],
-        }
-    }
-}
-
-/// Whether the mover becomes the user of the repository's files before it opens it: what it writes there as root no
-/// other mover could delete, and a server of NFS trusts no root. In a bucket nothing belongs to a user.
-fn becomes_its_user(storage: &Storage, task: Task<'_>) -> bool {
-    match (storage, task) {
-        (Storage::Bucket { .. }, Task::Read | Task::Set(_)) | (Storage::Claim(_), Task::Set(_)) => false,
-        (Storage::Claim(_), Task::Read) | (Storage::Nfs(_), Task::Read | Task::Set(_)) => true,
-    }
-}
-
-/// Numbers that the API server takes for a user.
-const USERS: std::ops::RangeInclusive<i64> = 0..=i32::MAX as i64;
-
-/// The Job of a privileged mover.
-///
-/// # Errors
-/// [`BuildError`].
-pub fn job(mover: &Mover, task: Task<'_>) -> Result<Job, BuildError> {
-    let mut mover = mover.clone();
-    let mut capabilities = task.capabilities().to_vec();
-    let context = mover.settings.security_context.as_ref();
-    let user = context.and_then(|c| c.run_as_user).unwrap_or(MOVER_UID);
-    // A number that is no user stays in the Job, and the API server says so.
-    let no_user = (!USERS.contains(&user)).then_some(user);
-    if becomes_its_user(&mover.storage, task) {
-        mover.document.repository.user = u32::try_from(user).ok();
-        capabilities.push("SETUID");
-    }
-    let mut job = match task {
-        Task::Read => mover.job()?,
-        Task::Set(claim) => mover.reading_job(Some(claim))?,
-    };
-    let asked = mover.settings.pod_security_context.unwrap_or_default();
-    let Some(pod) = job.spec.as_mut().and_then(|spec| spec.template.spec.as_mut()) else {
-        return Ok(job);
-    };
-    // The kubelet would give every file of the volumes to the group, before they are read or after they are set.
-    if let (Some(context), None) = (&mut pod.security_context, asked.fs_group) {
-        context.fs_group = None;
-        context.fs_group_change_policy = None;
-    }
-    for container in &mut pod.containers {
-        let context = container.security_context.get_or_insert_default();
-        context.run_as_user = Some(no_user.unwrap_or(0));
-        context.run_as_non_root = Some(false);
-        let given = context.capabilities.get_or_insert_default();
-        given.add = Some(capabilities.iter().map(|&name| name.to_owned()).collect());
-    }
-    Ok(job)
-}
-
-/// Whether the namespace agreed, as it is now.
-///
-/// # Errors
-/// When it cannot be read.
-pub async fn is_agreed(ctx: &Context, namespace: &str) -> Result<bool, Error> {
+/// Blocks with `reason` unless the namespace of the requesting object allows privileged movers.
+pub async fn check<R>(ctx: &Context, kind: &str, key: &ObjectKey, reason: R) -> Result<(), StartError<R>> {
+    let (namespace, annotation) = (&key.namespace, names::PRIVILEGED_MOVERS);
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
-    let found = api.get_opt(namespace).await?;
+    let found = find(&api, namespace).await?;
     let annotations = found.and_then(|n| n.metadata.annotations).unwrap_or_default();
-    Ok(annotations
-        .get(names::PRIVILEGED_MOVERS)
-        .is_some_and(|value| value == "true"))
+    if annotations.get(annotation).is_some_and(|value| value == "true") {
+        return Ok(());
+    }
+    let message = format!(
+        "{kind} {key} requests a Job that runs as root (spec.mover.privilegedMode or \
+     runAsUser: 0), which the namespace does not allow. Remove the setting, or have an administrator run: \
+     kubectl annotate namespace {namespace} {annotation}=true"
+    );
+    Err(blocked(reason, message))
 }
 
-/// What is said where it did not.
-#[must_use]
-pub fn not_agreed(who: &str, namespace: &str) -> String {
-    format!(
-        "{who} asks for a privileged mover (spec.mover.privilegedMode, or runAsUser: 0), and namespace {namespace} did not agree to any. Whoever may change the namespace agrees by: kubectl annotate namespace {namespace} {}=true. It goes on then. Without either the mover reads and sets what its user may.",
-        names::PRIVILEGED_MOVERS
-    )
+/// Reports that [`check`] passed.
+pub fn set_permitted(list: &mut ConditionSet<'_>) {
+    let message = "The namespace allows backup and restore Jobs to run as root.";
+    list.set(conditions::MOVER_PERMITTED, true, "Permitted", message);
+}
+
+fn configured_user(mover: &Mover) -> i64 {
+    let context = mover.settings.security_context.as_ref();
+    context.and_then(|c| c.run_as_user).unwrap_or(MOVER_UID)
+}
+
+/// The UID that a privileged mover switches to before it opens the repository. Other movers could not delete files
+/// written by root, and NFS servers squash root.
+pub(super) fn repository_user(mover: &Mover) -> Option<i64> {
+    let switches = match Backend::of(&mover.repository) {
+        Backend::Pvc(_) => mover.target.is_none(),
+        Backend::Nfs(_) => true,
+        Backend::Remote(_) => false,
+    };
+    (mover.privileged && switches).then(|| configured_user(mover))
+}
+
+pub(super) fn elevate(mover: &Mover, pod: &mut Value) {
+    let mut capabilities = match mover.target {
+        None => BACKUP_CAPABILITIES.to_vec(),
+        Some(_) => RESTORE_CAPABILITIES.to_vec(),
+    };
+    capabilities.extend(repository_user(mover).map(|_| "SETUID"));
+    // The default fsGroup would make the kubelet change the group of every file.
+    let configured = mover.settings.pod_security_context.as_ref();
+    if configured.and_then(|context| context.fs_group).is_none() {
+        pod["securityContext"]["fsGroup"] = Value::Null;
+        pod["securityContext"]["fsGroupChangePolicy"] = Value::Null;
+    }
+    // An invalid UID is kept so that the API server rejects the Job.
+    let user = configured_user(mover);
+    let valid = (0..=i64::from(i32::MAX)).contains(&user);
+    let context = &mut pod["containers"][0]["securityContext"];
+    context["runAsUser"] = json!(if valid { 0 } else { user });
+    context["runAsNonRoot"] = json!(false);
+    context["capabilities"]["add"] = json!(capabilities);
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::mover::BuildError;
+    use super::super::mover::tests::{mover, pvc_backend};
     use super::*;
-    use crate::cache::views::RepositoryView;
-    use holdfast_api::mover::MoverSpec;
-    use holdfast_api::repository::{NfsVolume, Repository};
-    use holdfast_protocol::work::{Operation, WorkDocument};
-    use serde_json::{Value, json};
-    use std::collections::BTreeMap;
+    use holdfast_protocol::work::WorkDocument;
+    use k8s_openapi::api::batch::v1::Job;
 
-    fn mover(storage: Storage, recipe: Value) -> Mover {
-        let repository: Repository = serde_json::from_value(json!({
-            "metadata": { "namespace": "shop", "name": "vault" },
-            "spec": {
-                "engine": "Restic",
-                "backend": { "filesystem": { "volume": { "pvc": { "name": "vault" } } } },
-                "encryption": { "passwordSecretRef": { "name": "password" } },
-            },
-            "status": { "uniqueId": "id" },
-        }))
-        .unwrap();
-        let view = RepositoryView::namespaced(repository);
-        let recipe: MoverSpec = serde_json::from_value(recipe).unwrap();
-        Mover {
-            name: "nightly".into(),
-            namespace: "shop".into(),
-            op: names::OP_BACKUP,
-            owner_uid: "u".into(),
-            works_for: "nightly".into(),
-            owner: None,
-            document: WorkDocument {
-                version: holdfast_protocol::VERSION,
-                cluster: "c".into(),
-                repository: crate::controllers::repository::access(&view),
-                operation: Operation::Backup { items: Vec::new() },
-                results: None,
-            },
-            image: "mover".into(),
-            pull_policy: "IfNotPresent".into(),
-            settings: recipe.over(&view.mover_defaults()),
-            storage,
-            secret: "password".into(),
-            secret_key: names::PASSWORD_KEY.into(),
-            sources: vec!["data".into()],
-            backoff_limit: 2,
-            active_deadline_seconds: 60,
-            labels: BTreeMap::new(),
-            annotations: BTreeMap::new(),
-        }
+    fn job(mover: &Mover, target: Option<&str>) -> Result<Job, BuildError> {
+        let mut mover = mover.clone();
+        (mover.privileged, mover.target) = (true, target.map(str::to_owned));
+        mover.job()
     }
 
-    fn written(job: Job) -> String {
+    fn to_json(job: Job) -> String {
         serde_json::to_string_pretty(&job).unwrap()
     }
 
-    fn bucket() -> Storage {
-        Storage::Bucket {
-            secret: "keys".into(),
-            authorities: None,
-        }
+    fn bucket() -> Value {
+        json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "keys" } } } })
     }
 
-    fn nfs() -> Storage {
-        Storage::Nfs(NfsVolume {
-            server: "nas.example.internal".into(),
-            path: "/tank".into(),
-        })
+    fn nfs() -> Value {
+        json!({ "filesystem": { "volume": { "nfs": { "server": "nas.example.internal", "path": "/tank" } } } })
     }
 
     #[test]
-    fn the_jobs_of_privileged_movers_as_they_are() {
-        let asked = json!({ "privilegedMode": true });
-        let backup = mover(Storage::Claim("vault".into()), asked.clone());
-        insta::assert_snapshot!("backup", written(job(&backup, Task::Read).unwrap()));
-        let restore = mover(Storage::Claim("vault".into()), asked);
-        insta::assert_snapshot!("restore", written(job(&restore, Task::Set("back")).unwrap()));
+    fn privileged_jobs_match_their_snapshots() {
+        let requested = json!({ "privilegedMode": true });
+        let backup = mover(pvc_backend(), requested.clone());
+        insta::assert_snapshot!("backup", to_json(job(&backup, None).unwrap()));
+        let restore = mover(pvc_backend(), requested);
+        insta::assert_snapshot!("restore", to_json(job(&restore, Some("back")).unwrap()));
     }
 
     #[test]
-    fn a_privileged_mover_has_what_its_task_needs_and_nothing_else() {
-        let storages = || [Storage::Claim("vault".into()), nfs(), bucket()];
-        for (task, given, becomes) in [
-            (Task::Read, vec!["DAC_OVERRIDE"], [true, true, false]),
+    fn privileged_mover_gets_only_the_capabilities_it_needs() {
+        let storages = || [pvc_backend(), nfs(), bucket()];
+        for (task, capabilities, switches_user) in [
+            (None, vec!["DAC_OVERRIDE"], [true, true, false]),
             (
-                Task::Set("back"),
+                Some("back"),
                 vec!["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"],
                 [false, true, false],
             ),
         ] {
-            for (storage, becomes) in storages().into_iter().zip(becomes) {
-                let recipe = json!({ "privilegedMode": true, "securityContext": { "runAsUser": 1050 } });
-                let made = job(&mover(storage.clone(), recipe), task).unwrap();
-                let pod = made.spec.unwrap().template;
+            for (storage, switches_user) in storages().into_iter().zip(switches_user) {
+                let spec = json!({ "privilegedMode": true, "securityContext": { "runAsUser": 1050 } });
+                let built = job(&mover(storage.clone(), spec), task).unwrap();
+                let pod = built.spec.unwrap().template;
                 let work = &pod.metadata.unwrap().annotations.unwrap()[holdfast_protocol::WORK_ANNOTATION];
                 let user = WorkDocument::parse(work).unwrap().repository.user;
-                assert_eq!(user, becomes.then_some(1050), "{task:?} {storage:?}");
+                assert_eq!(user, switches_user.then_some(1050), "{task:?} {storage:?}");
                 let pod = serde_json::to_value(pod.spec.unwrap()).unwrap();
                 let security = &pod["containers"][0]["securityContext"];
-                let mut given = given.clone();
-                given.extend(becomes.then_some("SETUID"));
+                let mut capabilities = capabilities.clone();
+                capabilities.extend(switches_user.then_some("SETUID"));
                 assert_eq!(
                     security,
                     &json!({
                         "allowPrivilegeEscalation": false,
                         "readOnlyRootFilesystem": true,
-                        "capabilities": { "drop": ["ALL"], "add": given },
+                        "capabilities": { "drop": ["ALL"], "add": capabilities },
                         "runAsUser": 0,
                         "runAsNonRoot": false,
                     })
@@ -226,35 +158,31 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_no_user_is_left_to_the_api_server() {
+    fn invalid_uid_is_left_for_the_api_server_to_reject() {
         for (number, user) in [
             (4_294_967_295_i64, 4_294_967_295_i64),
             (1 << 32, 1 << 32),
             (1050, 0),
         ] {
-            let recipe = json!({ "privilegedMode": true, "securityContext": { "runAsUser": number } });
-            let made = job(&mover(Storage::Claim("vault".into()), recipe), Task::Read).unwrap();
-            let pod = made.spec.unwrap().template.spec.unwrap();
+            let spec = json!({ "privilegedMode": true, "securityContext": { "runAsUser": number } });
+            let built = job(&mover(pvc_backend(), spec), None).unwrap();
+            let pod = built.spec.unwrap().template.spec.unwrap();
             let context = pod.containers[0].security_context.clone().unwrap();
             assert_eq!(context.run_as_user, Some(user));
         }
     }
 
     #[test]
-    fn what_is_said_of_groups_counts_for_a_privileged_mover_too() {
-        let recipe = json!({
+    fn group_settings_apply_to_privileged_movers() {
+        let spec = json!({
             "securityContext": { "runAsUser": 0, "runAsGroup": 0 },
             "podSecurityContext": { "fsGroup": 1052 },
         });
-        let made = job(&mover(Storage::Claim("vault".into()), recipe), Task::Read).unwrap();
-        let template = made.spec.unwrap().template;
+        let built = job(&mover(pvc_backend(), spec), None).unwrap();
+        let template = built.spec.unwrap().template;
         let work = &template.metadata.unwrap().annotations.unwrap()[holdfast_protocol::WORK_ANNOTATION];
         let user = WorkDocument::parse(work).unwrap().repository.user;
-        assert_eq!(
-            user,
-            Some(65_532),
-            "root is who reads, not whose the repository is"
-        );
+        assert_eq!(user, Some(65_532), "repository files must not be owned by root");
         let pod = serde_json::to_value(template.spec.unwrap()).unwrap();
         assert_eq!(pod["securityContext"]["fsGroup"], 1052);
         assert_eq!(pod["containers"][0]["securityContext"]["runAsGroup"], 0);

@@ -12,9 +12,10 @@ use futures::StreamExt;
 use holdfast_api::names;
 use holdfast_core::quota::StrategyKind;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::Resource as _;
 use kube::api::Api;
 use kube::core::{ApiResource, GroupVersionKind, Object, PartialObjectMeta};
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::runtime::watcher;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -146,14 +147,13 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
 
 /// Watches definitions, and through them everything else. Ends only when it is dropped, and its watches with it.
 pub async fn run(account: Arc<Account>) {
-    let definitions: Api<PartialObjectMeta<CustomResourceDefinition>> = Api::all(account.client.clone());
     let slim = ApiResource::from_gvk_with_plural(
         &GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition"),
         "customresourcedefinitions",
     );
     let slim: Api<Slim> = Api::all_with(account.client.clone(), &slim);
     let config = watcher::Config::default();
-    let mut events = watcher(definitions, config).default_backoff().boxed();
+    let mut events = super::watch::stream(&account, account.client.clone(), (), config);
     let mut keeper = Keeper {
         account,
         slim,
@@ -203,11 +203,14 @@ impl Drop for Keeper {
 }
 
 impl Keeper {
-    fn seen(&mut self, event: watcher::Event<PartialObjectMeta<CustomResourceDefinition>>) {
+    fn seen(
+        &mut self,
+        event: watcher::Event<crate::runtime::decode::Decoded<PartialObjectMeta<CustomResourceDefinition>>>,
+    ) {
         match event {
             watcher::Event::Init => self.listed = Some(BTreeSet::new()),
             watcher::Event::InitApply(definition) | watcher::Event::Apply(definition) => {
-                let Some(name) = definition.metadata.name else {
+                let Some(name) = definition.meta().name.clone() else {
                     return;
                 };
                 if interest(&name, &self.account.settings.strategy_groups).is_none() {
@@ -225,7 +228,8 @@ impl Keeper {
                 self.synced = true;
             }
             watcher::Event::Delete(definition) => {
-                self.known.remove(&definition.metadata.name.unwrap_or_default());
+                self.known
+                    .remove(&definition.meta().name.clone().unwrap_or_default());
             }
         }
     }

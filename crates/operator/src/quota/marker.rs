@@ -7,10 +7,11 @@
 //! **Assumes.** The marker is in the operator's namespace, the records are not: whoever loses the one keeps the other.
 
 use super::Account;
-use crate::context::Error;
+use crate::runtime::Error;
+use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, Patch};
 use kube::runtime::events::EventType;
 use serde_json::json;
 
@@ -165,27 +166,21 @@ pub async fn note_counted(account: &Account, counted: Counted) -> Result<(), Err
 }
 
 async fn write(account: &Account, data: serde_json::Value) -> Result<(), Error> {
-    account.leadership.guard()?;
     let patch = json!({
         "metadata": { "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } },
         "data": data,
     });
-    let params = PatchParams {
-        field_manager: Some(names::FIELD_MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
-    let written = api(account)
-        .patch(names::LEDGER_MARKER, &params, &Patch::Merge(&patch))
+    let written = account
+        .writer
+        .patch_unversioned(&api(account), names::LEDGER_MARKER, &Patch::Merge(patch.clone()))
         .await;
     match written {
         Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 404 => {
+        Err(WriteError::Gone) => {
             let mut object = patch;
             object["metadata"]["name"] = json!(names::LEDGER_MARKER);
             let object: ConfigMap = serde_json::from_value(object).unwrap_or_default();
-            api(account)
-                .create(&kube::api::PostParams::default(), &object)
-                .await?;
+            account.writer.create(&api(account), &object).await?;
             Ok(())
         }
         Err(error) => Err(error.into()),

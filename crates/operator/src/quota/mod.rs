@@ -11,6 +11,7 @@ pub mod book;
 pub mod cache;
 pub mod definitions;
 pub mod enumerate;
+mod exporter;
 pub mod gate;
 pub mod ledger;
 mod marker;
@@ -27,6 +28,7 @@ use crate::runtime::events::Events;
 use crate::runtime::leader::Leadership;
 use crate::runtime::metrics::Metrics;
 use crate::runtime::queue::Queue;
+use crate::runtime::write::Writer;
 use book::{Book, Touched};
 use cache::{Cache, Change, Dirty, Kind, Observed};
 use holdfast_api::{Artifact, names};
@@ -59,7 +61,9 @@ pub struct Account {
     /// Tells people what happened.
     pub events: Events,
     /// Tells machines how much happened.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<Exporter>,
+    /// Sends every write to the API server.
+    pub writer: Writer,
     /// What is observed.
     pub cache: Arc<Cache>,
     /// Whether the watches still tell what happens.
@@ -90,12 +94,13 @@ impl Account {
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            writer: Writer::new(client.clone(), leadership.clone()),
             client,
             settings,
             clock,
             leadership,
             events,
-            metrics,
+            metrics: Exporter::new(metrics),
             cache: Cache::new(),
             pulse: Arc::default(),
             book: Book::default(),
@@ -294,4 +299,5 @@ impl Account {
     }
 }
 
+pub use exporter::Exporter;
 pub use work::start;

@@ -12,13 +12,14 @@ use super::cache::views::QuotaView;
 use super::cache::wire::{self, WireQuota};
 use super::metrics::Limits;
 use super::{Account, DIMENSIONS};
-use crate::context::Error;
+use crate::runtime::Error;
 use crate::runtime::queue::Next;
+use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use holdfast_core::quota::publish::{self, Published, WarningReason, Write, WriteReason};
 use holdfast_core::quota::{Figures, Ledger, amount, tenancy};
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::Api;
 use kube::runtime::events::EventType;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -126,8 +127,8 @@ pub async fn reconcile(account: &Account, namespace: &str) -> Result<Next, Error
         for write in &writes {
             match apply(account, view, write).await {
                 Ok(()) => {}
-                Err(error) if is_final(&error) => {}
-                Err(error) if is_forbidden(&error) => {
+                Err(WriteError::NotLeader | WriteError::Conflict | WriteError::Gone) => {}
+                Err(WriteError::Api(error)) if is_forbidden(&error) => {
                     next = sooner(next, refused(account, view, &error).await);
                     continue;
                 }
@@ -159,7 +160,7 @@ fn paused(account: &Account, view: &QuotaView) -> Option<Duration> {
     (!wait.is_zero()).then_some(wait)
 }
 
-async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(), kube::Error> {
+async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(), WriteError> {
     let api: Api<WireQuota> = Api::namespaced(account.client.clone(), &view.namespace);
     let patch = json!({
         "apiVersion": "v1",
@@ -173,12 +174,9 @@ async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(),
         },
         "status": { "used": write.used },
     });
-    if account.leadership.guard().is_err() {
-        return Ok(());
-    }
-    let params = PatchParams::apply(names::QUOTA_MANAGER).force();
-    let answer = api
-        .patch_status(&write.quota, &params, &Patch::Apply(&patch))
+    let answer = account
+        .writer
+        .apply_status(&api, &write.quota, names::QUOTA_MANAGER, patch)
         .await?;
     account.metrics.quota.written(write.reason);
     // The watch brings it later; until then it must not look as if somebody had changed it.
@@ -216,11 +214,6 @@ async fn apply(account: &Account, view: &QuotaView, write: &Write) -> Result<(),
         WriteReason::Missing | WriteReason::Changed | WriteReason::Breakdown => {}
     }
     Ok(())
-}
-
-/// Gone, or another quota of the same name: its own event brings it back.
-fn is_final(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 404 || status.code == 409)
 }
 
 fn is_forbidden(error: &kube::Error) -> bool {

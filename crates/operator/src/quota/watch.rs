@@ -1,33 +1,34 @@
-//! One watch per kind, feeding the world and the book.
+//! Watches the objects that backup storage usage is computed from, and feeds them to the quota caches.
 //!
-//! **Promises.** A broken watch is taken up again with backoff and a full list; how long it has told nothing is noted
-//! ([`super::pulse`]). No watch is asked for without an end, so that silence is not taken for quiet. An object that
-//! cannot be decoded is logged and known to exist.
+//! Every watch request has a timeout, so that a dead connection can be distinguished from an idle cluster.
 
 use super::Account;
-use super::cache::wire::{self, WireBackup, WireDriver, WireJob, WireQuota, WireRequest};
+use super::cache::wire;
 use super::cache::{Change, Kind, Observed};
-use futures::{Stream, StreamExt};
-use holdfast_api::{Artifact, BackupClass};
+use crate::runtime::decode::Decoded;
+use crate::runtime::watch;
+use crate::runtime::write::Object;
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use holdfast_api::Artifact;
 use holdfast_core::quota::watches;
 use k8s_openapi::api::core::v1::Namespace;
-use kube::core::{ApiResource, DeserializeGuard, DynamicObject, PartialObjectMeta};
-use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, Resource};
-use serde::de::DeserializeOwned;
-use std::fmt::Debug;
+use kube::core::{ApiResource, DynamicObject, PartialObjectMeta};
+use kube::runtime::watcher::{self, Event};
+use kube::{Client, Resource};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How soon a kind that may not be read is asked for again.
-const FORBIDDEN_AGAIN: Duration = Duration::from_secs(30);
+/// Delay before retrying a watch that RBAC denied.
+const FORBIDDEN_RETRY: Duration = Duration::from_secs(30);
 
-/// A kind and how it is asked for.
+/// A kind to watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watched {
     /// The kind.
     pub kind: Kind,
-    /// Where it is served.
+    /// The API group, version and plural.
     pub resource: ApiResource,
 }
 
@@ -40,196 +41,144 @@ impl Watched {
     }
 }
 
-/// Follows the kinds that every cluster has. Never ends by itself.
+/// Watches ResourceQuotas and Namespaces until dropped.
 pub async fn follow_builtin(account: Arc<Account>) {
     let quotas = Watched::builtin::<k8s_openapi::api::core::v1::ResourceQuota>(Kind::Quota);
     let namespaces = Watched::builtin::<Namespace>(Kind::Namespace);
     tokio::join!(follow(Arc::clone(&account), quotas), follow(account, namespaces));
 }
 
-/// Follows one kind. Never ends by itself.
+/// Watches one kind until dropped.
 pub async fn follow(account: Arc<Account>, watched: Watched) {
     let Watched { kind, resource } = watched;
-    match &kind {
-        Kind::Quota => objects(&account, kind, resource, wire::quota as fn(WireQuota) -> Observed).await,
-        Kind::Backup => {
-            objects(
-                &account,
-                kind,
-                resource,
-                wire::backup as fn(WireBackup) -> Observed,
-            )
-            .await
-        }
-        Kind::Job => objects(&account, kind, resource, wire::job as fn(WireJob) -> Observed).await,
-        Kind::Class => {
-            objects(
-                &account,
-                kind,
-                resource,
-                wire::class as fn(BackupClass) -> Observed,
-            )
-            .await
-        }
-        Kind::VeleroBackup => driver_objects(&account, kind, resource, wire::velero_backup).await,
-        Kind::CnpgBackup => driver_objects(&account, kind, resource, wire::cnpg_backup).await,
-        Kind::VeleroRequest => {
-            let client = account.pulse.listening(&account.client, &kind);
-            let api: Api<DeserializeGuard<WireRequest>> = Api::all_with(client, &resource);
-            guarded(
-                &account,
-                kind,
-                watcher(api, config(&account)),
-                wire::velero_request,
-            )
-            .await;
-        }
-        Kind::Namespace => {
-            let client = account.pulse.listening(&account.client, &kind);
-            let api: Api<PartialObjectMeta<Namespace>> = Api::all(client);
-            let events = watcher(api, config(&account));
-            plain(&account, kind, events, |one: PartialObjectMeta<Namespace>| {
-                wire::namespace(one)
-            })
-            .await;
-        }
+    let (account, kind) = (&*account, &kind);
+    match kind {
+        Kind::Quota => objects(account, kind, (), wire::quota).await,
+        Kind::Backup => objects(account, kind, (), wire::backup).await,
+        Kind::Job => objects(account, kind, (), wire::job).await,
+        Kind::Class => objects(account, kind, (), wire::class).await,
+        Kind::Namespace => objects(account, kind, (), wire::namespace).await,
+        Kind::VeleroBackup => objects(account, kind, resource, wire::velero_backup).await,
+        Kind::CnpgBackup => objects(account, kind, resource, wire::cnpg_backup).await,
+        Kind::VeleroRequest => objects(account, kind, resource, wire::velero_request).await,
         Kind::Strategy(_) => {
-            let api: Api<PartialObjectMeta<DynamicObject>> = Api::all_with(account.client.clone(), &resource);
-            let observe = move |one: PartialObjectMeta<DynamicObject>| {
-                wire::strategy_object(&resource.group, &resource.version, &resource.kind, &one)
+            let observe = |object: PartialObjectMeta<DynamicObject>| {
+                wire::strategy_object(&resource.group, &resource.version, &resource.kind, &object)
             };
-            plain(&account, kind, watcher(api, config(&account)), observe).await;
+            objects(account, kind, resource.clone(), observe).await;
         }
-        Kind::Artifact => records(&account).await,
+        Kind::Artifact => artifacts(account).await,
     }
 }
 
-fn config(account: &Account) -> watcher::Config {
-    let length = u32::try_from(watches::LENGTH.as_secs()).unwrap_or(u32::MAX);
-    let config = watcher::Config::default().timeout(length);
-    // The API server refuses a streamed list when its etcd cannot report progress, and nothing falls back.
-    if account.settings.streaming_lists {
-        config.streaming_lists()
-    } else {
-        config
-    }
+/// [`watch::stream`] with the quota controller's event recorder.
+pub(super) fn stream<K: Object<DynamicType: Send> + Send + 'static>(
+    account: &Account,
+    client: Client,
+    resource: K::DynamicType,
+    config: watcher::Config,
+) -> BoxStream<'static, watcher::Result<Event<Decoded<K>>>> {
+    watch::stream(client, resource, config, &account.events, &account.leadership)
 }
 
-async fn objects<K>(account: &Arc<Account>, kind: Kind, _: ApiResource, observe: fn(K) -> Observed)
-where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + 'static,
-{
-    let api: Api<DeserializeGuard<K>> = Api::all(account.pulse.listening(&account.client, &kind));
-    guarded(account, kind, watcher(api, config(account)), observe).await;
-}
-
-async fn driver_objects(
-    account: &Arc<Account>,
-    kind: Kind,
-    resource: ApiResource,
-    observe: fn(WireDriver) -> Observed,
+async fn objects<K: Object<DynamicType: Send> + Send + 'static>(
+    account: &Account,
+    kind: &Kind,
+    resource: K::DynamicType,
+    convert: impl Fn(K) -> Observed,
 ) {
-    let client = account.pulse.listening(&account.client, &kind);
-    let api: Api<DeserializeGuard<WireDriver>> = Api::all_with(client, &resource);
-    guarded(account, kind, watcher(api, config(account)), observe).await;
+    let observe = |object: Decoded<K>| match object.0 {
+        Ok(object) => convert(object),
+        Err(error) => Observed::Unreadable(kind.clone(), error.metadata.uid.unwrap_or_default()),
+    };
+    let handle = |event| {
+        account.observe(match event {
+            Event::Init => Change::ListBegins(kind.clone()),
+            Event::InitDone => Change::ListEnds(kind.clone(), account.clock.now()),
+            Event::InitApply(object) | Event::Apply(object) => Change::Set(observe(object)),
+            Event::Delete(object) => Change::Gone(observe(object), account.clock.now()),
+        })
+    };
+    run(account, kind, resource, handle).await;
 }
 
-/// Objects that may not decode.
-async fn guarded<K>(
-    account: &Account,
-    kind: Kind,
-    events: impl Stream<Item = watcher::Result<watcher::Event<DeserializeGuard<K>>>> + Send,
-    observe: impl Fn(K) -> Observed + Send,
-) where
-    K: Send,
-{
-    let own = kind.clone();
-    plain(account, kind, events, move |guard: DeserializeGuard<K>| match guard.0 {
-        Ok(object) => observe(object),
-        Err(error) => {
-            tracing::warn!(kind = ?own, %error, "an object cannot be read and is left as it was; correct it or update Holdfast");
-            Observed::Unreadable(own.clone(), error.metadata.uid.unwrap_or_default())
-        }
-    })
-    .await;
-}
-
-async fn plain<T>(
-    account: &Account,
-    kind: Kind,
-    events: impl Stream<Item = watcher::Result<watcher::Event<T>>> + Send,
-    observe: impl Fn(T) -> Observed + Send,
-) where
-    T: Send,
-{
-    let mut events = std::pin::pin!(events.default_backoff());
-    while let Some(event) = events.next().await {
-        let change = match event {
-            Ok(watcher::Event::Init) => {
-                account.pulse.list_begins(&kind);
-                Change::ListBegins(kind.clone())
+/// Artifacts record usage, and only the operator writes them. Skipping an undecodable one would undercount, so the list
+/// counts as incomplete until every Artifact decodes.
+async fn artifacts(account: &Account) {
+    let (mut undecodable, mut listed) = (BTreeSet::new(), false);
+    let handle = |event: Event<Decoded<Artifact>>| {
+        match event {
+            Event::Init => {
+                (undecodable, listed) = (BTreeSet::new(), false);
+                account.records_list_begins();
+                account.observe(Change::ListBegins(Kind::Artifact));
             }
-            Ok(watcher::Event::InitDone) => {
-                account.pulse.list_ends(&kind);
-                Change::ListEnds(kind.clone(), account.clock.now())
-            }
-            Ok(watcher::Event::InitApply(one) | watcher::Event::Apply(one)) => Change::Set(observe(one)),
-            Ok(watcher::Event::Delete(one)) => Change::Gone(observe(one), account.clock.now()),
-            Err(error) => {
-                tracing::warn!(?kind, %error, "the watch broke and is taken up again");
-                if is_forbidden(&error) {
-                    forbidden(account, &kind);
-                    // Rights do not change by asking.
-                    tokio::time::sleep(FORBIDDEN_AGAIN).await;
+            Event::InitDone => listed = true,
+            Event::InitApply(object) | Event::Apply(object) => match object.0 {
+                Ok(artifact) => {
+                    undecodable.remove(&artifact.metadata.uid);
+                    account.record_seen(&artifact);
                 }
-                continue;
+                Err(error) => _ = undecodable.insert(error.metadata.uid),
+            },
+            Event::Delete(object) => {
+                undecodable.remove(&object.meta().uid);
+                if let Ok(artifact) = object.0 {
+                    account.record_gone(&artifact);
+                }
             }
-        };
-        account.observe(change);
+        }
+        if undecodable.is_empty() && std::mem::take(&mut listed) {
+            account.records_list_ends();
+            account.observe(Change::ListEnds(Kind::Artifact, account.clock.now()));
+        }
+    };
+    run(account, &Kind::Artifact, (), handle).await;
+}
+
+/// Passes each event to `handle` and tracks the health of the watch.
+async fn run<K: Object<DynamicType: Send> + Send + 'static>(
+    account: &Account,
+    kind: &Kind,
+    resource: K::DynamicType,
+    mut handle: impl FnMut(Event<Decoded<K>>),
+) {
+    let timeout = u32::try_from(watches::LENGTH.as_secs()).unwrap_or(u32::MAX);
+    let config = watch::config(account.settings.streaming_lists).timeout(timeout);
+    let client = account.pulse.listening(&account.client, kind);
+    let mut events = stream(account, client, resource, config);
+    while let Some(event) = events.next().await {
+        match event {
+            Ok(event) => {
+                match event {
+                    Event::Init => account.pulse.list_begins(kind),
+                    Event::InitDone => account.pulse.list_ends(kind),
+                    Event::InitApply(_) | Event::Apply(_) | Event::Delete(_) => {}
+                }
+                handle(event);
+            }
+            Err(error) => {
+                tracing::warn!(?kind, %error, "watch failed; retrying");
+                if watch::status_code(&error) == Some(403) {
+                    forbidden(account, kind);
+                    tokio::time::sleep(FORBIDDEN_RETRY).await;
+                }
+            }
+        }
     }
 }
 
-/// A strategy that may not be read declares nothing: what is built in, or the careful values, are in force, and nobody
-/// else waits for it.
+/// Treats a backup strategy kind that RBAC denies as empty, so that defaults apply and accounting is not
+/// blocked.
 fn forbidden(account: &Account, kind: &Kind) {
     if matches!(kind, Kind::Strategy(_)) && !account.cache.is_synced(kind) {
         tracing::warn!(
             ?kind,
-            "what these strategies declare is not in force: name the kind in the chart's value quota.strategies"
+            "RBAC denies reading this backup strategy kind, so its quota declarations are ignored; \
+             add it to the Helm value quota.strategies"
         );
         account.observe(Change::ListBegins(kind.clone()));
         account.observe(Change::ListEnds(kind.clone(), account.clock.now()));
-    }
-}
-
-fn is_forbidden(error: &watcher::Error) -> bool {
-    let (watcher::Error::InitialListFailed(error) | watcher::Error::WatchStartFailed(error)) = error else {
-        return false;
-    };
-    matches!(error, kube::Error::Api(status) if status.code == 403)
-}
-
-/// Our own records go to the book.
-async fn records(account: &Account) {
-    let client = account.pulse.listening(&account.client, &Kind::Artifact);
-    let api: Api<Artifact> = Api::all(client);
-    let mut events = std::pin::pin!(watcher(api, config(account)).default_backoff());
-    while let Some(event) = events.next().await {
-        match event {
-            Ok(watcher::Event::Init) => {
-                account.pulse.list_begins(&Kind::Artifact);
-                account.records_list_begins();
-                account.observe(Change::ListBegins(Kind::Artifact));
-            }
-            Ok(watcher::Event::InitDone) => {
-                account.pulse.list_ends(&Kind::Artifact);
-                account.records_list_ends();
-                account.observe(Change::ListEnds(Kind::Artifact, account.clock.now()));
-            }
-            Ok(watcher::Event::InitApply(one) | watcher::Event::Apply(one)) => account.record_seen(&one),
-            Ok(watcher::Event::Delete(one)) => account.record_gone(&one),
-            Err(error) => tracing::warn!(%error, "the watch of records broke and is taken up again"),
-        }
     }
 }
 

@@ -5,9 +5,9 @@
 
 use super::ledger::{self, first_look};
 use super::{Account, definitions, enumerate, marker, publish, watch};
-use crate::controllers::work;
 use crate::runtime::leader::Standing;
 use crate::runtime::metrics::Kind;
+use crate::runtime::worker::work;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,7 +45,7 @@ pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
     for _ in 0..account.settings.concurrency {
         let (worker, ends) = (Arc::clone(account), end.clone());
         set.spawn(async move {
-            let (leadership, metrics) = (&worker.leadership, &worker.metrics);
+            let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
             let reconcile = |item| {
                 let account = Arc::clone(&worker);
                 async move { ledger::reconcile(&account, &item).await }
@@ -62,7 +62,7 @@ pub fn start(account: &Arc<Account>, end: &CancellationToken) -> JoinSet<()> {
         });
         let (worker, end) = (Arc::clone(account), end.clone());
         set.spawn(async move {
-            let (leadership, metrics) = (&worker.leadership, &worker.metrics);
+            let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
             let reconcile = |namespace: String| {
                 let account = Arc::clone(&worker);
                 async move { publish::reconcile(&account, &namespace).await }

@@ -1,19 +1,17 @@
-//! Certificates in a Secret: the leader makes and renews them, every replica serves them without a restart.
+//! Stores the operator's TLS certificates in the Secret `holdfast-tls`. The leader issues and renews them,
+//! and every replica reloads them within a minute without dropping connections.
 //!
-//! **Promises.** All replicas serve the same certificate, read from the Secret `holdfast-tls`; a change is served
-//! within a minute, open connections stay. A Secret that cannot be read leaves the last good certificate in place,
-//! and the leader writes it anew. Writes carry the resourceVersion that was judged.
-//!
-//! **Assumes.** The right to get, create and update this one Secret; there is no need to list or watch Secrets.
+//! If the Secret is invalid, replicas keep the last good certificate and the leader rewrites the Secret.
 
 use super::leader::{Leadership, Standing};
-use super::tls::{Material, TlsError, settle};
+use super::tls::{Material, TlsError, renew, server_config};
 use axum_server::tls_rustls::RustlsConfig;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ObjectMeta, PostParams};
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,17 +21,16 @@ use tokio_util::sync::CancellationToken;
 pub const SECRET: &str = "holdfast-tls";
 /// Name of the Service that the certificate is for.
 pub const SERVICE: &str = "holdfast";
-/// Key with the whole state; the others are for people and tools.
+/// The only key that the operator reads. The other keys are for external tools.
 const STATE_KEY: &str = "state.json";
 const BUNDLE_KEY: &str = "ca.crt";
 const CERTIFICATE_KEY: &str = "tls.crt";
 const PRIVATE_KEY: &str = "tls.key";
 
-/// How often the Secret is read once something is served, and before.
-const SETTLED: Duration = Duration::from_secs(60);
-const WAITING: Duration = Duration::from_secs(1);
-/// Longest time for one request.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Poll interval once a certificate is loaded.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// DNS names of the server in the operator's namespace.
 #[must_use]
@@ -45,7 +42,7 @@ pub fn names(namespace: &str) -> Vec<String> {
     ]
 }
 
-/// Address of the server as movers call it.
+/// The URL to which Jobs post results.
 #[must_use]
 pub fn url(namespace: &str, port: u16) -> String {
     format!("https://{SERVICE}.{namespace}.svc:{port}")
@@ -57,7 +54,7 @@ struct Loaded {
     bundle: Arc<str>,
 }
 
-/// What is served now; cheap to clone.
+/// The certificate currently served. Cheap to clone.
 #[derive(Clone)]
 pub struct Certs(Arc<watch::Sender<Option<Loaded>>>);
 
@@ -68,12 +65,32 @@ impl Default for Certs {
 }
 
 impl Certs {
-    /// Takes material into service; the configuration handed out by [`Certs::ready`] changes with it.
-    ///
-    /// # Errors
-    /// [`TlsError`] when it cannot be served; what was served before stays.
+    /// Starts serving `material`. Keeps the previous certificate if the new one is invalid.
     pub fn load(&self, material: &Material) -> Result<(), TlsError> {
-        let config = material.server_config()?;
+        self.serve(material.server_config()?, &material.bundle());
+        Ok(())
+    }
+
+    /// Serves an externally managed certificate, such as a mounted cert-manager Secret, and reloads it every minute.
+    pub async fn follow_directory(self, directory: PathBuf) {
+        loop {
+            if let Err(error) = self.load_directory(&directory).await {
+                tracing::warn!(%error, ?directory, "cannot load tls.crt, tls.key and ca.crt; retrying");
+            }
+            tokio::time::sleep(self.bundle().map_or(RETRY_INTERVAL, |_| POLL_INTERVAL)).await;
+        }
+    }
+
+    async fn load_directory(&self, directory: &Path) -> anyhow::Result<()> {
+        let read = |name| tokio::fs::read_to_string(directory.join(name));
+        let config = server_config(&read(CERTIFICATE_KEY).await?, &read(PRIVATE_KEY).await?)?;
+        let bundle = read(BUNDLE_KEY).await?;
+        anyhow::ensure!(!bundle.trim().is_empty(), "{BUNDLE_KEY} is empty");
+        self.serve(config, &bundle);
+        Ok(())
+    }
+
+    fn serve(&self, config: Arc<rustls::ServerConfig>, bundle: &str) {
         self.0.send_modify(|loaded| {
             let rustls = match loaded.take() {
                 Some(before) => {
@@ -84,13 +101,12 @@ impl Certs {
             };
             *loaded = Some(Loaded {
                 rustls,
-                bundle: material.bundle().into(),
+                bundle: bundle.into(),
             });
         });
-        Ok(())
     }
 
-    /// The authorities that clients have to trust, PEM; for work documents. `None` until the first certificate.
+    /// The PEM CA bundle for clients. `None` until the first certificate is loaded.
     #[must_use]
     pub fn bundle(&self) -> Option<Arc<str>> {
         self.0.borrow().as_ref().map(|loaded| loaded.bundle.clone())
@@ -113,24 +129,24 @@ impl Certs {
 /// Why the Secret was not read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Somebody else wrote first: read again.
-    #[error("the Secret was changed by somebody else")]
+    /// The Secret was modified since it was read.
+    #[error("the Secret was modified concurrently")]
     Conflict,
-    /// The API server refused or did not answer.
+    /// The API request failed.
     #[error("{0}")]
     Other(String),
 }
 
-/// The Secret as read: its version, and its state if that can be understood.
+/// The contents of the Secret.
 #[derive(Debug, Clone)]
 pub struct Stored {
     /// resourceVersion.
     pub version: String,
-    /// The state.
+    /// The certificates, if they can be parsed.
     pub material: Option<Material>,
 }
 
-/// Where the certificates are kept.
+/// Storage for the certificates.
 pub trait CertStore: Send + Sync {
     /// Reads; `None` if there is no Secret.
     fn get(&self) -> impl Future<Output = Result<Option<Stored>, StoreError>> + Send;
@@ -142,7 +158,7 @@ pub trait CertStore: Send + Sync {
     ) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 
-/// Keeps the certificates: reads them on every replica, makes them on the leader.
+/// Polls the Secret until `end`, renewing the certificates while this replica is the leader.
 pub async fn run<S: CertStore>(
     store: S,
     names: Vec<String>,
@@ -154,23 +170,27 @@ pub async fn run<S: CertStore>(
     let mut served: Option<Material> = None;
     loop {
         standing.mark_unchanged();
-        let pause = match tokio::time::timeout(PATIENCE, tend(&store, &names, &leadership)).await {
+        let pause = match tokio::time::timeout(REQUEST_TIMEOUT, sync(&store, &names, &leadership)).await {
             Ok(Ok(material)) => {
                 if material.is_some() && material != served {
                     served = load(&certs, material);
                 }
-                if served.is_some() { SETTLED } else { WAITING }
+                if served.is_some() {
+                    POLL_INTERVAL
+                } else {
+                    RETRY_INTERVAL
+                }
             }
             Ok(Err(error)) => {
-                tracing::warn!(%error, secret = SECRET, "certificates: trying again");
-                WAITING
+                tracing::warn!(%error, secret = SECRET, "cannot sync the TLS certificates; retrying");
+                RETRY_INTERVAL
             }
             Err(_) => {
                 tracing::warn!(
                     secret = SECRET,
-                    "certificates: the API server took too long; trying again"
+                    "timed out syncing the TLS certificates; retrying"
                 );
-                WAITING
+                RETRY_INTERVAL
             }
         };
         tokio::select! {
@@ -189,7 +209,7 @@ fn load(certs: &Certs, material: Option<Material>) -> Option<Material> {
             Some(material)
         }
         Err(error) => {
-            tracing::error!(%error, "the new certificate is refused, the old one stays");
+            tracing::error!(%error, "the new TLS certificate is invalid; keeping the previous one");
             None
         }
     }
@@ -204,8 +224,8 @@ async fn became_leader(standing: &mut watch::Receiver<Standing>) {
     std::future::pending::<()>().await;
 }
 
-/// One pass: what is in the Secret, after the leader has made sure that it is good.
-async fn tend<S: CertStore>(
+/// Returns the stored certificates. The leader first renews them if necessary.
+async fn sync<S: CertStore>(
     store: &S,
     names: &[String],
     leadership: &Leadership,
@@ -219,7 +239,7 @@ async fn tend<S: CertStore>(
     if !leadership.is_leader() {
         return Ok(material);
     }
-    let (changed, due) = settle(material.clone(), names, Timestamp::now())?;
+    let (changed, due) = renew(material.clone(), names, Timestamp::now())?;
     let Some(changed) = changed else {
         return Ok(material);
     };

@@ -11,13 +11,13 @@ impl CertStore for Memory {
     }
 
     async fn put(&self, version: Option<&str>, material: &Material) -> Result<(), StoreError> {
-        let mut shelf = self.0.lock().expect("lock");
-        let known = shelf.as_ref().map(|stored| stored.version.clone());
+        let mut secret = self.0.lock().expect("lock");
+        let known = secret.as_ref().map(|stored| stored.version.clone());
         if known.as_deref() != version {
             return Err(StoreError::Conflict);
         }
         let next = known.map_or(0, |v| v.parse::<u64>().expect("a number") + 1);
-        *shelf = Some(Stored {
+        *secret = Some(Stored {
             version: next.to_string(),
             material: Some(material.clone()),
         });
@@ -26,7 +26,7 @@ impl CertStore for Memory {
 }
 
 #[tokio::test]
-async fn the_leader_makes_them_and_every_replica_serves_the_same() {
+async fn leader_issues_certificate_and_all_replicas_serve_it() {
     let store = Memory::default();
     let end = CancellationToken::new();
     let (standby, leader) = (Certs::default(), Certs::default());
@@ -59,12 +59,12 @@ async fn the_leader_makes_them_and_every_replica_serves_the_same() {
 }
 
 #[tokio::test]
-async fn a_secret_that_cannot_be_used_is_left_by_a_standby_and_rewritten_by_the_leader() {
+async fn only_leader_rewrites_invalid_secret() {
     let store = Memory::default();
-    let (Some(mut bad), _) = settle(None, &names("ns"), Timestamp::now()).expect("made") else {
+    let (Some(mut bad), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
         panic!("made");
     };
-    let (Some(other), _) = settle(None, &names("ns"), Timestamp::now()).expect("made") else {
+    let (Some(other), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
         panic!("made");
     };
     bad.leaf.key = other.leaf.key;
@@ -73,15 +73,15 @@ async fn a_secret_that_cannot_be_used_is_left_by_a_standby_and_rewritten_by_the_
             version: "5".into(),
             material,
         });
-        let seen = tend(&store, &names("ns"), &Leadership::standby())
+        let seen = sync(&store, &names("ns"), &Leadership::standby())
             .await
             .expect("read");
         assert!(seen.is_none());
-        let made = tend(&store, &names("ns"), &Leadership::always())
+        let issued = sync(&store, &names("ns"), &Leadership::always())
             .await
             .expect("made")
             .expect("made");
-        assert!(made.server_config().is_ok());
+        assert!(issued.server_config().is_ok());
         assert_eq!(
             store.0.lock().expect("lock").as_ref().expect("stored").version,
             "6"
@@ -90,12 +90,12 @@ async fn a_secret_that_cannot_be_used_is_left_by_a_standby_and_rewritten_by_the_
 }
 
 #[tokio::test]
-async fn a_leader_that_was_overtaken_does_not_overwrite() {
-    struct Overtaken(Memory);
-    impl CertStore for Overtaken {
+async fn concurrent_write_is_not_overwritten() {
+    struct Racing(Memory);
+    impl CertStore for Racing {
         async fn get(&self) -> Result<Option<Stored>, StoreError> {
             let stored = self.0.get().await;
-            let (Some(theirs), _) = settle(None, &names("ns"), Timestamp::now()).expect("made") else {
+            let (Some(theirs), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
                 panic!("made");
             };
             self.0.put(None, &theirs).await?; // between our read and our write
@@ -106,7 +106,7 @@ async fn a_leader_that_was_overtaken_does_not_overwrite() {
         }
     }
     let memory = Memory::default();
-    let error = tend(&Overtaken(memory.clone()), &names("ns"), &Leadership::always()).await;
+    let error = sync(&Racing(memory.clone()), &names("ns"), &Leadership::always()).await;
     assert!(error.is_err());
     assert_eq!(
         memory.0.lock().expect("lock").as_ref().expect("stored").version,
@@ -115,18 +115,36 @@ async fn a_leader_that_was_overtaken_does_not_overwrite() {
 }
 
 #[test]
-fn a_new_certificate_is_served_by_the_configuration_handed_out_before() {
-    let (Some(first), _) = settle(None, &names("ns"), Timestamp::now()).expect("made") else {
+fn reload_updates_existing_tls_config() {
+    let (Some(first), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
         panic!("made");
     };
-    let (Some(second), _) = settle(None, &names("ns"), Timestamp::now()).expect("made") else {
+    let (Some(second), _) = renew(None, &names("ns"), Timestamp::now()).expect("made") else {
         panic!("made");
     };
     let certs = Certs::default();
     certs.load(&first).expect("served");
-    let handed = certs.0.borrow().as_ref().expect("loaded").rustls.clone();
-    let before = handed.get_inner();
+    let config = certs.0.borrow().as_ref().expect("loaded").rustls.clone();
+    let before = config.get_inner();
     certs.load(&second).expect("served");
-    assert!(!Arc::ptr_eq(&before, &handed.get_inner()));
+    assert!(!Arc::ptr_eq(&before, &config.get_inner()));
     assert_eq!(certs.bundle().as_deref(), Some(second.bundle().as_str()));
+}
+
+#[tokio::test]
+async fn directory_is_reloaded_only_when_certificate_and_key_match() {
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
+    let certs = Certs::default();
+    for _ in 0..2 {
+        let previous = certs.bundle();
+        let material = renew(None, &names("ns"), Timestamp::now()).unwrap().0.unwrap();
+        write("tls.crt", &material.leaf.certificate);
+        write("ca.crt", &material.bundle());
+        assert!(certs.load_directory(directory.path()).await.is_err());
+        assert_eq!(certs.bundle(), previous);
+        write("tls.key", material.leaf.key.pem());
+        certs.load_directory(directory.path()).await.unwrap();
+        assert_eq!(certs.bundle(), Some(material.bundle().into()));
+    }
 }

@@ -1,7 +1,4 @@
-//! What time it is.
-//!
-//! **Promises.** Everything that a decision calls *now* is asked here, so that a test can let an hour pass in a
-//! moment. The system's clock in every process that is no test.
+//! The wall clock that controllers use. Tests replace it to simulate the passage of time.
 
 use jiff::Timestamp;
 use std::fmt;
@@ -12,19 +9,19 @@ use std::sync::Arc;
 pub struct Clock(Arc<dyn Fn() -> Timestamp + Send + Sync>);
 
 impl Clock {
-    /// The system's.
+    /// The system clock.
     #[must_use]
     pub fn system() -> Self {
         Self::new(Timestamp::now)
     }
 
-    /// One that is asked.
+    /// A clock that calls `now`.
     #[must_use]
     pub fn new(now: impl Fn() -> Timestamp + Send + Sync + 'static) -> Self {
         Self(Arc::new(now))
     }
 
-    /// The time.
+    /// The current time.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         (self.0)()

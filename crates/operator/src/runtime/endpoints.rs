@@ -1,9 +1,8 @@
-//! The Service `holdfast` has no selector: the leader writes itself into its EndpointSlice.
+//! Routes the selectorless `holdfast` Service to the leader replica by writing the leader's pod IP to its
+//! EndpointSlice.
 //!
-//! **Promises.** While we lead, the slice names our pod and nobody else; it is written again every minute, so that
-//! a slice that was removed or edited comes back. A former leader writes nothing.
-//!
-//! **Assumes.** The chart makes the Service. The slice is owned by it when it can be read, so that it goes with it.
+//! The leader reapplies the slice every minute to undo external edits. The Service, which the Helm chart
+//! creates, owns the slice.
 
 use super::certs::SERVICE;
 use super::leader::{Leadership, Standing};
@@ -18,16 +17,13 @@ use tokio_util::sync::CancellationToken;
 
 /// Name of the port in Service and slice.
 pub const PORT_NAME: &str = "https";
-/// How often the slice is written again.
-const AGAIN: Duration = Duration::from_secs(60);
-/// Pause after a failure.
-const RETRY: Duration = Duration::from_secs(2);
-/// Longest time for one pass.
-const PATIENCE: Duration = Duration::from_secs(10);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Where the server of this replica is reached.
+/// The address of this replica's HTTPS server.
 #[derive(Debug, Clone)]
-pub struct Here {
+pub struct Replica {
     /// The operator's namespace.
     pub namespace: String,
     /// The pod's address (`POD_IP` of the downward API).
@@ -38,35 +34,32 @@ pub struct Here {
     pub port: u16,
 }
 
-/// Keeps the slice while we lead, until `end`.
-pub async fn run(client: kube::Client, here: Here, leadership: Leadership, end: CancellationToken) {
+/// Maintains the EndpointSlice while this replica is the leader, until `end`.
+pub async fn run(client: kube::Client, replica: Replica, leadership: Leadership, end: CancellationToken) {
     let mut standing = leadership.changed();
     let mut announced = None;
     loop {
         let now = *standing.borrow_and_update();
         let pause = if leadership.is_leader() {
-            match tokio::time::timeout(PATIENCE, write(&client, &here, &leadership)).await {
+            match tokio::time::timeout(REQUEST_TIMEOUT, write(&client, &replica, &leadership)).await {
                 Ok(Ok(())) => {
                     if announced != Some(now) {
-                        tracing::info!(address = %here.pod_ip, service = SERVICE, "the Service leads to this replica");
+                        tracing::info!(address = %replica.pod_ip, service = SERVICE, "the Service now routes to this replica");
                         announced = Some(now);
                     }
-                    AGAIN
+                    RESYNC_INTERVAL
                 }
                 Ok(Err(error)) => {
-                    tracing::warn!(%error, service = SERVICE, "the EndpointSlice could not be written; trying again");
-                    RETRY
+                    tracing::warn!(%error, service = SERVICE, "cannot write the EndpointSlice; retrying");
+                    RETRY_INTERVAL
                 }
                 Err(_) => {
-                    tracing::warn!(
-                        service = SERVICE,
-                        "writing the EndpointSlice took too long; trying again"
-                    );
-                    RETRY
+                    tracing::warn!(service = SERVICE, "timed out writing the EndpointSlice; retrying");
+                    RETRY_INTERVAL
                 }
             }
         } else {
-            AGAIN
+            RESYNC_INTERVAL
         };
         tokio::select! {
             () = end.cancelled() => return,
@@ -80,15 +73,15 @@ pub async fn run(client: kube::Client, here: Here, leadership: Leadership, end: 
     }
 }
 
-async fn write(client: &kube::Client, here: &Here, leadership: &Leadership) -> anyhow::Result<()> {
-    let services: Api<Service> = Api::namespaced(client.clone(), &here.namespace);
+async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership) -> anyhow::Result<()> {
+    let services: Api<Service> = Api::namespaced(client.clone(), &replica.namespace);
     let owner = services
         .get(SERVICE)
         .await
         .ok()
         .and_then(|service| service.metadata.uid);
-    let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &here.namespace);
-    let slice = slice(here, owner.as_deref());
+    let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &replica.namespace);
+    let slice = slice(replica, owner.as_deref());
     let apply = || {
         let parameters = PatchParams::apply(FIELD_MANAGER).force();
         let slice = Patch::Apply(slice.clone());
@@ -98,9 +91,9 @@ async fn write(client: &kube::Client, here: &Here, leadership: &Leadership) -> a
     leadership.guard()?;
     match apply().await {
         Ok(_) => Ok(()),
-        // The address family of a slice cannot be changed: replicas of different families need a new one.
+        // `addressType` is immutable, so a leader with another IP family needs a new slice.
         Err(kube::Error::Api(status)) if status.code == 422 => {
-            tracing::warn!(reason = status.message, "the EndpointSlice is made anew");
+            tracing::warn!(reason = status.message, "re-creating the EndpointSlice");
             leadership.guard()?;
             slices.delete(SERVICE, &DeleteParams::default()).await?;
             leadership.guard()?;
@@ -111,9 +104,8 @@ async fn write(client: &kube::Client, here: &Here, leadership: &Leadership) -> a
     }
 }
 
-/// What is applied.
-fn slice(here: &Here, owner: Option<&str>) -> Value {
-    let family = match here.pod_ip {
+fn slice(replica: &Replica, owner: Option<&str>) -> Value {
+    let family = match replica.pod_ip {
         IpAddr::V4(_) => "IPv4",
         IpAddr::V6(_) => "IPv6",
     };
@@ -135,11 +127,11 @@ fn slice(here: &Here, owner: Option<&str>) -> Value {
         },
         "addressType": family,
         "endpoints": [{
-            "addresses": [here.pod_ip.to_string()],
+            "addresses": [replica.pod_ip.to_string()],
             "conditions": { "ready": true },
-            "targetRef": { "kind": "Pod", "namespace": here.namespace, "name": here.pod },
+            "targetRef": { "kind": "Pod", "namespace": replica.namespace, "name": replica.pod },
         }],
-        "ports": [{ "name": PORT_NAME, "port": here.port, "protocol": "TCP" }],
+        "ports": [{ "name": PORT_NAME, "port": replica.port, "protocol": "TCP" }],
     })
 }
 
@@ -147,8 +139,8 @@ fn slice(here: &Here, owner: Option<&str>) -> Value {
 mod tests {
     use super::*;
 
-    fn here(ip: &str) -> Here {
-        Here {
+    fn replica(ip: &str) -> Replica {
+        Replica {
             namespace: "holdfast-system".into(),
             pod_ip: ip.parse().expect("an address"),
             pod: "holdfast-0".into(),
@@ -157,8 +149,8 @@ mod tests {
     }
 
     #[test]
-    fn the_slice_is_one_that_the_service_finds() {
-        let value = slice(&here("10.1.2.3"), Some("service-uid"));
+    fn slice_matches_the_service() {
+        let value = slice(&replica("10.1.2.3"), Some("service-uid"));
         let slice: EndpointSlice = serde_json::from_value(value).expect("an EndpointSlice");
         let labels = slice.metadata.labels.expect("labels");
         assert_eq!(labels["kubernetes.io/service-name"], "holdfast");
@@ -178,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn the_family_follows_the_address() {
-        assert_eq!(slice(&here("fd00::7"), None)["addressType"], "IPv6");
+    fn address_type_follows_pod_ip() {
+        assert_eq!(slice(&replica("fd00::7"), None)["addressType"], "IPv6");
         assert_eq!(
-            slice(&here("fd00::7"), None)["metadata"]["ownerReferences"],
+            slice(&replica("fd00::7"), None)["metadata"]["ownerReferences"],
             json!([])
         );
     }

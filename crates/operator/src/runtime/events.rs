@@ -1,12 +1,9 @@
-//! Events on the objects they are about (events.k8s.io/v1).
+//! Publishes Kubernetes events (`events.k8s.io/v1`).
 //!
-//! **Promises.** Publishing never fails the caller: an event is for people, no decision rests on one. What the API
-//! server would refuse is cut to size first. Where a namespace is terminating, events cannot be created in it; the
-//! caller is told ([`Published::NamespaceTerminating`]) and publishes one on the repository instead
-//! (`docs/design.md` 3.4).
-//!
-//! **Assumes.** Callers publish once per transition. Repeats within six minutes become a series.
+//! Publishing is best effort and never fails a reconcile. Text is truncated to the API's limits, and repeats
+//! within six minutes are merged into a series.
 
+use holdfast_api::{Maintenance, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1;
@@ -14,25 +11,67 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::Api;
 use kube::api::PostParams;
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Longest note the API accepts, in bytes.
 pub const NOTE_LIMIT: usize = 1_024;
 /// Longest reason and action the API accepts, in bytes.
-const WORD_LIMIT: usize = 128;
-/// An event is not worth more waiting than this.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REASON_LIMIT: usize = 128;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What became of an event.
+/// The result of publishing an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[must_use = "in a terminating namespace the event has to go elsewhere"]
 pub enum Published {
-    /// It is on the API server.
+    /// The event was created.
     Yes,
-    /// Its namespace is terminating: nothing can be created there any more.
+    /// The namespace is terminating or missing. The caller can publish on another object instead.
     NamespaceTerminating,
-    /// Something else went wrong; it was logged.
+    /// The request failed, and the error was logged.
     No,
+}
+
+/// An object that events can be published on.
+pub trait Subject {
+    /// The event's `regarding` field.
+    fn reference(&self) -> ObjectReference;
+}
+
+impl Subject for ObjectReference {
+    fn reference(&self) -> ObjectReference {
+        self.clone()
+    }
+}
+
+impl<T: Subject> Subject for Arc<T> {
+    fn reference(&self) -> ObjectReference {
+        T::reference(self)
+    }
+}
+
+macro_rules! subjects {
+    ($($kind:ident),+) => {$(
+        impl Subject for $kind {
+            fn reference(&self) -> ObjectReference {
+                reference(stringify!($kind), &self.metadata)
+            }
+        }
+    )+};
+}
+subjects!(Maintenance, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule);
+
+/// Returns a reference to an object in Holdfast's API group.
+#[must_use]
+pub fn reference(kind: &str, metadata: &ObjectMeta) -> ObjectReference {
+    ObjectReference {
+        api_version: Some(holdfast_api::names::API_VERSION.to_owned()),
+        kind: Some(kind.to_owned()),
+        name: metadata.name.clone(),
+        namespace: metadata.namespace.clone(),
+        uid: metadata.uid.clone(),
+        resource_version: metadata.resource_version.clone(),
+        field_path: None,
+    }
 }
 
 /// Publishes events in the operator's name.
@@ -49,7 +88,7 @@ impl Events {
     pub fn new(client: kube::Client, instance: &str) -> Self {
         let reporter = Reporter {
             controller: holdfast_api::names::MANAGED_BY.to_owned(),
-            instance: Some(cut(instance, WORD_LIMIT)),
+            instance: Some(truncate(instance, REASON_LIMIT)),
         };
         Self {
             recorder: Recorder::new(client.clone(), reporter.clone()),
@@ -58,8 +97,7 @@ impl Events {
         }
     }
 
-    /// Publishes one event under this name, unless there is one: who says the same again, another leader included,
-    /// says nothing.
+    /// Publishes a Warning under a fixed name, so that retries and other replicas cannot duplicate it.
     pub async fn publish_once(
         &self,
         name: &str,
@@ -76,9 +114,9 @@ impl Events {
                 ..ObjectMeta::default()
             },
             type_: Some("Warning".to_owned()),
-            reason: Some(cut(reason, WORD_LIMIT)),
-            note: Some(cut(note, NOTE_LIMIT)),
-            action: Some(cut(action, WORD_LIMIT)),
+            reason: Some(truncate(reason, REASON_LIMIT)),
+            note: Some(truncate(note, NOTE_LIMIT)),
+            action: Some(truncate(action, REASON_LIMIT)),
             event_time: Some(MicroTime(Timestamp::now())),
             regarding: Some(about.clone()),
             reporting_controller: Some(self.reporter.controller.clone()),
@@ -86,29 +124,25 @@ impl Events {
             ..v1::Event::default()
         };
         let events: Api<v1::Event> = Api::namespaced(self.client.clone(), &namespace);
-        let params = PostParams::default();
-        match tokio::time::timeout(PATIENCE, events.create(&params, &event)).await {
-            Ok(Ok(_)) => Published::Yes,
-            Ok(Err(kube::Error::Api(status))) if status.code == 409 => Published::Yes,
-            Ok(Err(error)) => {
-                tracing::warn!(%error, reason, object = about.name, "an event could not be published");
-                refusal(&error)
+        let create = async {
+            match events.create(&PostParams::default(), &event).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => Ok(()),
+                result => result.map(drop),
             }
-            Err(_) => {
-                tracing::warn!(
-                    reason,
-                    object = about.name,
-                    "an event took too long and was given up"
-                );
-                Published::No
-            }
-        }
+        };
+        send(create, about, reason).await
+    }
+
+    /// Publishes a Warning event.
+    pub async fn warn(&self, about: &impl Subject, reason: &str, note: &str, action: &str) {
+        self.publish(about, EventType::Warning, reason, note, action)
+            .await;
     }
 
     /// Publishes one event about an object.
     pub async fn publish(
         &self,
-        about: &ObjectReference,
+        about: &impl Subject,
         type_: EventType,
         reason: &str,
         note: &str,
@@ -116,41 +150,35 @@ impl Events {
     ) -> Published {
         let event = Event {
             type_,
-            reason: cut(reason, WORD_LIMIT),
-            note: Some(cut(note, NOTE_LIMIT)),
-            action: cut(action, WORD_LIMIT),
+            reason: truncate(reason, REASON_LIMIT),
+            note: Some(truncate(note, NOTE_LIMIT)),
+            action: truncate(action, REASON_LIMIT),
             secondary: None,
         };
-        let published = match tokio::time::timeout(PATIENCE, self.recorder.publish(&event, about)).await {
-            Ok(Ok(())) => return Published::Yes,
-            Ok(Err(error)) => {
-                let published = refusal(&error);
-                if published == Published::No {
-                    tracing::warn!(%error, reason, object = about.name, "an event could not be published");
-                }
-                published
-            }
-            Err(_) => {
-                tracing::warn!(
-                    reason,
-                    object = about.name,
-                    "an event took too long and was given up"
-                );
-                Published::No
-            }
-        };
-        tracing::debug!(
-            ?published,
-            reason,
-            object = about.name,
-            "event not on the API server"
-        );
-        published
+        let about = about.reference();
+        send(self.recorder.publish(&event, &about), &about, reason).await
     }
 }
 
-/// Tells a terminating namespace from other refusals.
-fn refusal(error: &kube::Error) -> Published {
+async fn send(
+    request: impl Future<Output = kube::Result<()>>,
+    about: &ObjectReference,
+    reason: &str,
+) -> Published {
+    let error = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
+        Ok(Ok(())) => return Published::Yes,
+        Ok(Err(error)) => error,
+        Err(elapsed) => kube::Error::Service(elapsed.into()),
+    };
+    let published = classify(&error);
+    if published == Published::No {
+        tracing::warn!(%error, reason, object = about.name, "cannot publish an event");
+    }
+    published
+}
+
+/// Distinguishes a terminating namespace from other errors.
+fn classify(error: &kube::Error) -> Published {
     let kube::Error::Api(status) = error else {
         return Published::No;
     };
@@ -160,22 +188,22 @@ fn refusal(error: &kube::Error) -> Published {
             .iter()
             .any(|cause| cause.reason == "NamespaceTerminating")
     });
-    // Older servers give only the sentence; a namespace that is gone altogether answers 404.
-    let sentence = status.code == 403 && status.message.contains("because it is being terminated");
+    // Older API servers report the cause only in the message.
+    let in_message = status.code == 403 && status.message.contains("because it is being terminated");
     let gone = status.code == 404
         && status
             .details
             .as_ref()
             .is_some_and(|details| details.kind == "namespaces");
-    if cause || sentence || gone {
+    if cause || in_message || gone {
         Published::NamespaceTerminating
     } else {
         Published::No
     }
 }
 
-/// The longest beginning of at most `limit` bytes that ends between characters, with an ellipsis if it was cut.
-fn cut(text: &str, limit: usize) -> String {
+/// Truncates to at most `limit` bytes at a character boundary, adding an ellipsis.
+fn truncate(text: &str, limit: usize) -> String {
     if text.len() <= limit {
         return text.to_owned();
     }
@@ -194,42 +222,48 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_is_cut_between_characters() {
-        assert_eq!(cut("short", NOTE_LIMIT), "short");
+    fn note_is_truncated_at_a_character_boundary() {
+        assert_eq!(truncate("short", NOTE_LIMIT), "short");
         for character in ["a", "ä", "…", "🗄"] {
             let long = character.repeat(NOTE_LIMIT + 1);
-            let short = cut(&long, NOTE_LIMIT);
+            let short = truncate(&long, NOTE_LIMIT);
             assert!(short.len() <= NOTE_LIMIT && short.len() > NOTE_LIMIT - 8 && short.ends_with('…'));
         }
-        assert_eq!(cut(&"x".repeat(NOTE_LIMIT), NOTE_LIMIT), "x".repeat(NOTE_LIMIT));
+        assert_eq!(
+            truncate(&"x".repeat(NOTE_LIMIT), NOTE_LIMIT),
+            "x".repeat(NOTE_LIMIT)
+        );
     }
 
-    fn refused(json: serde_json::Value) -> kube::Error {
+    fn api_error(json: serde_json::Value) -> kube::Error {
         kube::Error::Api(serde_json::from_value(json).expect("a Status"))
     }
 
     #[test]
-    fn a_terminating_namespace_is_told_from_a_missing_right() {
+    fn terminating_namespace_is_distinguished_from_rbac_denial() {
         let terminating = serde_json::json!({
             "kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden",
             "message": "events is forbidden: unable to create new content in namespace a because it is being terminated",
             "details": {"causes": [{"reason": "NamespaceTerminating", "message": "namespace a is being terminated"}]},
         });
-        assert_eq!(refusal(&refused(terminating)), Published::NamespaceTerminating);
-        let sentence_only = serde_json::json!({
+        assert_eq!(classify(&api_error(terminating)), Published::NamespaceTerminating);
+        let message_only = serde_json::json!({
             "kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden",
             "message": "unable to create new content in namespace a because it is being terminated",
         });
-        assert_eq!(refusal(&refused(sentence_only)), Published::NamespaceTerminating);
+        assert_eq!(
+            classify(&api_error(message_only)),
+            Published::NamespaceTerminating
+        );
         let gone = serde_json::json!({
             "kind": "Status", "status": "Failure", "code": 404, "reason": "NotFound",
             "message": "namespaces \"a\" not found", "details": {"kind": "namespaces", "name": "a"},
         });
-        assert_eq!(refusal(&refused(gone)), Published::NamespaceTerminating);
-        let no_right = serde_json::json!({
+        assert_eq!(classify(&api_error(gone)), Published::NamespaceTerminating);
+        let forbidden = serde_json::json!({
             "kind": "Status", "status": "Failure", "code": 403, "reason": "Forbidden",
             "message": "events.events.k8s.io is forbidden: User \"x\" cannot create resource \"events\"",
         });
-        assert_eq!(refusal(&refused(no_right)), Published::No);
+        assert_eq!(classify(&api_error(forbidden)), Published::No);
     }
 }

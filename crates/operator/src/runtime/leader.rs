@@ -1,16 +1,13 @@
-//! Leader election on a Lease: the standby knows, only the leader writes.
+//! Leader election on a Kubernetes Lease. Only the leader writes; standby replicas keep their caches warm.
 //!
-//! **Promises.** [`Leadership::is_leader`] is true only while the last renewal that succeeded was *sent* less than
-//! the renew deadline ago by our own monotonic clock, whatever the rest of the process is doing; it does not wait
-//! for a task to notice. Writers ask [`Leadership::guard`] before each write. On loss the process goes on as a
-//! standby with its world warm, and may lead again in a later [`Standing::Leader`] term. A graceful end clears the
-//! holder, so that the next one takes over at its next look.
+//! [`Leadership::is_leader`] compares the monotonic clock with the time the last successful renewal was
+//! *sent*, so leadership expires on time even if the election task stalls. A replica that loses the Lease
+//! continues as a standby.
 //!
-//! **Assumes.** A write that was guarded arrives within the time between renew deadline and lease duration (5 s
-//! unless set otherwise); what comes later meets its resourceVersion or precondition, and what has none is given up
-//! in time ([`Leadership::fence`]). One identity per process ([`identity`]). The token given to [`run`] is cancelled only after the writers have stopped.
+//! A write is assumed to arrive within the gap between renew deadline and lease duration (5 s by default). A
+//! later write is stopped by its resourceVersion or by [`Leadership::fence`].
 
-use super::lease::{BadSettings, Record, Settings, Step, View, decide, written};
+use super::lease::{InvalidTimings, Record, Settings, Step, View, decide, next_record};
 use super::lease_store::{LeaseStore, StoreError};
 use jiff::Timestamp;
 use std::hash::{BuildHasher, Hasher};
@@ -20,32 +17,29 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Settings of the election, each a flag and an environment variable.
+/// Leader election flags.
 #[derive(Debug, Clone, clap::Args)]
 pub struct LeaderArgs {
     /// Name of the Lease that all replicas share.
     #[arg(long, env = "KOPIUR_LEASE_NAME", default_value = holdfast_api::names::LEADER_LEASE)]
     pub lease_name: String,
-    /// Seconds a candidate watches a lease that does not move before it takes it.
+    /// Seconds a standby waits after the last observed renewal before taking over.
     #[arg(long, env = "KOPIUR_LEASE_DURATION_SECONDS", default_value_t = 15)]
     pub lease_duration_seconds: u32,
-    /// Seconds a leader counts itself leader after the last renewal that succeeded.
+    /// Seconds the leader keeps leading after its last successful renewal.
     #[arg(long, env = "KOPIUR_RENEW_DEADLINE_SECONDS", default_value_t = 10)]
     pub renew_deadline_seconds: u32,
     /// Seconds between a leader's renewals.
     #[arg(long, env = "KOPIUR_RENEW_PERIOD_SECONDS", default_value_t = 2)]
     pub renew_period_seconds: u32,
-    /// Seconds between a candidate's looks, and after an attempt that failed.
+    /// Seconds between attempts to acquire the Lease, and before retrying a failed renewal.
     #[arg(long, env = "KOPIUR_RETRY_PERIOD_SECONDS", default_value_t = 2)]
     pub retry_period_seconds: u32,
 }
 
 impl LeaderArgs {
-    /// The checked settings.
-    ///
-    /// # Errors
-    /// [`BadSettings`] when they cannot be safe.
-    pub fn settings(&self) -> Result<Settings, BadSettings> {
+    /// Validates the flags. Fails if the timings could allow two leaders.
+    pub fn settings(&self) -> Result<Settings, InvalidTimings> {
         let seconds = |n: u32| Duration::from_secs(u64::from(n));
         Settings::new(
             seconds(self.lease_duration_seconds),
@@ -56,15 +50,14 @@ impl LeaderArgs {
     }
 }
 
-/// Whether this process leads. A regained leadership is a new term: what was written down under the old one
-/// must be looked at again.
+/// Whether this replica is the leader. State from an earlier term must be re-read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// Somebody else leads, or nobody.
+    /// Not the leader.
     Standby,
-    /// We lead; terms count up from 1 within the process.
+    /// The leader.
     Leader {
-        /// Number of the term.
+        /// Counts this process's terms, starting at 1.
         term: u64,
     },
 }
@@ -72,29 +65,29 @@ pub enum Standing {
 /// How a term of leadership began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Takeover {
-    /// Nobody held the Lease: there was none yet, or its holder gave it back in good order.
+    /// The Lease was new or had been released cleanly.
     Quiet,
-    /// Its holder fell silent, or the Lease was removed under it: what it did last is not known.
+    /// The Lease expired or was deleted, so the previous leader may have left work unfinished.
     Unannounced,
 }
 
 /// A term of leadership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Term {
-    /// Its number.
+    /// Counts this process's terms, starting at 1.
     pub number: u64,
-    /// Since when, by our own clock.
+    /// Start of the term.
     pub since: Instant,
-    /// How it began.
+    /// How the Lease was acquired.
     pub takeover: Takeover,
 }
 
-/// This process does not lead: nothing may be written.
+/// This replica may not write because it is not the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this replica does not lead (any more): nothing was written; the leader does it")]
+#[error("this replica is not the leader")]
 pub struct NotLeader;
 
-/// Handle on our own leadership; cheap to clone.
+/// This replica's leadership state. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Leadership(Arc<Inner>);
 
@@ -103,7 +96,7 @@ struct Inner {
     until: Mutex<Option<Instant>>,
     standing: watch::Sender<Standing>,
     term: Mutex<Option<Term>>,
-    /// At the end the Lease is left to grow old instead of being given back.
+    /// Let the Lease expire at shutdown instead of releasing it.
     keep: AtomicBool,
 }
 
@@ -130,44 +123,38 @@ impl Leadership {
         Self::new(None, Standing::Standby)
     }
 
-    /// Leads for a day without a Lease: for tests.
+    /// Leadership without a Lease, for tests.
     #[must_use]
     pub fn always() -> Self {
-        let day = Instant::now() + Duration::from_secs(86_400);
-        Self::new(Some(day), Standing::Leader { term: 1 })
+        let until = Instant::now() + Duration::from_secs(365 * 86_400);
+        Self::new(Some(until), Standing::Leader { term: 1 })
     }
 
-    /// Whether we lead, by our own clock, now.
+    /// Whether this replica is the leader right now.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.until().is_some_and(|until| Instant::now() < until)
     }
 
-    /// The term we lead in, if we lead now.
+    /// The current term, if this replica is the leader.
     #[must_use]
     pub fn term(&self) -> Option<Term> {
         let term = *self.0.term.lock().unwrap_or_else(PoisonError::into_inner);
         term.filter(|_| self.is_leader())
     }
 
-    /// At the end the Lease is not given back, so that the next leader knows that something was left undone.
+    /// Lets the Lease expire at shutdown, which signals unfinished work to the next leader.
     pub fn keep_lease(&self) {
         self.0.keep.store(true, Ordering::Release);
     }
 
-    /// To be asked before each write.
-    ///
-    /// # Errors
-    /// [`NotLeader`] when the lease is not certainly ours now.
+    /// Fails unless this replica is the leader.
     pub fn guard(&self) -> Result<(), NotLeader> {
         if self.is_leader() { Ok(()) } else { Err(NotLeader) }
     }
 
-    /// Carries out a write that no resourceVersion protects, and gives it up when the lease as it is now runs out:
-    /// a request that waits for a connection that long would otherwise be sent while somebody else leads.
-    ///
-    /// # Errors
-    /// [`NotLeader`] before, or when time is up; then whether it arrived is not known.
+    /// Runs a write and cancels it at the current renew deadline, so that a stalled request is not sent under
+    /// another leader. After cancellation the write may or may not have been applied.
     pub async fn fence<T>(&self, write: impl Future<Output = T>) -> Result<T, NotLeader> {
         self.guard()?;
         let until = self.until().ok_or(NotLeader)?;
@@ -176,19 +163,19 @@ impl Leadership {
             .map_err(|_| NotLeader)
     }
 
-    /// Changes of standing. A receiver that was slow may miss a short loss, but then sees another term.
+    /// Subscribes to changes. A slow receiver may miss a short loss, but then sees a new term.
     #[must_use]
     pub fn changed(&self) -> watch::Receiver<Standing> {
         self.0.standing.subscribe()
     }
 
-    /// Steps down now, by our own decision; the election goes on.
+    /// Steps down immediately. The replica remains a candidate.
     pub fn lapse(&self) {
         *self.0.until.lock().unwrap_or_else(PoisonError::into_inner) = None;
         self.0.standing.send_if_modified(|standing| {
-            let led = *standing != Standing::Standby;
+            let was_leader = *standing != Standing::Standby;
             *standing = Standing::Standby;
-            led
+            was_leader
         });
     }
 
@@ -199,7 +186,7 @@ impl Leadership {
     fn hold(&self, until: Instant, takeover: Takeover, terms: &mut u64) {
         let fresh = *self.0.standing.borrow() == Standing::Standby;
         if fresh {
-            // Before the lease counts: whoever sees us lead sees how it began.
+            // Set the term first, so that it is visible as soon as `is_leader` is true.
             *self.0.term.lock().unwrap_or_else(PoisonError::into_inner) = Some(Term {
                 number: *terms + 1,
                 since: Instant::now(),
@@ -217,8 +204,8 @@ impl Leadership {
         });
     }
 
-    /// Resolves when our own clock says that the lease ran out; never while we are a standby.
-    async fn run_out(&self) {
+    /// Resolves when the renew deadline passes. Never resolves on a standby.
+    async fn expired(&self) {
         loop {
             match self.until() {
                 None => std::future::pending::<()>().await,
@@ -229,7 +216,7 @@ impl Leadership {
     }
 }
 
-/// An identity no other process has: the pod's name and random digits.
+/// Returns a unique holder identity: the pod name and a random suffix.
 #[must_use]
 pub fn identity(pod: &str) -> String {
     let random = std::collections::hash_map::RandomState::new()
@@ -238,7 +225,7 @@ pub fn identity(pod: &str) -> String {
     format!("{pod}_{random:016x}")
 }
 
-/// Takes part in the election until `end` is cancelled, then releases what it holds.
+/// Runs the election until `end`, then releases the Lease. Cancel `end` only after all writers have stopped.
 pub async fn run<S: LeaseStore>(
     store: S,
     me: String,
@@ -264,7 +251,7 @@ pub async fn run<S: LeaseStore>(
         tokio::select! {
             biased;
             () = end.cancelled() => break,
-            () = leadership.run_out() => candidate.lost("its renewals failed for the whole renew deadline"),
+            () = leadership.expired() => candidate.lost("the Lease was not renewed within the renew deadline"),
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -281,22 +268,22 @@ struct Candidate<S> {
 }
 
 impl<S: LeaseStore> Candidate<S> {
-    /// One attempt within its own time limit, while our own clock is watched; answers how long to pause.
+    /// Tries once to acquire or renew the Lease, and returns the delay before the next attempt.
     async fn attempt(&mut self) -> Duration {
         let limit = self.settings.attempt_timeout();
         let leadership = self.leadership.clone();
         let outcome = {
             let attempt = tokio::time::timeout(limit, self.act());
             tokio::pin!(attempt);
-            let mut ran_out = false;
+            let mut has_expired = false;
             loop {
                 tokio::select! {
                     biased;
                     outcome = &mut attempt => break outcome,
-                    () = leadership.run_out(), if !ran_out => {
-                        ran_out = true;
+                    () = leadership.expired(), if !has_expired => {
+                        has_expired = true;
                         leadership.lapse();
-                        tracing::warn!("lost the leadership: its renewals failed for the whole renew deadline");
+                        tracing::warn!("lost leadership: the Lease was not renewed within the renew deadline");
                     }
                 }
             }
@@ -311,7 +298,7 @@ impl<S: LeaseStore> Candidate<S> {
             Err(_) => {
                 tracing::warn!(
                     seconds = limit.as_secs_f32(),
-                    "an attempt on the leader Lease timed out"
+                    "timed out acquiring or renewing the leader Lease"
                 );
                 self.settings.retry_period()
             }
@@ -319,7 +306,7 @@ impl<S: LeaseStore> Candidate<S> {
     }
 
     async fn act(&mut self) -> Result<Duration, StoreError> {
-        // A leader renews what it wrote last without reading first; a conflict makes it read.
+        // The leader skips the read unless its write conflicts.
         let ours = self.leadership.is_leader()
             && self
                 .view
@@ -336,20 +323,20 @@ impl<S: LeaseStore> Candidate<S> {
             &self.settings,
             now,
         );
-        let Some(record) = written(
+        let Some(record) = next_record(
             &self.me,
             step,
             self.view.record(),
             &self.settings,
             Timestamp::now(),
         ) else {
-            let Step::Wait(ripe) = step else {
+            let Step::Wait(expires_at) = step else {
                 return Ok(self.settings.retry_period());
             };
             return Ok(self
                 .settings
                 .retry_period()
-                .min(ripe.saturating_duration_since(now)));
+                .min(expires_at.saturating_duration_since(now)));
         };
         let takeover = self.view.takeover(&self.me, step);
         match self.store.put(&record).await {
@@ -383,28 +370,30 @@ impl<S: LeaseStore> Candidate<S> {
     fn won(&mut self, sent: Instant, step: Step, takeover: Takeover) {
         let until = sent + self.settings.renew_deadline();
         if Instant::now() >= until {
-            return; // The answer came too late to mean anything; the next renewal decides.
+            return; // The renewal has already expired.
         }
-        let led = self.leadership.is_leader();
-        if !led {
-            self.leadership.lapse(); // A lapse nobody announced yet must not hide behind the new term.
+        let was_leader = self.leadership.is_leader();
+        if !was_leader {
+            self.leadership.lapse(); // End an expired term before starting the next.
         }
         self.leadership.hold(until, takeover, &mut self.terms);
-        if !led {
+        if !was_leader {
             tracing::info!(identity = self.me, term = self.terms, step = ?step, "leading");
         }
     }
 
     fn lost(&self, why: &str) {
         self.leadership.lapse();
-        tracing::warn!(why, "lost the leadership; going on as a standby");
+        tracing::warn!(why, "lost leadership; continuing as a standby");
     }
 
-    /// Hands the Lease back, so that the next leader need not wait for it to grow old.
+    /// Clears the holder so that the next leader need not wait for the Lease to expire.
     async fn release(&mut self) {
         self.leadership.lapse();
         if self.leadership.0.keep.load(Ordering::Acquire) {
-            tracing::warn!("the leader Lease is left to grow old: the next leader is to be careful");
+            tracing::warn!(
+                "letting the leader Lease expire, so that the next leader knows that work was unfinished"
+            );
             return;
         }
         for _ in 0..2 {

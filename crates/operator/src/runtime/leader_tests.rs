@@ -5,10 +5,10 @@ const TICK: Duration = Duration::from_millis(40);
 
 /// A Lease in memory that can be made to fail, to hang, or to be removed.
 #[derive(Clone, Default)]
-struct Memory(Arc<Shelf>);
+struct Memory(Arc<State>);
 
 #[derive(Default)]
-struct Shelf {
+struct State {
     record: Mutex<Option<Record>>,
     versions: AtomicU64,
     hang: AtomicBool,
@@ -25,7 +25,7 @@ impl Memory {
             .and_then(|record| record.holder.clone())
     }
 
-    async fn trouble(&self) -> Result<(), StoreError> {
+    async fn fault(&self) -> Result<(), StoreError> {
         if self.0.hang.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
@@ -38,14 +38,14 @@ impl Memory {
 
 impl LeaseStore for Memory {
     async fn get(&self) -> Result<Option<Record>, StoreError> {
-        self.trouble().await?;
+        self.fault().await?;
         Ok(self.0.record.lock().expect("lock").clone())
     }
 
     async fn put(&self, wanted: &Record) -> Result<Record, StoreError> {
-        self.trouble().await?;
-        let mut shelf = self.0.record.lock().expect("lock");
-        if shelf.as_ref().and_then(|record| record.version.clone()) != wanted.version {
+        self.fault().await?;
+        let mut current = self.0.record.lock().expect("lock");
+        if current.as_ref().and_then(|record| record.version.clone()) != wanted.version {
             return Err(StoreError::Conflict);
         }
         let version = self.0.versions.fetch_add(1, Ordering::SeqCst);
@@ -53,7 +53,7 @@ impl LeaseStore for Memory {
             version: Some(version.to_string()),
             ..wanted.clone()
         };
-        *shelf = Some(stored.clone());
+        *current = Some(stored.clone());
         Ok(stored)
     }
 }
@@ -114,7 +114,7 @@ impl Process {
 }
 
 #[tokio::test]
-async fn a_graceful_end_hands_over_at_once_and_a_kill_after_the_duration() {
+async fn takeover_is_immediate_after_release_and_delayed_after_crash() {
     let store = Memory::default();
     let first = start(&store, "first");
     assert_eq!(first.leads().await, 1);
@@ -148,13 +148,13 @@ async fn a_graceful_end_hands_over_at_once_and_a_kill_after_the_duration() {
 }
 
 #[tokio::test]
-async fn leadership_ends_by_our_own_clock_when_renewals_hang_or_fail_and_comes_back_as_another_term() {
+async fn failed_renewals_end_the_term_and_recovery_starts_a_new_one() {
     for hang in [true, false] {
         let store = Memory::default();
         let process = start(&store, "me");
         assert_eq!(process.leads().await, 1);
-        let trouble = if hang { &store.0.hang } else { &store.0.fail };
-        trouble.store(true, Ordering::SeqCst);
+        let fault = if hang { &store.0.hang } else { &store.0.fail };
+        fault.store(true, Ordering::SeqCst);
         let since = Instant::now();
         process.stands_by().await;
         assert_eq!(process.leadership.guard(), Err(NotLeader));
@@ -162,7 +162,7 @@ async fn leadership_ends_by_our_own_clock_when_renewals_hang_or_fail_and_comes_b
             since.elapsed() < settings().duration(),
             "before anybody else could take over"
         );
-        trouble.store(false, Ordering::SeqCst);
+        fault.store(false, Ordering::SeqCst);
         assert_eq!(process.leads().await, 2);
     }
 }
@@ -189,8 +189,8 @@ async fn a_conflict_with_another_holder_ends_the_leadership_at_once() {
     let process = start(&store, "me");
     process.leads().await;
     {
-        let mut shelf = store.0.record.lock().expect("lock");
-        let record = shelf.as_mut().expect("held");
+        let mut current = store.0.record.lock().expect("lock");
+        let record = current.as_mut().expect("held");
         record.holder = Some("other".into());
         record.version = Some("forced".into());
     }
@@ -205,7 +205,7 @@ async fn a_conflict_with_another_holder_ends_the_leadership_at_once() {
 }
 
 #[tokio::test]
-async fn of_many_candidates_one_leads() {
+async fn exactly_one_candidate_leads() {
     let store = Memory::default();
     let all: Vec<Process> = (0..8).map(|n| start(&store, &format!("replica-{n}"))).collect();
     for _ in 0..50 {
@@ -226,7 +226,7 @@ async fn of_many_candidates_one_leads() {
 }
 
 #[tokio::test]
-async fn the_holder_makes_a_removed_lease_anew_and_stays() {
+async fn leader_recreates_deleted_lease() {
     let store = Memory::default();
     let first = start(&store, "first");
     first.leads().await;
@@ -245,7 +245,7 @@ fn identities_differ() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_without_precondition_is_given_up_when_the_lease_runs_out() {
+async fn fenced_write_is_cancelled_when_lease_expires() {
     let leadership = Leadership::new(
         Some(Instant::now() + Duration::from_secs(10)),
         Standing::Leader { term: 1 },

@@ -1,19 +1,16 @@
-//! Who leads: the decision, without clock or client.
+//! Decides whether a replica should create, renew, take over or wait for the leader election Lease. Performs
+//! no I/O.
 //!
-//! **Promises.** Two processes never both count themselves leader as long as their clocks *tick* at about the
-//! same rate; what the clocks *show* does not matter. A candidate takes over only what it has itself watched
-//! standing still for the whole lease duration, and a holder counts itself leader for the (shorter) renew deadline
-//! after the moment it *sent* its last successful renewal. Times written into the Lease are for people to read.
-//!
-//! **Assumes.** Each write carries the resourceVersion of the record that was judged, so of two candidates one
-//! meets a conflict. `Instant` does not count the time a suspended machine sleeps; what such a machine could still
-//! write is caught by the resourceVersions and preconditions of its writes.
+//! A candidate takes over only after observing no renewal for the full lease duration, while the holder steps
+//! down after the shorter renew deadline. This requires similar clock rates but not synchronized clocks.
+//! Writes carry a resourceVersion, which resolves races between candidates and stops a machine that resumes
+//! from suspension.
 
 use super::leader::Takeover;
 use jiff::Timestamp;
 use std::time::{Duration, Instant};
 
-/// How patient holder and candidates are. Made by [`Settings::new`], which refuses what cannot be safe.
+/// Validated election timings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settings {
     duration: Duration,
@@ -23,10 +20,10 @@ pub struct Settings {
     attempt_timeout: Duration,
 }
 
-/// Why settings are refused.
+/// Why election timings are invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum BadSettings {
-    /// A holder would believe in its lease longer than candidates wait.
+pub enum InvalidTimings {
+    /// The holder could still lead after a candidate has taken over.
     #[error("lease settings: the renew deadline must be shorter than the lease duration")]
     DeadlineNotBelowDuration,
     /// One slow request would use up the whole deadline.
@@ -37,23 +34,20 @@ pub enum BadSettings {
 }
 
 impl Settings {
-    /// Checks and takes the four figures; the time one attempt may take follows from them: two attempts and the
-    /// pause between them fit into the renew deadline, so that one hung request never costs the lease.
-    ///
-    /// # Errors
-    /// [`BadSettings`] in a sentence.
+    /// Validates the timings. The timeout per attempt is chosen so that two attempts fit into the renew
+    /// deadline, and one hung request cannot lose the Lease.
     pub fn new(
         duration: Duration,
         renew_deadline: Duration,
         renew_period: Duration,
         retry_period: Duration,
-    ) -> Result<Self, BadSettings> {
+    ) -> Result<Self, InvalidTimings> {
         if renew_deadline >= duration {
-            return Err(BadSettings::DeadlineNotBelowDuration);
+            return Err(InvalidTimings::DeadlineNotBelowDuration);
         }
         let longest = renew_period.max(retry_period);
         if renew_period.is_zero() || retry_period.is_zero() || longest * 2 >= renew_deadline {
-            return Err(BadSettings::PeriodTooLong);
+            return Err(InvalidTimings::PeriodTooLong);
         }
         let attempt_timeout = (renew_deadline - renew_period - retry_period) / 2;
         Ok(Self {
@@ -65,25 +59,25 @@ impl Settings {
         })
     }
 
-    /// How long candidates watch a lease standing still before they take it.
+    /// How long a candidate waits without a renewal before taking over.
     #[must_use]
     pub fn duration(&self) -> Duration {
         self.duration
     }
 
-    /// How long a holder counts itself leader after it sent a renewal that succeeded.
+    /// How long leadership lasts after a successful renewal was sent.
     #[must_use]
     pub fn renew_deadline(&self) -> Duration {
         self.renew_deadline
     }
 
-    /// Pause of a holder between renewals.
+    /// Interval between renewals.
     #[must_use]
     pub fn renew_period(&self) -> Duration {
         self.renew_period
     }
 
-    /// Pause after an attempt that failed, and of a candidate between looks.
+    /// Interval between a candidate's attempts, and after a failure.
     #[must_use]
     pub fn retry_period(&self) -> Duration {
         self.retry_period
@@ -96,16 +90,16 @@ impl Settings {
     }
 }
 
-/// The Lease, reduced to what is decided on.
+/// The Lease fields that the election uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// Who holds it; nobody after a release.
+    /// The holder's identity. `None` after a release.
     pub holder: Option<String>,
-    /// When the holder took it, by the holder's clock. Shown, never compared with ours.
+    /// When the Lease was acquired, by the holder's clock. Informational.
     pub acquired: Option<Timestamp>,
     /// When it was last renewed, by the holder's clock. Only *whether it changes* matters.
     pub renewed: Option<Timestamp>,
-    /// How often it changed hands.
+    /// The number of holder changes.
     pub transitions: i32,
     /// The duration the holder asks candidates to wait.
     pub duration: Option<Duration>,
@@ -114,14 +108,13 @@ pub struct Record {
 }
 
 impl Record {
-    /// Whether `other` shows no sign of life beyond this one. The resourceVersion does not count: an edit of a
-    /// label is not a renewal.
-    fn same_beat(&self, other: &Self) -> bool {
+    /// Ignores the resourceVersion, because editing a label is not a renewal.
+    fn same_renewal(&self, other: &Self) -> bool {
         self.holder == other.holder && self.renewed == other.renewed && self.transitions == other.transitions
     }
 }
 
-/// What a process has seen of the Lease, and since when it has not changed.
+/// The last observed Lease, and when it last changed.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     last: Option<(Option<Record>, Instant)>,
@@ -129,26 +122,26 @@ pub struct View {
 }
 
 impl View {
-    /// Takes in one successful read or write; `now` is the moment the answer arrived.
+    /// Records a successful read or write whose response arrived at `now`.
     pub fn observe(&mut self, record: Option<Record>, now: Instant) {
         self.existed |= record.is_some();
-        let still = match (&self.last, &record) {
-            (Some((Some(old), _)), Some(new)) => old.same_beat(new),
+        let unchanged = match (&self.last, &record) {
+            (Some((Some(old), _)), Some(new)) => old.same_renewal(new),
             (Some((None, _)), None) => true,
             (Some((Some(_), _)), None) | (Some((None, _)), Some(_)) | (None, _) => false,
         };
         let since = match &self.last {
-            Some((_, since)) if still => *since,
+            Some((_, since)) if unchanged => *since,
             Some(_) | None => now,
         };
         self.last = Some((record, since));
     }
 
-    /// How a term begins that is won by `step` on what is seen now.
+    /// Classifies the takeover that `step` would perform.
     #[must_use]
     pub fn takeover(&self, me: &str, step: Step) -> Takeover {
         match (step, self.record().and_then(|record| record.holder.as_deref())) {
-            // Ours all along: nobody led in between.
+            // No other replica led in between.
             (Step::Renew, Some(holder)) if holder == me => Takeover::Quiet,
             (Step::TakeOver, None | Some("")) => Takeover::Quiet,
             (Step::Create, _) if !self.existed => Takeover::Quiet,
@@ -168,32 +161,31 @@ impl View {
 /// What to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// There is no Lease: create it in our name.
+    /// Create the missing Lease.
     Create,
-    /// Nobody holds it, or its holder stood still for the whole duration: take it.
+    /// Acquire a released or expired Lease.
     TakeOver,
-    /// It is ours: renew it.
+    /// Renew this replica's Lease.
     Renew,
-    /// Somebody else's for now; look again, and take it at this moment if it has not moved until then.
+    /// Another replica holds the Lease until this time, unless it renews.
     Wait(Instant),
     /// Nothing was read yet.
     Read,
 }
 
-/// Decides. `valid` says whether we count ourselves leader by our own clock at `now`.
+/// Decides the next step. `valid` is whether this replica is still the leader at `now`.
 #[must_use]
 pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Instant) -> Step {
     let Some((record, since)) = &view.last else {
         return Step::Read;
     };
     let Some(record) = record else {
-        // Somebody removed the Lease. Its holder, who may not know yet, makes it anew; the others give it the
-        // time to. On a cluster that never had one there is nobody to wait for.
-        let ripe = *since + settings.duration;
-        return if valid || !view.existed || now >= ripe {
+        // If the Lease was deleted, its holder may still be leading and gets time to re-create it.
+        let expires_at = *since + settings.duration;
+        return if valid || !view.existed || now >= expires_at {
             Step::Create
         } else {
-            Step::Wait(ripe)
+            Step::Wait(expires_at)
         };
     };
     match record.holder.as_deref() {
@@ -201,12 +193,12 @@ pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Inst
         Some(holder) if holder == me => Step::Renew,
         Some(_) => {
             // During an upgrade the holder may have been started with a longer duration than ours.
-            let patience = settings.duration.max(record.duration.unwrap_or_default());
-            let ripe = *since + patience;
-            if now >= ripe {
+            let duration = settings.duration.max(record.duration.unwrap_or_default());
+            let expires_at = *since + duration;
+            if now >= expires_at {
                 Step::TakeOver
             } else {
-                Step::Wait(ripe)
+                Step::Wait(expires_at)
             }
         }
     }
@@ -214,7 +206,7 @@ pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Inst
 
 /// The record to write for a step that writes.
 #[must_use]
-pub fn written(
+pub fn next_record(
     me: &str,
     step: Step,
     seen: Option<&Record>,

@@ -1,7 +1,5 @@
-//! Where the leader Lease is kept.
-//!
-//! **Promises.** A write carries the resourceVersion that was judged, or creates; anything else that happened in
-//! between is a [`StoreError::Conflict`], never an overwrite.
+//! Reads and writes the leader election Lease. Updates carry a resourceVersion, so a concurrent change causes
+//! a conflict.
 
 use super::lease::Record;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
@@ -12,19 +10,19 @@ use std::time::Duration;
 /// Why a Lease was not read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// Somebody else wrote first: read again.
-    #[error("the Lease was changed by somebody else")]
+    /// The Lease was modified since it was read.
+    #[error("the Lease was modified concurrently")]
     Conflict,
-    /// The API server refused or did not answer.
+    /// The API request failed.
     #[error("{0}")]
     Other(String),
 }
 
-/// Where the Lease is kept.
+/// Storage for the Lease.
 pub trait LeaseStore: Send + Sync {
-    /// Reads it; `None` if it does not exist.
+    /// Reads the Lease, if it exists.
     fn get(&self) -> impl Future<Output = Result<Option<Record>, StoreError>> + Send;
-    /// Creates it when the record has no version, else replaces exactly that version.
+    /// Creates the Lease if the record has no version, and otherwise replaces that version.
     fn put(&self, record: &Record) -> impl Future<Output = Result<Record, StoreError>> + Send;
 }
 
@@ -71,7 +69,6 @@ impl KubeLease {
     }
 }
 
-/// Reads a Lease object.
 fn record(lease: Lease) -> Record {
     let spec = lease.spec.unwrap_or_default();
     Record {
@@ -87,7 +84,7 @@ fn record(lease: Lease) -> Record {
     }
 }
 
-/// `replacing`: then an absent Lease was removed under our hands, which is a conflict like any other.
+/// While `replacing`, a 404 means a concurrent deletion and counts as a conflict.
 fn failure(error: kube::Error, replacing: bool) -> StoreError {
     let conflict = |code: u16| code == 409 || (code == 404 && replacing);
     if matches!(&error, kube::Error::Api(status) if conflict(status.code)) {

@@ -29,10 +29,10 @@ fn one_attempt_takes_less_than_half_the_renew_deadline() {
 }
 
 #[test]
-fn settings_that_cannot_be_safe_are_refused() {
+fn unsafe_timings_are_rejected() {
     assert_eq!(
         Settings::new(10 * SECOND, 10 * SECOND, SECOND, SECOND),
-        Err(BadSettings::DeadlineNotBelowDuration)
+        Err(InvalidTimings::DeadlineNotBelowDuration)
     );
     for (renew, retry) in [
         (Duration::ZERO, SECOND),
@@ -41,7 +41,7 @@ fn settings_that_cannot_be_safe_are_refused() {
     ] {
         assert_eq!(
             Settings::new(15 * SECOND, 10 * SECOND, renew, retry),
-            Err(BadSettings::PeriodTooLong)
+            Err(InvalidTimings::PeriodTooLong)
         );
     }
 }
@@ -53,7 +53,7 @@ fn the_first_process_on_a_cluster_does_not_wait() {
     assert_eq!(step(&view, now), Step::Read);
     view.observe(None, now);
     assert_eq!(step(&view, now), Step::Create);
-    let record = written("me", Step::Create, None, &settings(), Timestamp::UNIX_EPOCH).expect("a write");
+    let record = next_record("me", Step::Create, None, &settings(), Timestamp::UNIX_EPOCH).expect("a write");
     assert_eq!(
         (record.holder.as_deref(), record.transitions, record.version),
         (Some("me"), 0, None)
@@ -61,19 +61,19 @@ fn the_first_process_on_a_cluster_does_not_wait() {
 }
 
 #[test]
-fn taken_over_only_after_the_whole_duration_of_silence() {
+fn takeover_waits_for_the_full_lease_duration() {
     let start = Instant::now();
     let mut view = View::default();
     view.observe(held("other", "2026-01-01T00:00:00Z", "7"), start);
-    let ripe = start + 15 * SECOND;
-    assert_eq!(step(&view, start + 14 * SECOND), Step::Wait(ripe));
+    let expires_at = start + 15 * SECOND;
+    assert_eq!(step(&view, start + 14 * SECOND), Step::Wait(expires_at));
     view.observe(held("other", "2026-01-01T00:00:00Z", "8"), start + 14 * SECOND);
     assert_eq!(
-        step(&view, ripe),
+        step(&view, expires_at),
         Step::TakeOver,
         "an edit that is no renewal changes nothing"
     );
-    let record = written(
+    let record = next_record(
         "me",
         Step::TakeOver,
         view.record(),
@@ -82,27 +82,26 @@ fn taken_over_only_after_the_whole_duration_of_silence() {
     )
     .expect("a write");
     assert_eq!(record.transitions, 4);
-    assert_eq!(
-        record.version.as_deref(),
-        Some("8"),
-        "the version that was judged"
-    );
+    assert_eq!(record.version.as_deref(), Some("8"), "the version that was read");
 }
 
 #[test]
 fn never_taken_over_while_it_is_renewed() {
     let start = Instant::now();
     let mut view = View::default();
-    for beat in 0..60_u32 {
-        let now = start + 2 * SECOND * beat;
-        view.observe(held("other", &format!("2026-01-01T00:00:{beat:02}Z"), "7"), now);
+    for renewal in 0..60_u32 {
+        let now = start + 2 * SECOND * renewal;
+        view.observe(
+            held("other", &format!("2026-01-01T00:00:{renewal:02}Z"), "7"),
+            now,
+        );
         assert!(matches!(step(&view, now + 14 * SECOND), Step::Wait(_)));
     }
 }
 
 #[test]
 fn a_clock_an_hour_off_is_harmless_in_both_directions() {
-    // The holder's clock says an hour ago, and an hour from now: neither makes its lease old, nor young for ever.
+    // The holder's clock is an hour behind, then an hour ahead.
     for renewed in ["2026-01-01T11:00:00Z", "2026-01-01T13:00:00Z"] {
         let start = Instant::now();
         let mut view = View::default();
@@ -114,7 +113,7 @@ fn a_clock_an_hour_off_is_harmless_in_both_directions() {
 }
 
 #[test]
-fn a_holder_with_a_longer_duration_is_given_it() {
+fn longer_duration_of_the_holder_is_respected() {
     let start = Instant::now();
     let mut view = View::default();
     let mut record = held("other", "2026-01-01T00:00:00Z", "7").expect("held");
@@ -137,12 +136,12 @@ fn a_released_lease_is_taken_at_once() {
 }
 
 #[test]
-fn ours_is_renewed_even_after_our_own_clock_ran_out() {
+fn holder_renews_after_its_deadline() {
     let now = Instant::now();
     let mut view = View::default();
     view.observe(held("me", "2026-01-01T00:00:00Z", "7"), now);
     assert_eq!(step(&view, now + 60 * SECOND), Step::Renew);
-    let record = written(
+    let record = next_record(
         "me",
         Step::Renew,
         view.record(),

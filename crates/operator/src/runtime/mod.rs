@@ -1,12 +1,14 @@
-//! What every part of the operator stands on: leases, events, certificates, the HTTPS server, metrics.
+//! Controller infrastructure shared by the backup and quota features: watches, work queues, leader election,
+//! API access, events, metrics and the HTTP servers.
 
 pub mod certs;
 pub mod clock;
-pub mod diff;
+pub mod condition_set;
+pub mod decode;
 pub mod endpoints;
+mod error;
 pub mod events;
 pub mod foreign;
-pub mod labels;
 pub mod leader;
 pub mod lease;
 pub mod lease_store;
@@ -20,4 +22,9 @@ pub mod server;
 pub mod shutdown;
 pub mod tls;
 pub mod watch;
+pub mod worker;
 pub mod write;
+
+pub use error::Error;
+pub use holdfast_api::diff;
+pub mod tasks;

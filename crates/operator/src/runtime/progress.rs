@@ -1,7 +1,7 @@
-//! How far running restores are, as their movers tell it.
+//! Holds the latest progress reported by each running restore Job.
 //!
-//! **Promises.** Only a run that was announced is heard, from its own namespace; the newest word counts. What is kept is
-//! bounded by the number of announced runs, and each is forgotten when its result is recorded.
+//! Reports are accepted only for registered restores and from the restore's own namespace, which bounds
+//! memory use.
 
 use holdfast_protocol::restore::Progress;
 use std::collections::HashMap;
@@ -9,44 +9,44 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 struct Run {
     namespace: String,
-    told: Option<Progress>,
+    latest: Option<Progress>,
 }
 
-/// See the module.
+/// Progress by run ID.
 #[derive(Default)]
-pub struct Board(Mutex<HashMap<String, Run>>);
+pub struct RestoreTracker(Mutex<HashMap<String, Run>>);
 
-impl Board {
-    /// Announces a run; announcing it again changes nothing.
+impl RestoreTracker {
+    /// Registers a run. Idempotent.
     pub fn expect(&self, run: &str, namespace: &str) {
         let mut runs = self.runs();
         if !runs.contains_key(run) {
             let fresh = Run {
                 namespace: namespace.to_owned(),
-                told: None,
+                latest: None,
             };
             runs.insert(run.to_owned(), fresh);
         }
     }
 
-    /// Takes a word of a mover of this namespace; false when nobody waits for it.
-    pub fn hear(&self, run: &str, namespace: &str, progress: Progress) -> bool {
+    /// Stores a report. Returns false if the run is not registered for this namespace.
+    pub fn record(&self, run: &str, namespace: &str, progress: Progress) -> bool {
         match self.runs().get_mut(run) {
             Some(known) if known.namespace == namespace => {
-                known.told = Some(progress);
+                known.latest = Some(progress);
                 true
             }
             Some(_) | None => false,
         }
     }
 
-    /// The newest word.
+    /// The latest report.
     #[must_use]
     pub fn of(&self, run: &str) -> Option<Progress> {
-        self.runs().get(run).and_then(|run| run.told)
+        self.runs().get(run).and_then(|run| run.latest)
     }
 
-    /// The run is over.
+    /// Unregisters a run.
     pub fn forget(&self, run: &str) {
         self.runs().remove(run);
     }
@@ -61,20 +61,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_announced_run_is_heard_from_its_own_namespace() {
-        let board = Board::default();
-        let word = Progress {
+    fn accepts_only_registered_runs_from_their_namespace() {
+        let tracker = RestoreTracker::default();
+        let report = Progress {
             bytes_done: 1,
             bytes_total: 2,
         };
-        assert!(!board.hear("run", "a", word));
-        board.expect("run", "a");
-        assert!(!board.hear("run", "b", word));
-        assert_eq!(board.of("run"), None);
-        assert!(board.hear("run", "a", word));
-        board.expect("run", "a");
-        assert_eq!(board.of("run"), Some(word));
-        board.forget("run");
-        assert_eq!((board.of("run"), board.hear("run", "a", word)), (None, false));
+        assert!(!tracker.record("run", "a", report));
+        tracker.expect("run", "a");
+        assert!(!tracker.record("run", "b", report));
+        assert_eq!(tracker.of("run"), None);
+        assert!(tracker.record("run", "a", report));
+        tracker.expect("run", "a");
+        assert_eq!(tracker.of("run"), Some(report));
+        tracker.forget("run");
+        assert_eq!(
+            (tracker.of("run"), tracker.record("run", "a", report)),
+            (None, false)
+        );
     }
 }

@@ -1,9 +1,7 @@
-//! A work queue of keys: each key once, at its due time, never two workers on one key.
+//! A deduplicating work queue with delays and backoff, like client-go's `workqueue`.
 //!
-//! **Promises.** A key that is added while its worker runs is taken up again afterwards, so no event is lost.
-//! Adding a key for later never delays an earlier due time. Memory is bounded by the number of distinct keys.
-//!
-//! **Assumes.** Workers are async tasks of one runtime; order between keys carries no meaning.
+//! Only one worker holds a key at a time. A key added while it is being processed is processed again
+//! afterwards.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
@@ -19,37 +17,51 @@ struct Inner<K> {
     failures: HashMap<K, u32>,
 }
 
-/// See the module.
+/// A queue of keys to reconcile.
 pub struct Queue<K> {
     inner: Mutex<Inner<K>>,
     notify: Notify,
 }
 
-/// What a worker says when it is done with a key.
+/// When to requeue a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing to do until an event comes.
+    /// Only on the next event.
     Settled,
-    /// Look again after this long.
+    /// After this delay.
     After(Duration),
-    /// It failed: look again with exponential backoff, 1 s doubling to 60 s.
+    /// With exponential backoff, from 1 s to 60 s.
     Failed,
 }
 
-impl<K: Clone + Eq + Hash + Ord> Queue<K> {
-    /// An empty queue.
-    #[must_use]
-    pub fn new() -> Arc<Self> {
+impl From<jiff::SignedDuration> for Next {
+    /// Requeues after the delay, but after at least 200 ms, so that a time in the past cannot cause a busy loop.
+    fn from(delay: jiff::SignedDuration) -> Self {
+        let delay = Duration::try_from(delay).unwrap_or_default();
+        Self::After(delay.max(Duration::from_millis(200)))
+    }
+}
+
+impl<K> Default for Queue<K> {
+    fn default() -> Self {
         let inner = Inner {
             due: HashMap::new(),
             order: BTreeSet::new(),
             running: HashSet::new(),
             failures: HashMap::new(),
         };
-        Arc::new(Self {
+        Self {
             inner: Mutex::new(inner),
             notify: Notify::new(),
-        })
+        }
+    }
+}
+
+impl<K: Clone + Eq + Hash + Ord> Queue<K> {
+    /// Creates an empty queue.
+    #[must_use]
+    pub fn new() -> Arc<Self> {
+        Arc::default()
     }
 
     /// Adds a key, due now.
@@ -92,7 +104,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
                     inner.order.remove(&(at, key.clone()));
                     inner.due.remove(&key);
                     inner.running.insert(key.clone());
-                    // Another worker may sleep while more is due.
+                    // Wake another worker for the remaining keys.
                     if !inner.order.is_empty() {
                         self.notify.notify_one();
                     }
@@ -116,7 +128,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         }
     }
 
-    /// Gives a key back.
+    /// Releases a key returned by [`Queue::take`].
     pub fn done(&self, key: K, next: Next) {
         let mut inner = self.inner.lock().unwrap_or_else(PoisonError::into_inner);
         inner.running.remove(&key);
@@ -139,7 +151,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
         self.notify.notify_one();
     }
 
-    /// How many keys wait.
+    /// The number of queued keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner
@@ -149,7 +161,7 @@ impl<K: Clone + Eq + Hash + Ord> Queue<K> {
             .len()
     }
 
-    /// Whether nothing waits.
+    /// Whether no key is queued.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -1,25 +1,74 @@
-//! Looking for an object that may not be there.
-//!
-//! **Promises.** An object of a kind without a definition is not there either: the API server answers 404 as plain
-//! text then (and 503 as long as it does not know its definitions yet), which `Api::get_opt` takes for an error.
+//! Uncached reads from the API server that tolerate malformed objects (see [`super::decode`]).
 
-use kube::api::Api;
+use super::decode::Decoded;
+use super::write::Object;
+use kube::api::{Api, GetParams, ListParams};
+use kube::core::{ObjectList, Request};
 use serde::de::DeserializeOwned;
-use std::fmt::Debug;
 
-/// Reads an object; none if there is none.
-///
-/// # Errors
-/// Whatever the API server answers, unless it says that there is none.
-pub async fn find<K>(api: &Api<K>, name: &str) -> Result<Option<K>, kube::Error>
-where
-    K: Clone + DeserializeOwned + Debug,
-{
-    absent(api.get(name).await)
+/// Reads an object. Returns `None` if the object or, unlike `Api::get_opt`, its CRD does not exist.
+pub async fn find<K: Object>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
+    let get = if K::metadata_api() {
+        Request::get_metadata
+    } else {
+        Request::get
+    };
+    let response = send(api, |url| get(url, name, &GetParams::default())).await;
+    absent(response.and_then(Decoded::into_object))
 }
 
-fn absent<K>(answer: Result<K, kube::Error>) -> Result<Option<K>, kube::Error> {
-    match answer {
+/// Lists objects, following pagination. Logs and skips those that cannot be decoded.
+pub async fn list<K: Object>(api: &Api<K>, params: &ListParams) -> kube::Result<Vec<K>> {
+    let log =
+        |error: &kube::Error| tracing::warn!(url = api.resource_url(), %error, "skipping a malformed object");
+    let items = list_decoded(api, params).await?.into_iter();
+    Ok(items
+        .filter_map(|item| item.into_object().inspect_err(log).ok())
+        .collect())
+}
+
+/// Like [`list`], for callers that must account for undecodable objects.
+pub async fn list_decoded<K: Object>(api: &Api<K>, params: &ListParams) -> kube::Result<Vec<Decoded<K>>> {
+    let mut items = Vec::new();
+    for_each(api, params, |item| items.push(item)).await?;
+    Ok(items)
+}
+
+/// Like [`list_decoded`], but keeps only one page in memory.
+pub async fn for_each<K: Object>(
+    api: &Api<K>,
+    params: &ListParams,
+    mut visit: impl FnMut(Decoded<K>),
+) -> kube::Result<()> {
+    let list = if K::metadata_api() {
+        Request::list_metadata
+    } else {
+        Request::list
+    };
+    let mut params = params.clone();
+    loop {
+        let page: ObjectList<Decoded<K>> = send(api, |url| list(url, &params)).await?;
+        page.items.into_iter().for_each(&mut visit);
+        params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+        if params.continue_token.is_none() {
+            return Ok(());
+        }
+    }
+}
+
+pub(super) type HttpRequest = Result<axum::http::Request<Vec<u8>>, kube::core::request::Error>;
+
+/// Sends a request to the URL of `api`, but decodes the response as `T`.
+pub(super) async fn send<K: Object, T: DeserializeOwned>(
+    api: &Api<K>,
+    build: impl FnOnce(&Request) -> HttpRequest,
+) -> kube::Result<T> {
+    let request = build(&Request::new(api.resource_url())).map_err(kube::Error::BuildRequest)?;
+    api.clone().into_client().request(request).await
+}
+
+fn absent<K>(response: Result<K, kube::Error>) -> Result<Option<K>, kube::Error> {
+    match response {
         Ok(object) => Ok(Some(object)),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
         Err(error) => Err(error),
@@ -31,21 +80,21 @@ mod tests {
     use super::*;
     use kube::core::Status;
 
-    fn answer(code: u16, reason: &str) -> Result<(), kube::Error> {
+    fn response(code: u16, reason: &str) -> Result<(), kube::Error> {
         let status = Status::failure("404 page not found", reason).with_code(code);
         Err(kube::Error::Api(status.boxed()))
     }
 
     #[test]
-    fn without_the_definition_of_its_kind_an_object_is_not_there() {
+    fn missing_crd_means_object_not_found() {
         assert!(matches!(
-            absent(answer(404, "Failed to parse error data")),
+            absent(response(404, "Failed to parse error data")),
             Ok(None)
         ));
-        assert!(matches!(absent(answer(404, "NotFound")), Ok(None)));
+        assert!(matches!(absent(response(404, "NotFound")), Ok(None)));
         assert!(matches!(absent(Ok(())), Ok(Some(()))));
-        // Not known yet is not absent.
-        assert!(absent(answer(503, "Failed to parse error data")).is_err());
-        assert!(absent(answer(403, "Forbidden")).is_err());
+        // An API server that has not loaded its CRDs yet responds with 503.
+        assert!(absent(response(503, "Failed to parse error data")).is_err());
+        assert!(absent(response(403, "Forbidden")).is_err());
     }
 }

@@ -1,15 +1,12 @@
-//! Where movers post what is too long for a termination message.
+//! HTTPS endpoints to which the operator's Jobs (movers) upload snapshot listings and restore progress.
+//! Listings are too large for a pod's termination message, so they arrive here in chunks.
 //!
-//! **Promises.** A listing is handed out complete or not at all ([`Results::finish`]). Only a mover of the namespace
-//! a scan was announced for can add to it, and only while we lead. Memory is bounded, whatever is posted: a body
-//! is read only after its sender is known, scans that were not announced take nothing, announced ones expire.
-//! Every refusal says what to do.
-//!
-//! **Assumes.** The controller that creates the Job announces the scan first ([`Results::expect`]) under an id that
-//! is new for each Job. If nobody answers, the mover's work goes on; the termination message stays the truth.
+//! A controller registers a scan before creating its Job. The leader accepts chunks only from the mover
+//! ServiceAccount of that namespace, authenticates before reading them, and limits their total size. An
+//! incomplete listing is discarded.
 
 use super::leader::Leadership;
-use super::progress::Board;
+use super::progress::RestoreTracker;
 use super::review::{Reviews, Verdict};
 use axum::body::{Body, to_bytes};
 use axum::extract::{Path, State};
@@ -25,32 +22,31 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// Most scans announced at once.
-pub const MOST_SCANS: usize = 64;
-/// Most bytes all scans may hold together.
+/// Maximum number of registered scans.
+pub const MAX_SCANS: usize = 64;
+/// Maximum bytes buffered across all scans.
 pub const TOTAL_LIMIT: usize = 256 * 1024 * 1024;
-/// Most chunks of one scan.
-pub const MOST_CHUNKS: u32 = 4_096;
-/// How long a scan is remembered after it was announced.
-pub const SCAN_LIFE: Duration = Duration::from_secs(30 * 60);
-/// Largest body; a row that is larger than a chunk has one of its own.
+/// Maximum number of chunks per scan.
+pub const MAX_CHUNKS: u32 = 4_096;
+/// How long a registration lasts.
+pub const SCAN_TTL: Duration = Duration::from_secs(30 * 60);
+/// Leaves room for a single entry that is larger than a chunk.
 const BODY_LIMIT: usize = CHUNK_LIMIT + 16 * 1024;
-/// Bodies read at the same time.
-const MOST_BODIES: usize = 32;
-/// Longest time a body may take.
-const BODY_PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum number of request bodies read concurrently.
+const MAX_BODIES: usize = 32;
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Too many scans are under way; announce this one when another has ended.
+/// The limit on concurrent scans is reached. Retry later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("{MOST_SCANS} listings are under way already; this one waits until another has ended")]
+#[error("{MAX_SCANS} repository scans are already running; waiting for one to finish")]
 pub struct TooManyScans;
 
-/// The results of movers; cheap to clone.
+/// Buffers uploaded results. Cheap to clone.
 #[derive(Clone)]
 pub struct Results(Arc<Inner>);
 
 struct Inner {
-    progress: Board,
+    progress: RestoreTracker,
     reviews: Reviews,
     leadership: Leadership,
     scans: Mutex<Scans>,
@@ -65,7 +61,7 @@ struct Scans {
 
 struct Scan {
     namespace: String,
-    announced: Instant,
+    registered: Instant,
     assembly: Assembly,
     sizes: BTreeMap<u32, usize>,
 }
@@ -85,28 +81,25 @@ impl Scans {
 
     fn expire(&mut self, now: Instant) {
         self.known
-            .retain(|_, scan| now.saturating_duration_since(scan.announced) < SCAN_LIFE);
+            .retain(|_, scan| now.saturating_duration_since(scan.registered) < SCAN_TTL);
         self.bytes = self.known.values().map(Scan::bytes).sum();
     }
 }
 
 impl Results {
-    /// No scans yet.
+    /// Creates an empty buffer.
     #[must_use]
     pub fn new(reviews: Reviews, leadership: Leadership) -> Self {
         Self(Arc::new(Inner {
-            progress: Board::default(),
+            progress: RestoreTracker::default(),
             reviews,
             leadership,
             scans: Mutex::default(),
-            bodies: Semaphore::new(MOST_BODIES),
+            bodies: Semaphore::new(MAX_BODIES),
         }))
     }
 
-    /// Announces a scan whose mover runs in `namespace`. Announcing it again keeps what has arrived.
-    ///
-    /// # Errors
-    /// [`TooManyScans`]: try again later.
+    /// Registers a scan whose Job runs in `namespace`. Registering again keeps the chunks received so far.
     pub fn expect(&self, scan: &str, namespace: &str) -> Result<(), TooManyScans> {
         self.expect_at(scan, namespace, Instant::now())
     }
@@ -119,16 +112,16 @@ impl Results {
             .get_mut(scan)
             .filter(|known| known.namespace == namespace)
         {
-            known.announced = now;
+            known.registered = now;
             return Ok(());
         }
         scans.remove(scan);
-        if scans.known.len() >= MOST_SCANS {
+        if scans.known.len() >= MAX_SCANS {
             return Err(TooManyScans);
         }
         let fresh = Scan {
             namespace: namespace.to_owned(),
-            announced: now,
+            registered: now,
             assembly: Assembly::default(),
             sizes: BTreeMap::new(),
         };
@@ -136,12 +129,9 @@ impl Results {
         Ok(())
     }
 
-    /// The listing that the mover's termination message announces, if it is whole. The scan is over either way.
-    /// Reading a large listing takes a moment of computing.
-    ///
-    /// # Errors
-    /// [`ScanVoid`]: nothing of it may be used; ask again with a new scan. A scan that was never announced here
-    /// (the leader changed in between) is missing its chunks.
+    /// Unregisters a scan and returns its listing. Fails if the chunks do not match the counts and digest
+    /// from the termination message, for example after a leader change. The caller must then start a new
+    /// scan.
     pub fn finish(
         &self,
         scan: &str,
@@ -156,22 +146,22 @@ impl Results {
         }
     }
 
-    /// The scan's Job is gone without a result.
+    /// Unregisters a scan and discards its chunks.
     pub fn forget(&self, scan: &str) {
         self.scans().remove(scan);
     }
 
-    /// The routes of this part of the HTTPS server.
+    /// The upload routes.
     pub fn router(&self) -> Router {
         Router::new()
-            .route("/v1/results/{scan}/chunks/{number}", post(take))
-            .route("/v1/results/{scan}/progress", post(take_progress))
+            .route("/v1/results/{scan}/chunks/{number}", post(post_chunk))
+            .route("/v1/results/{scan}/progress", post(post_progress))
             .with_state(self.clone())
     }
 
-    /// What restores tell of how far they are.
+    /// The progress of running restores.
     #[must_use]
-    pub fn progress(&self) -> &Board {
+    pub fn progress(&self) -> &RestoreTracker {
         &self.0.progress
     }
 
@@ -179,50 +169,51 @@ impl Results {
         self.0.scans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who sent this, if it is a mover: its namespace.
-    async fn sender(&self, headers: &HeaderMap) -> Result<String, Refusal> {
+    /// Authenticates a mover and returns its namespace.
+    async fn authenticate(&self, headers: &HeaderMap) -> Result<String, Rejection> {
         let token = headers
             .get(header::AUTHORIZATION)
             .and_then(|value| value.to_str().ok())
             .and_then(|value| value.strip_prefix("Bearer "))
             .map(str::trim)
             .filter(|token| !token.is_empty())
-            .ok_or_else(Refusal::no_token)?;
+            .ok_or_else(Rejection::no_token)?;
         match self.0.reviews.user(token).await {
             Ok(Verdict::User(user)) => mover_namespace(&user)
                 .map(str::to_owned)
-                .ok_or_else(Refusal::no_mover),
-            Ok(Verdict::Refused) => Err(Refusal::bad_token()),
-            Err(error) => Err(Refusal(
+                .ok_or_else(Rejection::no_mover),
+            Ok(Verdict::Refused) => Err(Rejection::bad_token()),
+            Err(error) => Err(Rejection(
                 StatusCode::SERVICE_UNAVAILABLE,
                 format!("{error}; send the chunk again"),
             )),
         }
     }
 
-    fn check(&self, scan: &str, namespace: &str, now: Instant) -> Result<(), Refusal> {
+    fn check(&self, scan: &str, namespace: &str, now: Instant) -> Result<(), Rejection> {
         let mut scans = self.scans();
         scans.expire(now);
         match scans.known.get(scan) {
-            None => Err(Refusal::unknown_scan()),
-            Some(known) if known.namespace != namespace => Err(Refusal::no_mover()),
+            None => Err(Rejection::unknown_scan()),
+            Some(known) if known.namespace != namespace => Err(Rejection::no_mover()),
             Some(_) => Ok(()),
         }
     }
 
-    fn push(&self, scan: &str, namespace: &str, number: u32, body: Vec<u8>) -> Result<(), Refusal> {
+    fn push(&self, scan: &str, namespace: &str, number: u32, body: Vec<u8>) -> Result<(), Rejection> {
         let mut scans = self.scans();
         let total = scans.bytes;
         let known = scans
             .known
             .get_mut(scan)
             .filter(|known| known.namespace == namespace)
-            .ok_or_else(Refusal::unknown_scan)?;
+            .ok_or_else(Rejection::unknown_scan)?;
         let size = body.len();
         if !known.sizes.contains_key(&number) && total + size > TOTAL_LIMIT {
-            return Err(Refusal(
+            return Err(Rejection(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "the operator holds too many listings at the moment; send the chunk again in a minute".into(),
+                "the operator's buffer for snapshot listings is full; send the chunk again in a minute"
+                    .into(),
             ));
         }
         let before = known.bytes();
@@ -233,82 +224,94 @@ impl Results {
         }
         let after = known.bytes();
         scans.bytes = total - before + after;
-        pushed.map_err(Refusal::from)
+        pushed.map_err(Rejection::from)
     }
 }
 
-/// Namespace of a mover's ServiceAccount; `None` for everybody else.
+/// Returns the namespace if `user` is a mover ServiceAccount.
 fn mover_namespace(user: &str) -> Option<&str> {
     let (namespace, account) = user.strip_prefix("system:serviceaccount:")?.split_once(':')?;
     (account == MOVER_SERVICE_ACCOUNT && !namespace.is_empty()).then_some(namespace)
 }
 
-async fn take(
+async fn post_chunk(
     State(results): State<Results>,
     Path((scan, number)): Path<(String, String)>,
     headers: HeaderMap,
     body: Body,
-) -> Result<StatusCode, Refusal> {
-    results.0.leadership.guard().map_err(|_| Refusal::not_leader())?;
-    let namespace = results.sender(&headers).await?;
+) -> Result<StatusCode, Rejection> {
+    results
+        .0
+        .leadership
+        .guard()
+        .map_err(|_| Rejection::not_leader())?;
+    let namespace = results.authenticate(&headers).await?;
     results.check(&scan, &namespace, Instant::now())?;
     let number = number
         .parse::<u32>()
         .ok()
-        .filter(|number| *number < MOST_CHUNKS)
+        .filter(|number| *number < MAX_CHUNKS)
         .ok_or_else(|| {
-            Refusal(
+            Rejection(
                 StatusCode::BAD_REQUEST,
                 format!(
-                    "the chunk's number must be below {MOST_CHUNKS}; fill chunks up to {CHUNK_LIMIT} bytes"
+                    "the chunk's number must be below {MAX_CHUNKS}; fill chunks up to {CHUNK_LIMIT} bytes"
                 ),
             )
         })?;
     let slot = results.0.bodies.acquire().await;
-    let bytes = match tokio::time::timeout(BODY_PATIENCE, to_bytes(body, BODY_LIMIT)).await {
+    let bytes = match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_LIMIT)).await {
         Ok(Ok(bytes)) => bytes,
         Ok(Err(_)) => {
-            return Err(Refusal(
+            return Err(Rejection(
                 StatusCode::PAYLOAD_TOO_LARGE,
                 format!(
-                    "the body is larger than {BODY_LIMIT} bytes or broke off; send at most {CHUNK_LIMIT} bytes"
+                    "the body is incomplete or larger than {BODY_LIMIT} bytes; send at most \
+                     {CHUNK_LIMIT} bytes"
                 ),
             ));
         }
         Err(_) => {
-            return Err(Refusal(
+            return Err(Rejection(
                 StatusCode::REQUEST_TIMEOUT,
                 "the body took too long; send the chunk again".into(),
             ));
         }
     };
     drop(slot);
-    results.0.leadership.guard().map_err(|_| Refusal::not_leader())?;
+    results
+        .0
+        .leadership
+        .guard()
+        .map_err(|_| Rejection::not_leader())?;
     results.push(&scan, &namespace, number, bytes.to_vec())?;
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// How far a restore is. Only who was announced is heard, and only the newest word is kept.
-async fn take_progress(
+async fn post_progress(
     State(results): State<Results>,
     Path(run): Path<String>,
     headers: HeaderMap,
     Json(progress): Json<Progress>,
-) -> Result<StatusCode, Refusal> {
-    results.0.leadership.guard().map_err(|_| Refusal::not_leader())?;
-    let namespace = results.sender(&headers).await?;
-    if results.0.progress.hear(&run, &namespace, progress) {
+) -> Result<StatusCode, Rejection> {
+    results
+        .0
+        .leadership
+        .guard()
+        .map_err(|_| Rejection::not_leader())?;
+    let namespace = results.authenticate(&headers).await?;
+    if results.0.progress.record(&run, &namespace, progress) {
         Ok(StatusCode::NO_CONTENT)
     } else {
-        Err(Refusal::unknown_scan())
+        Err(Rejection::unknown_scan())
     }
 }
 
-/// A refusal with a sentence.
+/// An HTTP error response.
 #[derive(Debug)]
-struct Refusal(StatusCode, String);
+struct Rejection(StatusCode, String);
 
-impl Refusal {
+impl Rejection {
     fn no_token() -> Self {
         Self(
             StatusCode::UNAUTHORIZED,
@@ -328,7 +331,8 @@ impl Refusal {
         Self(
             StatusCode::FORBIDDEN,
             format!(
-                "only the ServiceAccount {MOVER_SERVICE_ACCOUNT} of the namespace this scan was announced for may post its results"
+                "only the ServiceAccount {MOVER_SERVICE_ACCOUNT} in the scan Job's namespace may \
+                 upload its results"
             ),
         )
     }
@@ -336,33 +340,36 @@ impl Refusal {
     fn unknown_scan() -> Self {
         Self(
             StatusCode::NOT_FOUND,
-            "this scan is not expected (never announced, over, or announced to an earlier leader): stop posting; it will be asked for again".into(),
+            "unknown scan (finished, expired or started by a previous leader): stop posting; the \
+             operator will start a new scan"
+                .into(),
         )
     }
 
     fn not_leader() -> Self {
         Self(
             StatusCode::SERVICE_UNAVAILABLE,
-            "this replica does not lead: open a new connection to the Service and send the chunk again"
+            "this replica is not the leader: open a new connection to the Service and send the chunk \
+             again"
                 .into(),
         )
     }
 }
 
-impl From<ScanVoid> for Refusal {
-    fn from(void: ScanVoid) -> Self {
-        let status = match &void {
+impl From<ScanVoid> for Rejection {
+    fn from(error: ScanVoid) -> Self {
+        let status = match &error {
             ScanVoid::Conflict(_) => StatusCode::CONFLICT,
             ScanVoid::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             ScanVoid::Missing(..) | ScanVoid::Digest | ScanVoid::Malformed(..) | ScanVoid::Count(..) => {
                 StatusCode::UNPROCESSABLE_ENTITY
             }
         };
-        Self(status, void.to_string())
+        Self(status, error.to_string())
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for Rejection {
     fn into_response(self) -> Response {
         (self.0, Json(serde_json::json!({ "error": self.1 }))).into_response()
     }

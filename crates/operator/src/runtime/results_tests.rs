@@ -3,24 +3,24 @@ use crate::runtime::review::{Reviewer, Unavailable};
 use futures::future::BoxFuture;
 use holdfast_protocol::chunks::digest;
 
-struct Nobody;
+struct RejectAll;
 
-impl Reviewer for Nobody {
+impl Reviewer for RejectAll {
     fn review<'a>(&'a self, _token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>> {
         Box::pin(async { Ok(Verdict::Refused) })
     }
 }
 
 fn results() -> Results {
-    Results::new(Reviews::new(Arc::new(Nobody)), Leadership::always())
+    Results::new(Reviews::new(Arc::new(RejectAll)), Leadership::always())
 }
 
-fn refused(outcome: Result<(), Refusal>) -> StatusCode {
+fn rejected(outcome: Result<(), Rejection>) -> StatusCode {
     outcome.expect_err("refused").0
 }
 
 #[test]
-fn only_movers_are_movers() {
+fn only_the_mover_service_account_is_accepted() {
     assert_eq!(
         mover_namespace("system:serviceaccount:a:holdfast-mover"),
         Some("a")
@@ -39,14 +39,14 @@ fn only_movers_are_movers() {
 }
 
 #[test]
-fn scans_that_were_not_announced_or_are_of_another_namespace_take_nothing() {
+fn unregistered_scan_and_wrong_namespace_are_rejected() {
     let results = results();
     results.expect("scan", "a").expect("announced");
     let now = Instant::now();
-    assert_eq!(refused(results.check("other", "a", now)), StatusCode::NOT_FOUND);
-    assert_eq!(refused(results.check("scan", "b", now)), StatusCode::FORBIDDEN);
+    assert_eq!(rejected(results.check("other", "a", now)), StatusCode::NOT_FOUND);
+    assert_eq!(rejected(results.check("scan", "b", now)), StatusCode::FORBIDDEN);
     assert_eq!(
-        refused(results.push("scan", "b", 0, b"[]".to_vec())),
+        rejected(results.push("scan", "b", 0, b"[]".to_vec())),
         StatusCode::NOT_FOUND
     );
     assert!(results.check("scan", "a", now).is_ok());
@@ -54,7 +54,7 @@ fn scans_that_were_not_announced_or_are_of_another_namespace_take_nothing() {
 }
 
 #[test]
-fn scans_expire_and_are_forgotten_with_their_bytes() {
+fn expired_scans_free_their_memory() {
     let results = results();
     let start = Instant::now();
     results.expect_at("old", "a", start).expect("announced");
@@ -64,15 +64,11 @@ fn scans_expire_and_are_forgotten_with_their_bytes() {
         .expect("twice is harmless");
     assert_eq!(results.scans().bytes, 100);
     results
-        .expect_at("old", "a", start + SCAN_LIFE / 2)
-        .expect("announced again");
-    assert_eq!(
-        results.scans().bytes,
-        100,
-        "announcing again keeps what has arrived"
-    );
+        .expect_at("old", "a", start + SCAN_TTL / 2)
+        .expect("registered again");
+    assert_eq!(results.scans().bytes, 100, "registering again keeps the chunks");
     results
-        .expect_at("new", "a", start + SCAN_LIFE + SCAN_LIFE / 2)
+        .expect_at("new", "a", start + SCAN_TTL + SCAN_TTL / 2)
         .expect("announced");
     assert_eq!(results.scans().bytes, 0);
     assert_eq!(results.finish("old", 1, 0, ""), Err(ScanVoid::Missing(0, 1)));
@@ -84,15 +80,12 @@ fn scans_expire_and_are_forgotten_with_their_bytes() {
 #[test]
 fn the_number_of_scans_is_bounded() {
     let results = results();
-    for n in 0..MOST_SCANS {
+    for n in 0..MAX_SCANS {
         results.expect(&n.to_string(), "a").expect("announced");
     }
     assert_eq!(results.expect("one more", "a"), Err(TooManyScans));
     assert!(results.expect("0", "a").is_ok(), "known ones stay");
-    assert!(
-        results.finish("0", 1, 0, "").is_err(),
-        "and the place of one that is over is free"
-    );
+    assert!(results.finish("0", 1, 0, "").is_err(), "finishing frees a slot");
     assert!(results.expect("one more", "a").is_ok());
 }
 
@@ -107,7 +100,7 @@ fn the_bytes_of_all_scans_together_are_bounded() {
         for number in 0..4 {
             match results.push(&scan, "a", number, body.clone()) {
                 Ok(()) => taken += body.len(),
-                Err(Refusal(status, _)) => assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE),
+                Err(Rejection(status, _)) => assert_eq!(status, StatusCode::SERVICE_UNAVAILABLE),
             }
         }
     }
@@ -116,12 +109,12 @@ fn the_bytes_of_all_scans_together_are_bounded() {
 }
 
 #[test]
-fn a_contradiction_voids_the_scan_and_frees_its_memory() {
+fn conflicting_chunk_invalidates_scan_and_frees_memory() {
     let results = results();
     results.expect("scan", "a").expect("announced");
     results.push("scan", "a", 0, b"[]".to_vec()).expect("taken");
     assert_eq!(
-        refused(results.push("scan", "a", 0, b"[ ]".to_vec())),
+        rejected(results.push("scan", "a", 0, b"[ ]".to_vec())),
         StatusCode::CONFLICT
     );
     assert_eq!(results.scans().bytes, 0);

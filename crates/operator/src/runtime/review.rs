@@ -1,10 +1,7 @@
-//! Whose token is this: TokenReview with our own audience.
+//! Authenticates the ServiceAccount tokens of Jobs that upload results, using the TokenReview API.
 //!
-//! **Promises.** A token counts only if the API server vouches for it *for our audience*; an ordinary
-//! ServiceAccount token is refused. An answer is remembered for at most a minute, under the token's hash, so that
-//! a listing of many chunks costs one review; refusals are not remembered. Tokens are neither logged nor kept.
-//!
-//! **Assumes.** The right to create TokenReviews.
+//! Only tokens issued for Holdfast's audience are accepted. Successful reviews are cached for a minute by
+//! token hash; tokens themselves are never stored or logged.
 
 use futures::future::BoxFuture;
 use holdfast_protocol::TOKEN_AUDIENCE;
@@ -16,39 +13,36 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
-/// How long an answer is remembered.
-const REMEMBERED: Duration = Duration::from_secs(60);
-/// Most answers remembered at once.
-const MOST_REMEMBERED: usize = 1_024;
-/// Most reviews asked for at once, so that bad tokens cannot flood the API server.
-const MOST_AT_ONCE: usize = 8;
-/// Longest wait for an answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CACHE_TTL: Duration = Duration::from_secs(60);
+const CACHE_CAPACITY: usize = 1_024;
+/// Prevents invalid tokens from flooding the API server with reviews.
+const MAX_CONCURRENT_REVIEWS: usize = 8;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The API server's word on a token.
+/// The result of a TokenReview.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It belongs to this user and is for our audience.
+    /// The token is valid and belongs to this user.
     User(String),
-    /// It is not valid for our audience.
+    /// The token is invalid or has another audience.
     Refused,
 }
 
-/// The API server could not be asked.
+/// The TokenReview request failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the token could not be checked: {0}")]
 pub struct Unavailable(pub String);
 
-/// Somebody who can tell whose a token is.
+/// Authenticates tokens.
 pub trait Reviewer: Send + Sync + 'static {
-    /// Asks.
+    /// Reviews one token.
     fn review<'a>(&'a self, token: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>>;
 }
 
-/// A reviewer with a short memory.
+/// A [`Reviewer`] with a cache and a concurrency limit.
 pub struct Reviews {
     reviewer: Arc<dyn Reviewer>,
-    known: Mutex<HashMap<[u8; 32], (String, Instant)>>,
+    cache: Mutex<HashMap<[u8; 32], (String, Instant)>>,
     slots: Semaphore,
 }
 
@@ -58,62 +52,59 @@ impl Reviews {
     pub fn new(reviewer: Arc<dyn Reviewer>) -> Self {
         Self {
             reviewer,
-            known: Mutex::default(),
-            slots: Semaphore::new(MOST_AT_ONCE),
+            cache: Mutex::default(),
+            slots: Semaphore::new(MAX_CONCURRENT_REVIEWS),
         }
     }
 
-    /// Whose token it is.
-    ///
-    /// # Errors
-    /// [`Unavailable`] when nobody could be asked.
+    /// Authenticates a token. Fails if the review fails or times out.
     pub async fn user(&self, token: &str) -> Result<Verdict, Unavailable> {
         let hash: [u8; 32] = Sha256::digest(token.as_bytes()).into();
-        if let Some(user) = self.remembered(&hash, Instant::now()) {
+        if let Some(user) = self.cached(&hash, Instant::now()) {
             return Ok(Verdict::User(user));
         }
-        let asked = async {
+        let request = async {
             let slot = self.slots.acquire().await;
             let verdict = self.reviewer.review(token).await;
             drop(slot);
             verdict
         };
         let since = Instant::now();
-        let verdict = match tokio::time::timeout(PATIENCE, asked).await {
+        let verdict = match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
             Ok(verdict) => verdict?,
-            Err(_) => return Err(Unavailable("the API server took too long".into())),
+            Err(_) => return Err(Unavailable("the TokenReview timed out".into())),
         };
         if let Verdict::User(user) = &verdict {
-            self.remember(hash, user, since);
+            self.insert(hash, user, since);
         }
         Ok(verdict)
     }
 
-    fn remembered(&self, hash: &[u8; 32], now: Instant) -> Option<String> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let (user, since) = known.get(hash)?;
-        (now.saturating_duration_since(*since) < REMEMBERED).then(|| user.clone())
+    fn cached(&self, hash: &[u8; 32], now: Instant) -> Option<String> {
+        let cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let (user, since) = cache.get(hash)?;
+        (now.saturating_duration_since(*since) < CACHE_TTL).then(|| user.clone())
     }
 
-    fn remember(&self, hash: [u8; 32], user: &str, since: Instant) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= MOST_REMEMBERED {
-            known.retain(|_, (_, then)| since.saturating_duration_since(*then) < REMEMBERED);
+    fn insert(&self, hash: [u8; 32], user: &str, since: Instant) {
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= CACHE_CAPACITY {
+            cache.retain(|_, (_, then)| since.saturating_duration_since(*then) < CACHE_TTL);
         }
-        if known.len() < MOST_REMEMBERED {
-            known.insert(hash, (user.to_owned(), since));
+        if cache.len() < CACHE_CAPACITY {
+            cache.insert(hash, (user.to_owned(), since));
         }
     }
 }
 
-/// The API server.
+/// Reviews tokens through the API server.
 #[derive(Clone)]
 pub struct KubeReviewer {
     api: Api<TokenReview>,
 }
 
 impl KubeReviewer {
-    /// Asks through `client`.
+    /// `client` needs permission to create TokenReviews.
     #[must_use]
     pub fn new(client: kube::Client) -> Self {
         Self {
@@ -134,17 +125,17 @@ impl Reviewer for KubeReviewer {
                 status: None,
             };
             match self.api.create(&PostParams::default(), &review).await {
-                Ok(answer) => Ok(verdict(answer.status.unwrap_or_default())),
+                Ok(response) => Ok(verdict(response.status.unwrap_or_default())),
                 Err(error) => {
                     tracing::warn!(%error, "a token could not be reviewed");
-                    Err(Unavailable("the API server did not answer the review".into()))
+                    Err(Unavailable("the TokenReview request failed".into()))
                 }
             }
         })
     }
 }
 
-/// A server that knows nothing of audiences answers without any: that is not our audience.
+/// An authenticator without audience support returns none, which is rejected.
 fn verdict(status: TokenReviewStatus) -> Verdict {
     let ours = status
         .audiences
@@ -207,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answers_are_remembered_for_a_minute_and_refusals_not() {
+    async fn only_successful_reviews_are_cached_for_a_minute() {
         let counting = Arc::new(Counting::default());
         let reviews = Reviews::new(counting.clone());
         for _ in 0..5 {
@@ -219,22 +210,22 @@ mod tests {
         }
         assert_eq!(counting.0.load(Ordering::SeqCst), 6);
         let hash: [u8; 32] = Sha256::digest(b"good").into();
-        assert_eq!(reviews.remembered(&hash, Instant::now() + REMEMBERED), None);
+        assert_eq!(reviews.cached(&hash, Instant::now() + CACHE_TTL), None);
     }
 
     #[test]
     fn memory_is_bounded() {
         let reviews = Reviews::new(Arc::new(Counting::default()));
         let now = Instant::now();
-        for n in 0..MOST_REMEMBERED * 2 {
-            reviews.remember(Sha256::digest(n.to_string()).into(), "user", now);
+        for n in 0..CACHE_CAPACITY * 2 {
+            reviews.insert(Sha256::digest(n.to_string()).into(), "user", now);
         }
-        assert_eq!(reviews.known.lock().expect("lock").len(), MOST_REMEMBERED);
-        reviews.remember([0; 32], "user", now + REMEMBERED);
+        assert_eq!(reviews.cache.lock().expect("lock").len(), CACHE_CAPACITY);
+        reviews.insert([0; 32], "user", now + CACHE_TTL);
         assert_eq!(
-            reviews.known.lock().expect("lock").len(),
+            reviews.cache.lock().expect("lock").len(),
             1,
-            "old answers make room"
+            "expired entries are evicted"
         );
     }
 }

@@ -1,12 +1,9 @@
-//! Two listeners: HTTPS for movers (and the admission gate), plain HTTP for the kubelet and for Prometheus.
+//! The operator's two servers: HTTPS for Job results and the admission webhook, and HTTP for probes and
+//! metrics.
 //!
-//! **Promises.** On losing the leadership every HTTPS connection is closed at once, because clients, the API server
-//! among them, keep talking to an old address for as long as their connection lives (`docs/design.md` 4.4). For the
-//! same reason a replica that does not lead answers what it is asked and hangs up. The listener itself stays open
-//! without a gap. A certificate that is reloaded leaves open connections alone. A connection that sends nothing, or
-//! sends slowly, is cut.
-//!
-//! **Assumes.** Handlers ask the leadership themselves; closing connections only makes clients look again.
+//! Clients, including the API server, reuse open connections. The HTTPS server therefore closes its
+//! connections when the replica loses leadership or responds as a standby, so that clients reconnect to the
+//! leader (`docs/design.md` 4.4). Handlers must still check leadership themselves.
 
 use super::foreign::Foreign;
 use super::leader::{Leadership, Standing};
@@ -24,28 +21,27 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-/// How long open requests may go on after the process was told to end.
-const FAREWELL: Duration = Duration::from_secs(5);
-/// How long open requests may go on when a standby hangs up.
-const HANG_UP: Duration = Duration::from_secs(1);
-/// How long a client may take for the head of a request.
-const HEAD_PATIENCE: Duration = Duration::from_secs(10);
+/// Time for in-flight requests to finish at shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
+/// Time for in-flight requests to finish when a standby closes its connections.
+const DISCONNECT_GRACE: Duration = Duration::from_secs(1);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Addresses of the two listeners, each a flag and an environment variable.
+/// Listen address flags.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ServerArgs {
     /// Address of `/healthz`, `/readyz` and `/metrics`.
     #[arg(long, env = "KOPIUR_HTTP_ADDR", default_value = "[::]:8081")]
     pub http_addr: SocketAddr,
-    /// Address of the HTTPS server that movers post results to.
+    /// Address of the HTTPS server for Job results and the admission webhook.
     #[arg(long, env = "HOLDFAST_HTTPS_ADDR", default_value = "[::]:8443")]
     pub https_addr: SocketAddr,
+    /// Directory with `tls.crt`, `tls.key` and `ca.crt` to serve instead of a self-signed certificate.
+    #[arg(long, env = "HOLDFAST_TLS_DIR")]
+    pub tls_dir: Option<std::path::PathBuf>,
 }
 
-/// Binds; `[::]` means all addresses, also on a machine without IPv6.
-///
-/// # Errors
-/// When the address is taken or not ours.
+/// Binds a listener. `[::]` falls back to `0.0.0.0` on hosts without IPv6.
 pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     match TcpListener::bind(address) {
         Err(_) if address.is_ipv6() && address.ip().is_unspecified() => {
@@ -55,11 +51,7 @@ pub fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
     }
 }
 
-/// Serves HTTPS until `end`; on each loss of leadership all connections are closed, and so they are after an answer that
-/// was given while not leading: whoever reached a replica that does not lead is to look for the one that does.
-///
-/// # Errors
-/// When the listener cannot be used.
+/// Serves HTTPS until `end` or until the listener fails.
 pub async fn serve_https(
     listener: TcpListener,
     tls: RustlsConfig,
@@ -68,32 +60,32 @@ pub async fn serve_https(
     end: CancellationToken,
 ) -> std::io::Result<()> {
     let mut standing = leadership.changed();
-    let hang_up = Arc::new(Notify::new());
-    let router = hanging_up(router, leadership, Arc::clone(&hang_up));
+    let disconnect = Arc::new(Notify::new());
+    let router = disconnect_on_standby(router, leadership, Arc::clone(&disconnect));
     loop {
         let handle = Handle::new();
-        let acceptor = RustlsAcceptor::new(tls.clone()).handshake_timeout(HEAD_PATIENCE);
+        let acceptor = RustlsAcceptor::new(tls.clone()).handshake_timeout(HEADER_TIMEOUT);
         let mut server = axum_server::from_tcp(listener.try_clone()?)?
             .acceptor(acceptor)
             .handle(handle.clone())
-            .first_request_timeout(HEAD_PATIENCE)
+            .first_request_timeout(HEADER_TIMEOUT)
             .accept_error_handler(|peer, error| tracing::debug!(?peer, %error, "a connection failed"));
-        server.http_builder().http1().header_read_timeout(HEAD_PATIENCE);
+        server.http_builder().http1().header_read_timeout(HEADER_TIMEOUT);
         let serving = server.serve(router.clone().into_make_service());
         tokio::pin!(serving);
         tokio::select! {
             served = &mut serving => return served,
             () = end.cancelled() => {
-                handle.graceful_shutdown(Some(FAREWELL));
+                handle.graceful_shutdown(Some(SHUTDOWN_GRACE));
                 return serving.await;
             }
-            () = hang_up.notified() => {
-                // What was answered goes out first.
-                handle.graceful_shutdown(Some(HANG_UP));
+            () = disconnect.notified() => {
+                // Let the response finish first.
+                handle.graceful_shutdown(Some(DISCONNECT_GRACE));
                 serving.await?;
             }
             () = lost(&mut standing) => {
-                tracing::info!(connections = handle.connection_count(), "not leading any more: closing connections");
+                tracing::info!(connections = handle.connection_count(), "lost leadership; closing HTTPS connections");
                 handle.shutdown();
                 serving.await?;
             }
@@ -101,16 +93,16 @@ pub async fn serve_https(
     }
 }
 
-/// The same routes, after whose answers `hang_up` is told if this replica does not lead.
-fn hanging_up(router: Router, leadership: Leadership, hang_up: Arc<Notify>) -> Router {
+/// Notifies `disconnect` after each response sent as a standby.
+fn disconnect_on_standby(router: Router, leadership: Leadership, disconnect: Arc<Notify>) -> Router {
     router.layer(middleware::from_fn(move |request: Request, next: Next| {
-        let (leadership, hang_up) = (leadership.clone(), Arc::clone(&hang_up));
+        let (leadership, disconnect) = (leadership.clone(), Arc::clone(&disconnect));
         async move {
-            let answer = next.run(request).await;
+            let response = next.run(request).await;
             if !leadership.is_leader() {
-                hang_up.notify_one();
+                disconnect.notify_one();
             }
-            answer
+            response
         }
     }))
 }
@@ -130,7 +122,8 @@ async fn lost(standing: &mut watch::Receiver<Standing>) {
     }
 }
 
-/// `/healthz` (the process answers), `/readyz` (the world is synced, and no other manager is alive) and `/metrics`.
+/// Serves `/healthz`, `/metrics` and `/readyz`. Ready means that the cache is synced and no other operator is
+/// active.
 pub fn plain_router(
     ready: watch::Receiver<bool>,
     metrics: Arc<Metrics>,
@@ -139,20 +132,20 @@ pub fn plain_router(
 ) -> Router {
     let others = foreign.clone();
     let readiness = move || {
-        let answer = match (*ready.borrow(), others.alive()) {
+        let response = match (*ready.borrow(), others.alive()) {
             (true, None) => (StatusCode::OK, "ok\n".to_owned()),
             (true, Some(why)) => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                format!("{why}; nothing is decided\n"),
+                format!("{why}; backups and deletions are paused\n"),
             ),
             (false, _) => (
                 StatusCode::SERVICE_UNAVAILABLE,
-                "still reading the cluster's objects\n".to_owned(),
+                "waiting for the cache to sync\n".to_owned(),
             ),
         };
-        async move { answer }
+        async move { response }
     };
-    let figures = move || {
+    let scrape = move || {
         metrics.leader(leadership.is_leader());
         metrics.foreign(foreign.alive().is_some());
         let text = metrics.text();
@@ -161,13 +154,10 @@ pub fn plain_router(
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(readiness))
-        .route("/metrics", get(figures))
+        .route("/metrics", get(scrape))
 }
 
-/// Serves plain HTTP until `end`.
-///
-/// # Errors
-/// When the listener cannot be used.
+/// Serves HTTP until `end` or until the listener fails.
 pub async fn serve_plain(
     listener: TcpListener,
     router: Router,
@@ -176,14 +166,14 @@ pub async fn serve_plain(
     let handle = Handle::new();
     let mut server = axum_server::from_tcp(listener)?
         .handle(handle.clone())
-        .first_request_timeout(HEAD_PATIENCE);
-    server.http_builder().http1().header_read_timeout(HEAD_PATIENCE);
+        .first_request_timeout(HEADER_TIMEOUT);
+    server.http_builder().http1().header_read_timeout(HEADER_TIMEOUT);
     let serving = server.serve(router.into_make_service());
     tokio::pin!(serving);
     tokio::select! {
         served = &mut serving => served,
         () = end.cancelled() => {
-            handle.graceful_shutdown(Some(FAREWELL));
+            handle.graceful_shutdown(Some(SHUTDOWN_GRACE));
             serving.await
         }
     }

@@ -1,10 +1,7 @@
-//! The operator's own certificates: what to keep and what to make anew, without clock or client.
+//! Issues and rotates the operator's self-signed CA and server certificate. Performs no I/O.
 //!
-//! **Promises.** Whoever was given the bundle ([`Material::bundle`]) within the last [`OVERLAP`] trusts every
-//! certificate that is served: a new authority is published for that long before it signs anything, and an old one
-//! stays in the bundle until it expires. [`plan`] says which step is due; [`settle`] takes steps until none is.
-//!
-//! **Assumes.** Clocks are right within an hour ([`SLACK`]). The whole state is one document, written at once.
+//! A new CA is in the bundle for [`OVERLAP`] before it signs anything, and the old CA stays until it expires.
+//! Clients with a bundle from that period therefore trust every certificate served.
 
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
@@ -19,20 +16,20 @@ use std::fmt;
 use std::sync::Arc;
 
 const DAY: SignedDuration = SignedDuration::from_hours(24);
-/// Life of an authority.
-pub const AUTHORITY_LIFE: SignedDuration = SignedDuration::from_hours(365 * 24);
-/// Life of a server certificate.
-pub const LEAF_LIFE: SignedDuration = SignedDuration::from_hours(7 * 24);
-/// An authority with less than this left gets a successor.
-pub const AUTHORITY_RENEW: SignedDuration = SignedDuration::from_hours(90 * 24);
-/// A server certificate with less than this left is made anew.
-pub const LEAF_RENEW: SignedDuration = SignedDuration::from_hours(4 * 24);
-/// How long a successor is published before it signs: longer than any mover lives on the bundle it was given.
+/// Validity of a CA.
+pub const CA_VALIDITY: SignedDuration = SignedDuration::from_hours(365 * 24);
+/// Validity of a server certificate.
+pub const LEAF_VALIDITY: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// Remaining validity at which the next CA is created.
+pub const CA_RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(90 * 24);
+/// Remaining validity at which the server certificate is renewed.
+pub const LEAF_RENEW_BEFORE: SignedDuration = SignedDuration::from_hours(4 * 24);
+/// How long the next CA is published before it signs. Longer than any Job runs.
 pub const OVERLAP: SignedDuration = SignedDuration::from_hours(14 * 24);
-/// Certificates are valid from this long before they were made, for clients whose clocks are behind.
-pub const SLACK: SignedDuration = SignedDuration::from_hours(1);
+/// Certificates are backdated by this much to tolerate clock skew.
+pub const CLOCK_SKEW: SignedDuration = SignedDuration::from_hours(1);
 
-/// A private key in PEM; never shown.
+/// A PEM private key, redacted in debug output.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PrivateKey(String);
 
@@ -50,19 +47,19 @@ impl PrivateKey {
     }
 }
 
-/// A certificate authority of ours.
+/// A self-signed CA.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Authority {
-    /// Common name, different for each.
+    /// Unique common name.
     pub name: String,
     /// Certificate, PEM.
     pub certificate: String,
-    /// Its key; absent on one that only is still trusted.
+    /// The private key. Dropped when the CA is retired.
     pub key: Option<PrivateKey>,
-    /// When it was made.
+    /// Creation time.
     pub made: Timestamp,
-    /// When it expires.
+    /// Expiry time.
     pub not_after: Timestamp,
 }
 
@@ -72,34 +69,34 @@ pub struct Authority {
 pub struct Leaf {
     /// Certificate, PEM.
     pub certificate: String,
-    /// Its key.
+    /// The private key.
     pub key: PrivateKey,
-    /// Name of the authority that signed it.
+    /// Common name of the issuing CA.
     pub issuer: String,
-    /// DNS names it is valid for.
+    /// DNS subject alternative names.
     pub names: Vec<String>,
-    /// When it becomes valid.
+    /// Start of validity.
     pub not_before: Timestamp,
-    /// When it expires.
+    /// Expiry time.
     pub not_after: Timestamp,
 }
 
-/// Everything that is kept.
+/// All certificates and keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Material {
-    /// Signs.
+    /// The signing CA.
     pub current: Authority,
-    /// Published, will sign.
+    /// The next CA, already in the bundle.
     pub next: Option<Authority>,
-    /// Still trusted, signs no more.
+    /// The retired CA, still in the bundle.
     pub previous: Option<Authority>,
-    /// What is served.
+    /// The server certificate.
     pub leaf: Leaf,
 }
 
 impl Material {
-    /// What clients trust, PEM.
+    /// The PEM CA bundle for clients.
     #[must_use]
     pub fn bundle(&self) -> String {
         [Some(&self.current), self.next.as_ref(), self.previous.as_ref()]
@@ -109,54 +106,57 @@ impl Material {
             .collect()
     }
 
-    /// The TLS configuration to serve with; refuses a key that does not belong to the certificate.
-    ///
-    /// # Errors
-    /// [`TlsError`] when certificate or key cannot be used.
+    /// Builds the server configuration. Fails if the certificate or key is malformed, or if they do not
+    /// match.
     pub fn server_config(&self) -> Result<Arc<ServerConfig>, TlsError> {
-        let chain = CertificateDer::pem_slice_iter(self.leaf.certificate.as_bytes())
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| TlsError::Unusable(error.to_string()))?;
-        let key = PrivateKeyDer::from_pem_slice(self.leaf.key.0.as_bytes())
-            .map_err(|_| TlsError::Unusable("the private key cannot be read".into()))?;
-        let mut config =
-            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
-                .with_safe_default_protocol_versions()
-                .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
-                .map_err(|error| TlsError::Unusable(error.to_string()))?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
+        server_config(&self.leaf.certificate, self.leaf.key.pem())
     }
 }
 
-/// Why certificates could not be made or used.
+/// Builds a server configuration from a PEM certificate chain and key. Fails if they are malformed or do not match.
+pub fn server_config(chain: &str, key: &str) -> Result<Arc<ServerConfig>, TlsError> {
+    let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(|error| TlsError::Unusable(error.to_string()))?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes())
+        .map_err(|_| TlsError::Unusable("the private key cannot be read".into()))?;
+    let mut config =
+        ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
+            .map_err(|error| TlsError::Unusable(error.to_string()))?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Arc::new(config))
+}
+
+/// Why a certificate could not be issued or loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// What is kept cannot be served.
+    /// The stored certificate or key is invalid.
     #[error("the certificate cannot be used: {0}")]
     Unusable(String),
-    /// A certificate could not be made.
-    #[error("a certificate could not be made: {0}")]
-    Making(#[from] rcgen::Error),
-    /// The authority that should sign has no key.
-    #[error("the authority that should sign has no key")]
+    /// Key generation or signing failed.
+    #[error("cannot issue a certificate: {0}")]
+    Issue(#[from] rcgen::Error),
+    /// The signing CA has no private key.
+    #[error("the signing CA has no private key")]
     NoKey,
 }
 
-/// What is due.
+/// The next rotation step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing usable is there: everything is made anew.
+    /// Create a CA and a server certificate.
     CreateAll,
-    /// The authority grows old: publish a successor beside it.
-    IntroduceAuthority,
-    /// The successor was published long enough: it signs from now on.
-    PromoteAuthority,
-    /// An authority that signs no more has expired.
+    /// Add the next CA to the bundle.
+    IntroduceCa,
+    /// Start signing with the next CA.
+    PromoteCa,
+    /// Remove the expired CA from the bundle.
     DropPrevious,
-    /// The server certificate grows old, is not valid yet, or is for other names.
+    /// Replace a server certificate that expires soon, is not valid yet or has the wrong names.
     RenewLeaf,
-    /// Nothing, until this moment.
+    /// Nothing to do until this time.
     Keep(Timestamp),
 }
 
@@ -167,13 +167,13 @@ pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> St
         return Step::CreateAll;
     };
     if let Some(next) = m.next.as_ref().filter(|next| next.not_after > now) {
-        if now >= next.made + OVERLAP || now >= m.current.not_after - LEAF_LIFE {
-            return Step::PromoteAuthority;
+        if now >= next.made + OVERLAP || now >= m.current.not_after - LEAF_VALIDITY {
+            return Step::PromoteCa;
         }
     } else if m.current.not_after <= now {
         return Step::CreateAll;
-    } else if now >= m.current.not_after - AUTHORITY_RENEW {
-        return Step::IntroduceAuthority;
+    } else if now >= m.current.not_after - CA_RENEW_BEFORE {
+        return Step::IntroduceCa;
     }
     if m.previous
         .as_ref()
@@ -182,7 +182,7 @@ pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> St
         return Step::DropPrevious;
     }
     let leaf = &m.leaf;
-    if now >= leaf.not_after - LEAF_RENEW
+    if now >= leaf.not_after - LEAF_RENEW_BEFORE
         || leaf.not_before > now
         || leaf.names != names
         || leaf.issuer != m.current.name
@@ -192,21 +192,18 @@ pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> St
     let authority = m
         .next
         .as_ref()
-        .map_or(m.current.not_after - AUTHORITY_RENEW, |next| {
-            (next.made + OVERLAP).min(m.current.not_after - LEAF_LIFE)
+        .map_or(m.current.not_after - CA_RENEW_BEFORE, |next| {
+            (next.made + OVERLAP).min(m.current.not_after - LEAF_VALIDITY)
         });
-    let mut until = authority.min(leaf.not_after - LEAF_RENEW);
+    let mut until = authority.min(leaf.not_after - LEAF_RENEW_BEFORE);
     if let Some(previous) = &m.previous {
         until = until.min(previous.not_after);
     }
     Step::Keep(until)
 }
 
-/// Takes the steps that are due; answers the material if it changed, and when the next step is due.
-///
-/// # Errors
-/// [`TlsError`] when a certificate cannot be made.
-pub fn settle(
+/// Performs all due steps. Returns the material if it changed, and the time of the next step.
+pub fn renew(
     material: Option<Material>,
     names: &[String],
     now: Timestamp,
@@ -218,12 +215,12 @@ pub fn settle(
         if let Step::Keep(until) = step {
             return Ok((material.filter(|_| changed), until));
         }
-        material = Some(take(step, material, names, now)?);
+        material = Some(apply_step(step, material, names, now)?);
         changed = true;
     }
 }
 
-fn take(
+fn apply_step(
     step: Step,
     material: Option<Material>,
     names: &[String],
@@ -241,8 +238,8 @@ fn take(
     };
     match step {
         Step::CreateAll | Step::Keep(_) => {}
-        Step::IntroduceAuthority => m.next = Some(authority(now)?),
-        Step::PromoteAuthority => {
+        Step::IntroduceCa => m.next = Some(authority(now)?),
+        Step::PromoteCa => {
             if let Some(next) = m.next.take() {
                 let mut old = std::mem::replace(&mut m.current, next);
                 old.key = None;
@@ -256,7 +253,7 @@ fn take(
     Ok(m)
 }
 
-/// Parameters with a validity; `rcgen` speaks the `time` crate, of which whole days and a sum are enough.
+/// Adds seconds to the epoch to avoid a direct dependency on the `time` crate, which `rcgen` uses.
 fn parameters(names: Vec<String>, from: Timestamp, to: Timestamp) -> Result<CertificateParams, TlsError> {
     let at = |time: Timestamp| {
         let seconds = u64::try_from(time.as_second()).unwrap_or_default();
@@ -279,7 +276,7 @@ fn authority_parameters(name: &str, from: Timestamp, to: Timestamp) -> Result<Ce
 fn authority(now: Timestamp) -> Result<Authority, TlsError> {
     let key = KeyPair::generate()?;
     let name = format!("holdfast authority {now:.0}");
-    let not_after = now + AUTHORITY_LIFE;
+    let not_after = now + CA_VALIDITY;
     let certificate = authority_parameters(&name, now - DAY, not_after)?.self_signed(&key)?;
     Ok(Authority {
         name,
@@ -297,7 +294,7 @@ fn leaf(authority: &Authority, names: &[String], now: Timestamp) -> Result<Leaf,
         authority_parameters(&authority.name, authority.made, authority.not_after)?,
         KeyPair::from_pem(&authority_key.0)?,
     );
-    let (not_before, not_after) = (now - SLACK, (now + LEAF_LIFE).min(authority.not_after));
+    let (not_before, not_after) = (now - CLOCK_SKEW, (now + LEAF_VALIDITY).min(authority.not_after));
     let mut parameters = parameters(names.to_vec(), not_before, not_after)?;
     let common_name = names.first().map_or("holdfast", String::as_str);
     // A common name is at most 64 characters; clients look at the alternative names only.

@@ -13,7 +13,7 @@ fn start() -> Timestamp {
 }
 
 fn fresh() -> Material {
-    settle(None, &names(), start()).expect("made").0.expect("changed")
+    renew(None, &names(), start()).expect("made").0.expect("changed")
 }
 
 fn days(n: i64) -> SignedDuration {
@@ -21,20 +21,17 @@ fn days(n: i64) -> SignedDuration {
 }
 
 #[test]
-fn nothing_is_due_on_what_was_just_made() {
+fn new_certificates_need_no_renewal() {
     let material = fresh();
     assert_eq!(
         plan(Some(&material), &names(), start()),
         Step::Keep(start() + days(3))
     );
-    assert_eq!(
-        settle(Some(material), &names(), start()).expect("settled").0,
-        None
-    );
+    assert_eq!(renew(Some(material), &names(), start()).expect("settled").0, None);
 }
 
 #[test]
-fn the_server_certificate_is_renewed_days_before_it_expires_under_the_same_authority() {
+fn server_certificate_is_renewed_early_by_the_same_ca() {
     let material = fresh();
     assert_eq!(
         plan(Some(&material), &names(), start() + days(2)),
@@ -45,7 +42,7 @@ fn the_server_certificate_is_renewed_days_before_it_expires_under_the_same_autho
         Step::RenewLeaf
     );
     let now = start() + days(3);
-    let renewed = settle(Some(material.clone()), &names(), now)
+    let renewed = renew(Some(material.clone()), &names(), now)
         .expect("settled")
         .0
         .expect("changed");
@@ -55,18 +52,18 @@ fn the_server_certificate_is_renewed_days_before_it_expires_under_the_same_autho
 }
 
 #[test]
-fn other_names_or_a_certificate_from_the_future_are_made_anew() {
+fn wrong_names_or_future_validity_trigger_renewal() {
     let material = fresh();
     let other = vec!["holdfast.other.svc".to_owned()];
     assert_eq!(plan(Some(&material), &other, start()), Step::RenewLeaf);
     assert_eq!(
-        plan(Some(&material), &names(), start() - SLACK * 2),
+        plan(Some(&material), &names(), start() - CLOCK_SKEW * 2),
         Step::RenewLeaf
     );
 }
 
 #[test]
-fn an_expired_authority_without_successor_is_made_anew() {
+fn expired_ca_without_successor_is_replaced() {
     let material = fresh();
     assert_eq!(
         plan(Some(&material), &names(), start() + days(365)),
@@ -75,7 +72,7 @@ fn an_expired_authority_without_successor_is_made_anew() {
     assert_eq!(plan(None, &names(), start()), Step::CreateAll);
 }
 
-/// The fitting together of bundle and certificate, as a client sees it.
+/// Whether a client with `bundle` accepts the server certificate.
 fn trusts(bundle: &str, material: &Material, now: Timestamp) -> bool {
     use rustls::client::danger::ServerCertVerifier;
     use rustls::pki_types::{ServerName, UnixTime};
@@ -94,13 +91,13 @@ fn trusts(bundle: &str, material: &Material, now: Timestamp) -> bool {
 }
 
 #[test]
-fn through_two_years_of_renewals_nobody_with_a_bundle_of_the_last_two_weeks_is_ever_refused() {
+fn two_week_old_bundle_stays_valid_through_rotations() {
     let mut material = fresh();
     let mut bundles = std::collections::VecDeque::new();
     let mut authorities = std::collections::BTreeSet::new();
     for hour in (0..2 * 365 * 24).step_by(12) {
         let now = start() + SignedDuration::from_hours(hour);
-        let (changed, due) = settle(Some(material.clone()), &names(), now).expect("settled");
+        let (changed, due) = renew(Some(material.clone()), &names(), now).expect("settled");
         assert!(due > now, "a due time lies ahead");
         material = changed.unwrap_or(material);
         authorities.insert(material.leaf.issuer.clone());
@@ -111,7 +108,7 @@ fn through_two_years_of_renewals_nobody_with_a_bundle_of_the_last_two_weeks_is_e
         if hour % 72 == 0 {
             let distinct: std::collections::BTreeSet<&String> = bundles.iter().map(|(_, b)| b).collect();
             for bundle in distinct {
-                assert!(trusts(bundle, &material, now), "refused at {now}");
+                assert!(trusts(bundle, &material, now), "rejected at {now}");
             }
         }
         assert!(material.server_config().is_ok());
@@ -120,16 +117,16 @@ fn through_two_years_of_renewals_nobody_with_a_bundle_of_the_last_two_weeks_is_e
 }
 
 #[test]
-fn a_leader_that_slept_through_the_whole_overlap_still_settles() {
+fn rotation_recovers_after_missing_the_overlap() {
     let mut material = fresh();
     let near = start() + days(280);
-    material = settle(Some(material), &names(), near)
+    material = renew(Some(material), &names(), near)
         .expect("settled")
         .0
         .expect("changed");
     assert!(material.next.is_some(), "a successor is published");
     let late = start() + days(366);
-    let woken = settle(Some(material), &names(), late)
+    let woken = renew(Some(material), &names(), late)
         .expect("settled")
         .0
         .expect("changed");
@@ -146,14 +143,14 @@ fn keys_are_not_shown() {
 }
 
 #[test]
-fn a_key_of_another_certificate_is_refused() {
+fn mismatched_key_is_rejected() {
     let mut material = fresh();
     material.leaf.key = fresh().leaf.key;
     assert!(matches!(material.server_config(), Err(TlsError::Unusable(_))));
 }
 
 #[test]
-fn the_state_survives_being_written_down() {
+fn material_round_trips_through_json() {
     let material = fresh();
     let text = serde_json::to_vec(&material).expect("json");
     assert_eq!(

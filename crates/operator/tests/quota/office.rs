@@ -127,7 +127,7 @@ impl Office {
 
     /// A figure of the metrics, by its whole name with labels.
     pub fn metric(&self, name: &str) -> Option<f64> {
-        let text = self.account().metrics.text();
+        let text = self.account().metrics.runtime.text();
         let line = text
             .lines()
             .find(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(' ')))?;

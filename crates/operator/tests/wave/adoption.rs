@@ -6,9 +6,9 @@ use holdfast_api::Repository;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::cache::views::RepositoryView;
 use holdfast_operator::cache::{Change, Observed};
-use holdfast_operator::controllers::catalog::arrived;
-use holdfast_operator::controllers::catalog::due::Request;
 use holdfast_operator::controllers::policy;
+use holdfast_operator::controllers::repository::catalog::apply_listing;
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -102,11 +102,13 @@ impl Story {
         let object: Repository =
             serde_json::from_value(self.server.get(&repository_path()).unwrap()).unwrap();
         let view = RepositoryView::namespaced(object);
-        let request = Request {
-            asked: Some("t".into()),
+        let request = ScanRequest {
+            requested: Some("t".into()),
             due: None,
         };
-        arrived(&self.ctx, &view, began, &request, listing).await.unwrap();
+        apply_listing(&self.ctx, &view, began, &request, listing)
+            .await
+            .unwrap();
     }
 
     /// Everything that was written so far, the record of scans and events apart.
@@ -643,7 +645,10 @@ async fn a_name_that_is_taken_by_another_object_is_said() {
     let repository = story.server.get(&repository_path()).unwrap();
     let said = repository["status"]["catalog"]["lastError"].to_string();
     let name = path.rsplit('/').next().unwrap();
-    assert!(said.contains(name) && said.contains("Remove it"), "{said}");
+    assert!(
+        said.contains(name) && said.contains("Delete that Snapshot"),
+        "{said}"
+    );
     let policy = story.adopter_now();
     let adoption = &policy["status"]["adoption"];
     assert!(

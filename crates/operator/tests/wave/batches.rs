@@ -3,7 +3,7 @@
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::views::JobView;
-use holdfast_operator::jobs::outcome::{self, Read};
+use holdfast_operator::jobs::output::{self, NoResult, Output};
 use holdfast_operator::runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -79,8 +79,8 @@ async fn a_pod_that_only_carries_the_jobs_label_answers_nothing() {
         forge(&mut pod);
         story.server.put(&pods[0].0, pod);
         let job: JobView = serde_json::from_value(job.clone()).unwrap();
-        let read = outcome::read(&story.ctx.client, &job).await.unwrap();
-        assert!(matches!(read, Read::Unreadable(_)), "{read:?}");
+        let read = output::read(&story.ctx.client, &job).await.unwrap();
+        assert!(matches!(read, Output::Missing(NoResult::NoPod)), "{read:?}");
     }
     story.reconcile().await;
     assert!(
@@ -443,7 +443,7 @@ async fn a_writer_does_not_begin_while_a_batch_is_live_and_goes_first_after_it()
     let run = story.server.get(&snapshot_path("nightly")).unwrap();
     let (_, reason, message) = story.condition(&run, "Ready");
     assert_eq!(reason, "DeletionsRunning");
-    assert!(message.contains("A delete Job runs"), "{message}");
+    assert!(message.contains("Waiting for snapshot deletion"), "{message}");
 
     story.snapshot("b", json!({}));
     story.finish(&path, Some("D"), None);

@@ -5,11 +5,8 @@
 use crate::server::{Fate, Server};
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::cache::Cache;
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::queue::Next;
-use holdfast_operator::runtime::watch;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -137,9 +134,8 @@ async fn is_synced(lists: StatusCode) -> bool {
             Fate::Answered
         }
     }));
-    let cache = Cache::new();
-    let sink: watch::Sink = Arc::new(|_| {});
-    let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
+    let (ctx, _watches) = crate::story::watching(client);
+    let cache = &ctx.cache;
     for _ in 0..20 {
         if cache.is_synced() {
             return true;
@@ -281,7 +277,7 @@ async fn case_73_design_a_failed_job_is_reaped_as_soon_as_it_is_recorded_without
         assert_eq!(story.deletion(name)["attempts"], 1);
         assert_eq!(story.deletion(name)["outcome"], "DeleteFailed");
     }
-    let figures = story.ctx.metrics.text();
+    let figures = story.ctx.metrics.runtime.text();
     assert!(
         figures.contains(r#"kopiur_snapshot_delete_batch_jobs_total{outcome="failed"} 1"#),
         "{figures}"

@@ -4,8 +4,8 @@ use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::catalog::due::Request;
-use holdfast_operator::controllers::catalog::{arrived, void};
+use holdfast_operator::controllers::repository::catalog::{apply_listing, record_failure};
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -38,9 +38,9 @@ fn view(story: &Story) -> RepositoryView {
     RepositoryView::namespaced(object)
 }
 
-fn asked() -> Request {
-    Request {
-        asked: Some("t".into()),
+fn asked() -> ScanRequest {
+    ScanRequest {
+        requested: Some("t".into()),
         due: None,
     }
 }
@@ -48,7 +48,7 @@ fn asked() -> Request {
 async fn scan(story: &Story, listing: &[ListedSnapshot]) {
     // Began a second from now: everything there is was there before.
     let began = Timestamp::now() + SignedDuration::from_secs(1);
-    arrived(&story.ctx, &view(story), began, &asked(), listing)
+    apply_listing(&story.ctx, &view(story), began, &asked(), listing)
         .await
         .unwrap();
 }
@@ -93,7 +93,7 @@ async fn ten_thousand_rows_are_made_once_and_said() {
 async fn rows_go_with_their_snapshots_and_a_void_listing_removes_none() {
     let story = Story::new(10);
     scan(&story, &listing(3)).await;
-    void(&story.ctx, &view(&story), &asked(), "chunk 0 never arrived")
+    record_failure(&story.ctx, &view(&story), &asked(), "chunk 0 never arrived")
         .await
         .unwrap();
     assert_eq!(story.server.under(SNAPSHOTS).len(), 3);
@@ -125,7 +125,7 @@ async fn a_row_that_cannot_be_written_keeps_no_other_from_being_written() {
         catalog["lastError"]
             .as_str()
             .unwrap()
-            .starts_with("1 rows could not be written")
+            .starts_with("1 objects could not be written")
     );
     assert!(catalog["scanDue"]["at"].is_string(), "it is tried again");
 }

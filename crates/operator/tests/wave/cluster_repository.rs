@@ -4,8 +4,8 @@ use crate::reappeared::listed;
 use crate::story::{Story, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::catalog::arrived;
-use holdfast_operator::controllers::catalog::due::Request;
+use holdfast_operator::controllers::repository::catalog::apply_listing;
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -186,7 +186,7 @@ async fn what_has_no_place_here_is_told_when_it_changes_and_not_after_every_scan
         let listing: Vec<ListedSnapshot> = (0..count).map(listed).collect();
         let view = RepositoryView::cluster(serde_json::from_value(story.shared()).unwrap());
         let began = Timestamp::now() + SignedDuration::from_secs(1);
-        arrived(&story.ctx, &view, began, &Request::default(), &listing)
+        apply_listing(&story.ctx, &view, began, &ScanRequest::default(), &listing)
             .await
             .unwrap();
         assert_eq!(story.told("DiscoveredSnapshotUnplaced").len(), told, "{count}");

@@ -176,7 +176,7 @@ async fn a_refusal_stands_until_a_connection_is_made() {
             story.repository_pass().await;
             let (_, reason, message) = story.condition(&story.nas(), "Ready");
             assert_eq!(reason, "InvalidPassword", "after a Job that was not taken");
-            assert!(message.contains("does not take Job"), "{message}");
+            assert!(message.contains("Cannot create Job"), "{message}");
         }
         story.connects().await;
     }

@@ -328,7 +328,8 @@ async fn without_the_right_a_copy_stays_with_its_job_and_that_is_said() {
         ("False", "CredentialProjectionNotAllowed")
     );
     assert!(
-        message.contains("features.credentialProjection.enabled: true") && message.contains("goes with Job"),
+        message.contains("features.credentialProjection.enabled: true")
+            && message.contains("garbage-collected with Job"),
         "{message}"
     );
     assert!(!message.contains("was removed"), "{message}");

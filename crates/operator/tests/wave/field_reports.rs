@@ -6,9 +6,9 @@ use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::catalog::due::Request;
-use holdfast_operator::controllers::catalog::void;
-use holdfast_operator::controllers::{deletion, restore, snapshot};
+use holdfast_operator::controllers::repository::catalog::record_failure;
+use holdfast_operator::controllers::{deletion, reconcile_snapshot, restore};
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ async fn a_run_that_found_another_snapshot_gone_is_recorded_though_that_may_not_
     };
     answers(StatusCode::INTERNAL_SERVER_ERROR);
     let key = ObjectKey::new("backup", "nightly");
-    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
+    assert!(reconcile_snapshot(&story.ctx, &key).await.is_err());
     assert_eq!(phase(), "Running", "an API server in trouble is asked again");
     answers(StatusCode::FORBIDDEN);
     story.run_pass("nightly").await;
@@ -144,7 +144,7 @@ async fn an_emptied_repository_is_reported_and_loses_no_object() {
     let object = story.server.get(&repository_path()).unwrap();
     let object: Repository = serde_json::from_value(object).unwrap();
     let nas = RepositoryView::namespaced(object);
-    void(&story.ctx, &nas, &Request::default(), "chunk 0 never arrived")
+    record_failure(&story.ctx, &nas, &ScanRequest::default(), "chunk 0 never arrived")
         .await
         .unwrap();
     assert!(

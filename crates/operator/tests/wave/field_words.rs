@@ -214,8 +214,8 @@ async fn what_an_engine_cannot_do_is_refused_by_the_fields_name() {
         assert!(said.contains(&format!("spec.{field}")), "{said}");
         let key = ObjectKey::new("backup", "p");
         let policy = story.ctx.cache.policy(&key).unwrap();
-        let facts = holdfast_operator::controllers::policy::observe(&story.ctx.cache, &key, policy);
-        let decided = holdfast_operator::controllers::policy::decide(&facts, Timestamp::now());
+        let facts = holdfast_operator::cache::retention::observe(&story.ctx.cache, &key, policy);
+        let decided = holdfast_operator::cache::retention::decide(&facts, Timestamp::now());
         assert_eq!((decided.ready, decided.reason.as_str()), (false, "InvalidSpec"));
         assert!(
             decided.message.contains(&format!("spec.{field}")),

@@ -5,7 +5,7 @@
 use crate::cluster_repository::{SHARED, shared};
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::{maintenance, restore, snapshot};
+use holdfast_operator::controllers::{maintenance, reconcile_snapshot, restore};
 use serde_json::{Value, json};
 
 /// Settings of a mover, all of them, with values that nothing has by itself.
@@ -87,7 +87,7 @@ impl Story {
             .edit(&snapshot_path("a"), |s| merge(&mut s["spec"], &of_snapshot));
         for _ in 0..2 {
             let key = ObjectKey::new("backup", "a");
-            snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
+            reconcile_snapshot(&self.ctx, &key).await.expect("a pass");
         }
         self.server.get(&format!("{JOBS}/a"))
     }

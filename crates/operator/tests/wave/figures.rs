@@ -181,7 +181,7 @@ async fn when_a_policy_was_last_backed_up_is_told_as_long_as_it_is_there() {
                 .unwrap();
         }
         let figure = r#"kopiur_policy_last_backup_success_timestamp_seconds{namespace="backup",policy="p"} "#;
-        let text = story.ctx.metrics.text();
+        let text = story.ctx.metrics.runtime.text();
         text.lines()
             .find_map(|line| line.strip_prefix(figure)?.parse::<i64>().ok())
     };

@@ -1,19 +1,19 @@
 //! Another manager of the API group beside us: nothing is decided, and it is said once.
 
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
+use crate::tenant_faults::set_manager;
 use axum::http::Method;
 use holdfast_operator::controllers;
-use holdfast_operator::controllers::deletion::tidy::tidy;
+use holdfast_operator::controllers::deletion::gc::collect_garbage;
 use holdfast_operator::runtime::foreign::Foreign;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 impl Story {
-    pub fn somebody_writes(&self, at: Timestamp) {
+    pub fn foreign_lease_renewed(&self, at: Timestamp) {
         seen(&self.ctx.foreign, at);
     }
 }
@@ -23,11 +23,16 @@ fn appears(foreign: &Foreign) {
 }
 
 fn seen(foreign: &Foreign, at: Timestamp) {
-    let fields: Vec<ManagedFieldsEntry> = serde_json::from_value(
-        json!([{ "manager": "kopiur", "operation": "Update", "time": at.to_string() }]),
-    )
-    .unwrap();
-    foreign.look(Some(&fields), Timestamp::now());
+    let lease = serde_json::from_value(lease("kopiur-system", at)).unwrap();
+    foreign.observe_leases(&[lease], Timestamp::now(), std::time::Instant::now());
+}
+
+pub fn lease(namespace: &str, renewed: Timestamp) -> serde_json::Value {
+    json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": { "name": "kopiur-leader", "namespace": namespace },
+        "spec": { "holderIdentity": "x", "leaseDurationSeconds": 2_000_000_000, "renewTime": renewed },
+    })
 }
 
 #[tokio::test]
@@ -39,7 +44,7 @@ async fn beside_another_manager_nothing_is_deleted_held_or_let_go_and_each_is_to
     story.server.edit(&snapshot_path("c"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
-    story.somebody_writes(Timestamp::now());
+    story.foreign_lease_renewed(Timestamp::now());
     for _ in 0..3 {
         story.reconcile().await;
     }
@@ -69,9 +74,9 @@ async fn beside_another_manager_nothing_is_deleted_held_or_let_go_and_each_is_to
 async fn when_the_other_manager_is_gone_the_lane_decides() {
     let story = Story::new(10);
     story.snapshot("a", json!({}));
-    story.somebody_writes(Timestamp::now() - SignedDuration::from_mins(3));
+    story.foreign_lease_renewed(Timestamp::now() - SignedDuration::from_mins(11));
     story.reconcile().await;
-    assert!(story.job().is_some(), "an old write stops nobody");
+    assert!(story.job().is_some(), "an expired Lease is ignored");
 }
 
 impl Story {
@@ -101,11 +106,17 @@ impl Story {
 }
 
 /// How many writes the workers make in a second.
-async fn written(beside: bool) -> Vec<String> {
+async fn written(beside: bool, contested: Option<(&str, &str)>) -> Vec<String> {
     let story = Story::new(10);
     story.work_for_all();
+    if let Some((plural, name)) = contested {
+        let path = snapshot_path(name).replace("snapshots", plural);
+        story.server.edit(&path, |object| {
+            set_manager(object, "kopiur-x", &Timestamp::now().to_string())
+        });
+    }
     if beside {
-        story.somebody_writes(Timestamp::now());
+        story.foreign_lease_renewed(Timestamp::now());
     }
     let (server, ctx, end) = (story.server, Arc::new(story.ctx), CancellationToken::new());
     ctx.queues.add(ctx.cache.everything());
@@ -116,7 +127,7 @@ async fn written(beside: bool) -> Vec<String> {
         let all = methods.iter().flat_map(|method| server.writes(method, ""));
         all.map(|w| w.path).collect::<Vec<_>>()
     };
-    for _ in 0..if beside { 15 } else { 100 } {
+    for _ in 0..if beside || contested.is_some() { 15 } else { 100 } {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let told = paths();
         let had_a_turn = |kind: &str| told.iter().any(|path| path.contains(&format!("/{kind}/")));
@@ -137,16 +148,34 @@ const KINDS: [&str; 5] = [
     "restores",
 ];
 
-#[tokio::test]
-async fn beside_another_manager_no_controller_writes_anything() {
-    let alone = written(false).await;
+#[tokio::test(start_paused = true)]
+async fn foreign_lease_pauses_every_controller_except_restore() {
+    let alone = written(false, None).await;
     for kind in KINDS {
         assert!(
             alone.iter().any(|path| path.contains(&format!("/{kind}/"))),
             "{kind} has work: {alone:?}"
         );
     }
-    assert_eq!(written(true).await, Vec::<String>::new());
+    let paused = written(true, None).await;
+    let is_restore = |path: &String| path.contains("/restores/");
+    assert!(paused.iter().any(is_restore), "{paused:?}");
+    assert!(
+        paused
+            .iter()
+            .all(|path| is_restore(path) || path.contains("/events")),
+        "{paused:?}"
+    );
+    assert_eq!(written(true, Some(("restores", "r"))).await, Vec::<String>::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn foreign_field_manager_pauses_only_that_object() {
+    let paths = written(false, Some(("snapshotschedules", "nightly"))).await;
+    for kind in KINDS {
+        let wrote = paths.iter().any(|path| path.contains(&format!("/{kind}/")));
+        assert_eq!(wrote, kind != "snapshotschedules", "{kind}: {paths:?}");
+    }
 }
 
 /// What a crash left may be the other one's to settle.
@@ -169,9 +198,9 @@ async fn beside_another_manager_nothing_is_tidied_up() {
             }),
         );
         if beside {
-            story.somebody_writes(Timestamp::now());
+            story.foreign_lease_renewed(Timestamp::now());
         }
-        tidy(&story.ctx, Timestamp::now()).await.unwrap();
+        collect_garbage(&story.ctx, Timestamp::now()).await.unwrap();
         assert_eq!(story.server.get(memory).is_some(), beside);
     }
 }

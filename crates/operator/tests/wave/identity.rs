@@ -5,7 +5,7 @@ use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use crate::work_document;
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::{policy, restore, snapshot};
+use holdfast_operator::controllers::{policy, reconcile_snapshot, restore};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ impl Story {
     async fn begun(&self, name: &str) -> (String, String) {
         let key = ObjectKey::new("backup", name);
         for _ in 0..2 {
-            snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
+            reconcile_snapshot(&self.ctx, &key).await.expect("a pass");
         }
         let job = self.server.get(&format!("{JOBS}/{name}")).expect("a Job");
         let source = &work_document(&job)["operation"]["backup"]["items"][0]["source"];
@@ -389,7 +389,10 @@ async fn what_was_recorded_with_the_clusters_name_is_restored_after_that_was_rem
         assert_eq!(reason == "IdentityNotAllowed", typed, "{reason}: {message}");
         if typed {
             assert!(message.contains("spec.identityDefaults.cluster"), "{message}");
-            assert!(!message.contains("Make the Restore there"), "{message}");
+            assert!(
+                !message.contains("Create the Restore in that namespace"),
+                "{message}"
+            );
         } else {
             assert!(back["status"]["job"]["name"].is_string(), "{back}");
         }

@@ -297,7 +297,7 @@ async fn lost_deletions_never_release_a_finalizer_over_a_snapshot_that_is_listed
     );
     assert!(inner.lost > 20);
     assert!(
-        story.ctx.metrics.text().contains(
+        story.ctx.metrics.runtime.text().contains(
             "kopiur_deleted_snapshots_reappeared_total{repo_kind=\"Repository\",repo_name=\"nas\"} 9"
         )
     );

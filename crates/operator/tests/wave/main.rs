@@ -37,6 +37,7 @@ mod schedules;
 mod server;
 mod story;
 mod sweep;
+mod tenant_faults;
 mod uninstalled;
 mod upgrade;
 mod writers;

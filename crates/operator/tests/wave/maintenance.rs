@@ -101,7 +101,7 @@ async fn a_delete_job_waits_for_maintenance_and_fires_when_it_has_ended() {
     assert_eq!(full["lastContentMarkedBytes"], 9);
     assert_eq!(object["status"]["manualRun"]["succeeded"], true);
     assert_eq!(ready(&story), ("True".into(), "Scheduled".into()));
-    let text = story.ctx.metrics.text();
+    let text = story.ctx.metrics.runtime.text();
     let line = r#"kopiur_maintenance_last_reclaimed_bytes{repo_kind="Repository",repo_name="nas"} 7"#;
     assert!(text.contains(line), "{text}");
     reconcile(&story).await;
@@ -289,4 +289,26 @@ async fn a_request_that_cannot_be_read_is_told_once_and_a_failure_says_why() {
         run(&story.server).is_none(),
         "what a person asked for is not tried again"
     );
+}
+
+#[tokio::test]
+async fn rejected_pod_is_reported_with_the_admission_error() {
+    let story = Story::new(10);
+    asked(&story, |_| {});
+    reconcile(&story).await;
+    let (path, job) = run(&story.server).unwrap();
+    story.server.edit(&path, |job| {
+        job["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+    });
+    let event = json!({
+        "metadata": { "name": "e", "namespace": "backup" },
+        "involvedObject": { "uid": job["metadata"]["uid"] },
+        "reason": "FailedCreate",
+        "message": "Error creating: exceeded quota",
+    });
+    story.server.put("/api/v1/namespaces/backup/events/e", event);
+    reconcile(&story).await;
+    let (_, reason, message) = story.condition(&story.server.get(PATH).unwrap(), "Ready");
+    assert_eq!(reason, "JobRefused");
+    assert!(message.contains("exceeded quota"), "{message}");
 }

@@ -6,7 +6,7 @@ use crate::cluster_repository::{SHARED, shared};
 use crate::fields::merge;
 use crate::story::{JOBS, Story, snapshot_path};
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::controllers::{repository as repositories, restore, snapshot};
+use holdfast_operator::controllers::{reconcile_snapshot, repository as repositories, restore};
 use serde_json::{Value, json};
 
 const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1";
@@ -136,7 +136,7 @@ async fn backup_to(object: Value) -> String {
     );
     for _ in 0..2 {
         let key = ObjectKey::new("backup", "a");
-        snapshot::reconcile(&story.ctx, &key).await.expect("a pass");
+        reconcile_snapshot(&story.ctx, &key).await.expect("a pass");
     }
     let job = story.server.get(&format!("{JOBS}/a"));
     reviewed(job.unwrap_or_else(|| panic!("no Job: {:?}", story.server.get(&snapshot_path("a")))))

@@ -8,7 +8,7 @@ use holdfast_operator::cache::keys::RepositoryKey;
 use holdfast_operator::cache::views::JobView;
 use holdfast_operator::cache::{Change, Observed};
 use holdfast_operator::controllers::repository;
-use holdfast_operator::jobs::outcome::{self, Read};
+use holdfast_operator::jobs::output::{self, NoResult, Output};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -165,8 +165,8 @@ async fn a_pod_of_an_earlier_job_of_the_same_name_is_no_result() {
         "metadata": { "name": "nas-bootstrap", "namespace": "backup", "uid": "new" },
     }))
     .unwrap();
-    let read = outcome::read(&story.ctx.client, &job).await.unwrap();
-    assert!(matches!(read, Read::Unreadable(_)), "{read:?}");
+    let read = output::read(&story.ctx.client, &job).await.unwrap();
+    assert!(matches!(read, Output::Missing(NoResult::NoPod)), "{read:?}");
 }
 
 #[tokio::test]
@@ -212,14 +212,14 @@ async fn the_gauges_of_a_repository_object_go_with_it() {
         story.snapshot(name, json!({}));
     }
     story.reconcile().await;
-    assert!(story.ctx.metrics.text().contains("repo_name=\"nas\""));
+    assert!(story.ctx.metrics.runtime.text().contains("repo_name=\"nas\""));
     story.server.remove(&repository_path());
     let key = RepositoryKey::Repository {
         namespace: "backup".to_owned(),
         name: "nas".to_owned(),
     };
     repository::reconcile(&story.ctx, &key).await.unwrap();
-    assert!(!story.ctx.metrics.text().contains("repo_name=\"nas\""));
+    assert!(!story.ctx.metrics.runtime.text().contains("repo_name=\"nas\""));
 }
 
 impl Story {

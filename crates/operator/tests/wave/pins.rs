@@ -7,10 +7,10 @@ use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::catalog::arrived;
-use holdfast_operator::controllers::catalog::due::Request;
-use holdfast_operator::controllers::deletion::is_deleting;
-use holdfast_operator::controllers::snapshot;
+use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::controllers::repository::catalog::apply_listing;
+use holdfast_operator::repository::lock::is_deleting;
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -220,7 +220,7 @@ async fn a_failure_is_counted_once_and_waited_after_and_a_result_outlives_a_cras
         hit.then_some(StatusCode::INTERNAL_SERVER_ERROR)
     });
     let key = ObjectKey::new("backup", "a");
-    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
+    assert!(reconcile_snapshot(&story.ctx, &key).await.is_err());
     assert!(job(&story).is_some(), "the only copy of the result stays");
     let story = story.restarted();
     story.run_pass("a").await;
@@ -484,7 +484,7 @@ async fn a_pin_waits_for_a_delete_job_and_for_another_pin_and_is_not_begun_on_wh
         s["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     });
     let key = ObjectKey::new("backup", "a");
-    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
+    assert!(reconcile_snapshot(&story.ctx, &key).await.is_err());
     assert!(job(&story).is_none());
 
     live(&story, "b", wanted);
@@ -553,11 +553,13 @@ fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
 async fn scan(story: &Story, began: Timestamp, listing: &[ListedSnapshot]) {
     let object: Repository = serde_json::from_value(story.server.get(&repository_path()).unwrap()).unwrap();
     let view = RepositoryView::namespaced(object);
-    let asked = Request {
-        asked: Some("t".into()),
+    let asked = ScanRequest {
+        requested: Some("t".into()),
         due: None,
     };
-    arrived(&story.ctx, &view, began, &asked, listing).await.unwrap();
+    apply_listing(&story.ctx, &view, began, &asked, listing)
+        .await
+        .unwrap();
 }
 
 fn snapshots(story: &Story) -> usize {
@@ -667,5 +669,5 @@ async fn a_prune_of_what_is_pinned_in_the_repository_is_void_and_its_data_stays(
     let void = story.told("SnapshotPruneVoid");
     assert_eq!(void.len(), 1);
     let note = void[0]["note"].as_str().unwrap();
-    assert!(note.contains("pinned it there"), "{note}");
+    assert!(note.contains("pinned in the repository"), "{note}");
 }

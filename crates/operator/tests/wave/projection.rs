@@ -4,7 +4,7 @@ use crate::cluster_repository::{SHARED, shared};
 use crate::story::{JOBS, Story, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::{restore, snapshot};
+use holdfast_operator::controllers::{reconcile_snapshot, restore};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -45,7 +45,7 @@ impl Story {
     pub async fn runs(&self, name: &str) {
         for _ in 0..2 {
             let key = ObjectKey::new("backup", name);
-            snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
+            reconcile_snapshot(&self.ctx, &key).await.expect("a pass");
         }
     }
 
@@ -281,7 +281,7 @@ async fn what_forbids_a_copy_is_said_in_the_servers_own_words() {
     // The feature is on: to set its value would be no advice. A quota answers 403 too.
     assert!(!message.contains("features."), "{message}");
     assert!(
-        message.contains(": refused by the test. The feature is installed"),
+        message.contains(": refused by the test. Check the operator"),
         "{message}"
     );
 }

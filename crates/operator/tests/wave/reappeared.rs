@@ -4,9 +4,9 @@ use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::catalog::arrived;
-use holdfast_operator::controllers::catalog::due::Request;
-use holdfast_operator::controllers::deletion::tidy::tidy;
+use holdfast_operator::controllers::deletion::gc::collect_garbage;
+use holdfast_operator::controllers::repository::catalog::apply_listing;
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -53,7 +53,7 @@ pub async fn look_at(story: &Story, listing: &[ListedSnapshot], from_now: Signed
     let object: Repository = serde_json::from_value(repository(story)).unwrap();
     let view = RepositoryView::namespaced(object);
     let began = Timestamp::now() + from_now;
-    arrived(&story.ctx, &view, began, &Request::default(), listing)
+    apply_listing(&story.ctx, &view, began, &ScanRequest::default(), listing)
         .await
         .unwrap();
 }
@@ -139,7 +139,7 @@ async fn fewer_than_the_threshold_are_deleted_again_counted_and_watched_on() {
         "no rows: the lane decides about them"
     );
     assert!(
-        story.ctx.metrics.text().contains(
+        story.ctx.metrics.runtime.text().contains(
             "kopiur_deleted_snapshots_reappeared_total{repo_kind=\"Repository\",repo_name=\"nas\"} 2"
         )
     );
@@ -319,9 +319,9 @@ async fn a_lock_that_names_a_job_that_is_gone_is_cleared_by_the_next_pass() {
 async fn what_a_crash_left_is_removed_and_no_metric_moves() {
     let (story, _) = deleted(10, 1).await;
     let now = Timestamp::now();
-    let before = story.ctx.metrics.text();
+    let before = story.ctx.metrics.runtime.text();
     // Nothing is old yet.
-    tidy(&story.ctx, now).await.unwrap();
+    collect_garbage(&story.ctx, now).await.unwrap();
     assert_eq!(
         (story.server.under(LEASES).len(), story.server.under(MAPS).len()),
         (1, 1)
@@ -357,7 +357,7 @@ async fn what_a_crash_left_is_removed_and_no_metric_moves() {
             "status": { "conditions": [{ "type": "Failed", "status": "True" }] },
         }),
     );
-    tidy(&story.ctx, now + SignedDuration::from_hours(2))
+    collect_garbage(&story.ctx, now + SignedDuration::from_hours(2))
         .await
         .unwrap();
     let names: Vec<String> = story
@@ -369,13 +369,13 @@ async fn what_a_crash_left_is_removed_and_no_metric_moves() {
     assert_eq!(names, ["holdfast-lane-busy", "holdfast-leader"]);
     assert_eq!(story.server.under(MAPS).len(), 1, "kept for a day");
     assert!(story.server.get(&orphan).is_some());
-    tidy(&story.ctx, now + SignedDuration::from_hours(25))
+    collect_garbage(&story.ctx, now + SignedDuration::from_hours(25))
         .await
         .unwrap();
     assert!(story.server.under(MAPS).is_empty());
     assert!(story.server.get(&orphan).is_none());
     assert!(story.server.get(&job).is_some(), "not ours");
-    assert_eq!(story.ctx.metrics.text(), before);
+    assert_eq!(story.ctx.metrics.runtime.text(), before);
 }
 
 #[tokio::test]
@@ -387,7 +387,7 @@ async fn a_lane_with_something_to_do_keeps_its_lock() {
     });
     story.reconcile().await;
     assert!(story.job().is_some());
-    tidy(&story.ctx, Timestamp::now() + SignedDuration::from_hours(2))
+    collect_garbage(&story.ctx, Timestamp::now() + SignedDuration::from_hours(2))
         .await
         .unwrap();
     assert_eq!(story.server.under(LEASES).len(), 1);

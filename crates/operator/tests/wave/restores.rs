@@ -114,3 +114,40 @@ async fn a_repository_that_is_not_there_yet_fails_no_restore_for_good() {
         assert!(asked, "{reason}: {message}");
     }
 }
+
+#[tokio::test]
+async fn repository_annotation_allows_a_snapshot_from_another_cluster() {
+    use holdfast_protocol::outcome::{OperationResult, Outcome};
+    use holdfast_protocol::restore::{Found, RestoreAnswer};
+    let story = lab();
+    story.asks_for(
+        vault(),
+        json!({ "identity": { "username": "p", "hostname": "backup.lab" } }),
+    );
+    story.looked_for().await;
+    let source = json!({ "username": "p", "hostname": "backup.lab", "path": "/pvc/data" });
+    let found = Found {
+        snapshot_id: "s".into(),
+        source: serde_json::from_value(source).unwrap(),
+        start_time: jiff::Timestamp::UNIX_EPOCH,
+        size_bytes: None,
+        other_cluster: Some("other".into()),
+    };
+    let outcome = Outcome {
+        version: holdfast_protocol::VERSION,
+        unique_id: None,
+        error: None,
+        result: OperationResult::Restore(RestoreAnswer::Resolved {
+            found: Some(found),
+            of_identity: 1,
+            paths: Vec::new(),
+            others: Vec::new(),
+        }),
+    };
+    story.end(&format!("{JOBS}/back-restore-find"), &outcome.encode(), true);
+    assert_eq!(story.looked_for().await.0, "OtherCluster");
+    story.server.edit(SHARED, |r| {
+        r["metadata"]["annotations"][holdfast_api::names::RESTORE_FROM_CLUSTERS] = json!("other");
+    });
+    assert_eq!(story.looked_for().await.0, "Restoring");
+}

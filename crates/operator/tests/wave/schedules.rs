@@ -3,7 +3,7 @@
 use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::{policy, schedule, snapshot};
+use holdfast_operator::controllers::{policy, reconcile_snapshot, schedule};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -385,7 +385,7 @@ async fn a_tool_that_makes_a_pruned_snapshot_again_makes_no_loop() {
         }
         let one = ObjectKey::new("backup", "one");
         for _ in 0..3 {
-            snapshot::reconcile(&story.ctx, &one).await.expect("a pass");
+            reconcile_snapshot(&story.ctx, &one).await.expect("a pass");
         }
         policy::reconcile(&story.ctx, &key).await.expect("a pass");
         runs += story.server.writes(&Method::POST, JOBS).len();

@@ -2,24 +2,18 @@
 
 use crate::server::Server;
 use clap::Parser;
-use futures::future::BoxFuture;
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey, RepositoryKey};
 use holdfast_operator::cache::views::{JobView, RepositoryView};
 use holdfast_operator::cache::{Cache, Change, Observed};
-use holdfast_operator::context::{Context, Error, Gates, Queues};
-use holdfast_operator::controllers::{deletion, snapshot};
-use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::events::Events;
+use holdfast_operator::context::Context;
+use holdfast_operator::controllers::{deletion, reconcile_snapshot};
 use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::leader::Leadership;
-use holdfast_operator::runtime::metrics::Metrics;
 use holdfast_operator::runtime::queue::Next;
-use holdfast_operator::runtime::results::Results;
-use holdfast_operator::runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
 use holdfast_operator::settings::Settings;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
-use std::sync::{Arc, RwLock};
+use std::sync::Arc;
 
 const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup";
 /// Where batch Jobs are created.
@@ -31,14 +25,6 @@ pub fn snapshot_path(name: &str) -> String {
 
 pub fn repository_path() -> String {
     format!("{GROUP}/repositories/nas")
-}
-
-struct Nobody;
-
-impl Reviewer for Nobody {
-    fn review<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>> {
-        unreachable!("no mover posts here")
-    }
 }
 
 /// See the module.
@@ -97,23 +83,12 @@ impl Story {
 
     /// A process that knows what the API server has, and nothing else.
     fn process(server: &Server, cache: Arc<Cache>) -> Context {
-        let client = server.client();
-        let leadership = Leadership::always();
+        let settings = Settings::parse_from(["holdfast-operator", "--namespace", "holdfast-system"]);
         Context {
-            client: client.clone(),
             cache,
-            settings: Settings::parse_from(["holdfast-operator", "--namespace", "holdfast-system"]),
-            clock: Clock::system(),
-            leadership: leadership.clone(),
-            events: Events::new(client, "test"),
-            metrics: Arc::new(Metrics::new()),
-            results: Results::new(Reviews::new(Arc::new(Nobody)), leadership),
-            endpoint: RwLock::new(None),
-            cluster: "cluster".to_owned(),
             identity: "me".to_owned(),
-            queues: Queues::new(),
             foreign: Foreign::none(),
-            gates: Gates::default(),
+            ..Context::new(server.client(), settings, Leadership::always(), "cluster")
         }
     }
 
@@ -206,7 +181,7 @@ impl Story {
 
     pub async fn run_pass(&self, name: &str) {
         let key = ObjectKey::new("backup", name);
-        snapshot::reconcile(&self.ctx, &key).await.expect("a pass");
+        reconcile_snapshot(&self.ctx, &key).await.expect("a pass");
     }
 
     pub async fn pass_unresolved(&self) {
@@ -326,4 +301,12 @@ impl Story {
         let text = |key: &str| found[key].as_str().unwrap().to_owned();
         (text("status"), text("reason"), text("message"))
     }
+}
+
+/// Starts an operator's watches, without its workers.
+pub fn watching(client: kube::Client) -> (Arc<Context>, tokio::task::JoinSet<()>) {
+    let settings = Settings::parse_from(["holdfast-operator"]);
+    let ctx = Arc::new(Context::new(client, settings, Leadership::always(), "cluster"));
+    let watches = holdfast_operator::controllers::watch::start(&ctx, |_, _| {});
+    (ctx, watches)
 }

@@ -2,10 +2,7 @@
 
 use crate::server::{Fate, Server};
 use axum::http::StatusCode;
-use holdfast_operator::cache::Cache;
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::foreign::Foreign;
-use holdfast_operator::runtime::watch;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +26,8 @@ async fn syncs(defined: bool) -> bool {
             Fate::Answered
         }
     }));
-    let cache = Cache::new();
-    let sink: watch::Sink = Arc::new(|_| {});
-    let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
+    let (ctx, _watches) = crate::story::watching(client);
+    let cache = &ctx.cache;
     for _ in 0..30 {
         if cache.is_synced() {
             return true;

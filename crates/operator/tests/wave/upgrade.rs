@@ -118,7 +118,7 @@ async fn one_that_may_delete_something_else_from_the_repository_is_waited_for_as
                 let (_, reason, message) = story.condition(&repository, "DeletionJobsFailing");
                 assert_eq!(reason, "LegacyDeleteJob");
                 assert!(
-                    message.contains("may delete") && message.contains(", or at "),
+                    message.contains("may still be deleting") && message.contains(", or at "),
                     "{message}"
                 );
             }

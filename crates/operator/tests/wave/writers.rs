@@ -5,8 +5,8 @@ use crate::server::Fate;
 use crate::story::{Story, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::deletion::again;
-use holdfast_operator::controllers::deletion::tidy::tidy;
+use holdfast_operator::controllers::deletion::gc::collect_garbage;
+use holdfast_operator::repository::verification;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -310,7 +310,7 @@ async fn beside_another_manager_a_suspended_writer_goes_on_when_no_batch_of_ours
     let (path, _) = story.job().unwrap();
     assert_eq!(is_suspended(&story), (true, true));
     story.server.edit(NIGHTLY, |_| {});
-    story.somebody_writes(Timestamp::now());
+    story.foreign_lease_renewed(Timestamp::now());
     story.reconcile().await;
     assert_eq!(is_suspended(&story), (true, true), "the batch is live");
     story.finish(&path, Some("D"), None);
@@ -371,7 +371,7 @@ async fn a_writer_of_a_repository_without_an_object_is_resumed_by_the_clean_up()
     });
     story.reconcile().await;
     assert_eq!(is_suspended(&story), (true, true), "of another lane");
-    tidy(&story.ctx, Timestamp::now()).await.unwrap();
+    collect_garbage(&story.ctx, Timestamp::now()).await.unwrap();
     assert_eq!(is_suspended(&story), (false, false));
 }
 
@@ -409,7 +409,9 @@ async fn the_first_look_waits_for_the_end_of_the_last_writer_beside_the_batch() 
     // Due ten minutes after the batch; then it still runs.
     let ten = SignedDuration::from_mins(10);
     let first = due(&story);
-    let put_off = again::put_off(&story.ctx, &view(&story), first).await.unwrap();
+    let put_off = verification::postpone(&story.ctx, &view(&story), first)
+        .await
+        .unwrap();
     assert_eq!(put_off, Some(first + ten));
     assert_eq!(due(&story), first + ten);
     // A listing that a person asked for meanwhile is no first look either.
@@ -427,9 +429,11 @@ async fn the_first_look_waits_for_the_end_of_the_last_writer_beside_the_batch() 
     story.server.edit(&repository_path(), |r| {
         r["status"]["catalog"]["lookedAt"] = Value::Null;
     });
-    let put_off = again::put_off(&story.ctx, &view(&story), first).await.unwrap();
+    let put_off = verification::postpone(&story.ctx, &view(&story), first)
+        .await
+        .unwrap();
     assert_eq!(put_off, Some(ended + ten));
-    let now_due = again::put_off(&story.ctx, &view(&story), ended + ten)
+    let now_due = verification::postpone(&story.ctx, &view(&story), ended + ten)
         .await
         .unwrap();
     assert_eq!(now_due, None, "ten minutes after it");
@@ -446,5 +450,10 @@ async fn a_batch_that_was_alone_is_looked_at_when_its_look_is_due() {
     let memory = story.memories().into_iter().next().unwrap().1;
     assert!(memory["data"]["beside"].is_null());
     let at = due(&story);
-    assert_eq!(again::put_off(&story.ctx, &view(&story), at).await.unwrap(), None);
+    assert_eq!(
+        verification::postpone(&story.ctx, &view(&story), at)
+            .await
+            .unwrap(),
+        None
+    );
 }

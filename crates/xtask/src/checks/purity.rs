@@ -83,7 +83,7 @@ pub fn api_has_no_client(workspace: &Path) -> Result<()> {
     no_such_dependency(workspace, "holdfast-api", NOT_IN_API)
 }
 
-fn no_such_dependency(workspace: &Path, package: &str, forbidden: &[&str]) -> Result<()> {
+pub(super) fn no_such_dependency(workspace: &Path, package: &str, forbidden: &[&str]) -> Result<()> {
     let tree = sh::run(
         &format!("list what {package} depends on"),
         cargo()
@@ -143,7 +143,7 @@ fn contains_path(code: &str, what: &str) -> bool {
 }
 
 /// All Rust files at or below `folder`.
-fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+pub(super) fn sources(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     let entries = fs::read_dir(folder).with_context(|| format!("{} cannot be read", folder.display()))?;
     for entry in entries {
         let path = entry?.path();

@@ -87,6 +87,7 @@ fn clippy(context: &Context) -> Result<Outcome> {
 fn source(context: &Context) -> Result<Outcome> {
     let mut outcome = Outcome::default();
     outcome.check("holdfast-core", checks::core_is_pure(&context.workspace));
+    outcome.check("layers", checks::layers_are_respected(&context.workspace));
     outcome.check("holdfast-api", checks::api_has_no_client(&context.workspace));
     outcome.check(
         "examples",

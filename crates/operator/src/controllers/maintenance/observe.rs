@@ -1,65 +1,44 @@
-//! What the decision on a Maintenance rests on.
+//! Gathers the schedules, repository state and Job of a Maintenance.
 
-use super::works_on;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::controllers::deletion;
-use crate::jobs::create::{SecretFact, secret};
-use crate::jobs::needs::{self, Needs, Unmet};
-use crate::jobs::outcome::{JobFact, job_fact};
+use crate::jobs::{self, MoverJob, Owner};
+use crate::repository::{access, lock};
 use holdfast_api::maintenance::{CronSpec, FULL_CRON, Maintenance, QUICK_CRON, RunStatus};
-use holdfast_api::repository::{Engine, RepositoryPhase};
+use holdfast_api::repository::Engine;
 use holdfast_api::{conditions, names, shared, validate};
 use holdfast_core::maintenance::{DeletionQueue, Effort, Facts, Reason, Repository, Request, Track};
 use holdfast_core::schedule::Timetable;
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
-/// A Maintenance, its repository, its Job, and the facts made of them.
 pub struct Observed {
-    /// Which.
     pub key: ObjectKey,
-    /// The object.
     pub view: Arc<Maintenance>,
-    /// What of the spec is refused.
-    pub refusals: Vec<String>,
-    /// Its repository, if it exists.
+    /// Validation errors.
+    pub spec_errors: Vec<String>,
     pub repository: Option<Arc<RepositoryView>>,
-    /// Its Job, if there is one.
-    pub job: Option<JobFact>,
-    /// The facts, or why a schedule cannot be read.
+    pub job: Option<MoverJob>,
+    /// Input to the scheduling decision, or why a schedule is invalid.
     pub facts: Result<Facts, String>,
-    /// What is known beyond the reason in the facts, for people.
-    pub sentence: Option<String>,
-    /// What a person asked for in words that cannot be read: the annotation's value and why.
+    /// Explains why the repository is unusable.
+    pub message: Option<String>,
+    /// The value of an invalid `run-requested` annotation, and the error.
     pub bad_request: Option<(String, String)>,
 }
 
-/// Gathers the facts.
 pub async fn observe(
     ctx: &Context,
     key: &ObjectKey,
     view: Arc<Maintenance>,
     now: Timestamp,
 ) -> Result<Observed, Error> {
-    let named = keys::resolve(&view.spec.repository, &key.namespace);
-    let repository = named.as_ref().and_then(|named| ctx.cache.repository(named));
-    let (state, sentence) = state(ctx, key, repository.as_deref()).await?;
-    let mut refusals: Vec<String> = validate::maintenance(&view.spec)
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    if view.spec.ownership.is_some()
-        && repository
-            .as_ref()
-            .is_some_and(|r| r.spec.engine == Engine::Restic)
-    {
-        refusals.push(
-            "spec.ownership is for engine Kopia: repositories of engine Restic have no record of who maintains them. Remove it, and let only one program maintain the repository"
-                .to_owned(),
-        );
-    }
+    let repository_key = keys::resolve(&view.spec.repository, &key.namespace);
+    let repository = repository_key
+        .as_ref()
+        .and_then(|repository_key| ctx.cache.repository(repository_key));
+    let (state, message) = state(ctx, key, repository.as_deref()).await?;
     let queue = match &repository {
         Some(repository) => queue(ctx, repository, now).await?,
         None => DeletionQueue::default(),
@@ -77,9 +56,9 @@ pub async fn observe(
         full,
         request,
         repository: state,
-        another: named
+        another: repository_key
             .as_ref()
-            .is_some_and(|named| another(ctx, key, &view, named)),
+            .is_some_and(|repository_key| has_older_duplicate(ctx, key, &view, repository_key)),
         queue,
         quick_frees: repository
             .as_ref()
@@ -89,15 +68,14 @@ pub async fn observe(
             }),
     });
     Ok(Observed {
-        job: job_fact(ctx, &uid, names::OP_MAINTENANCE, |job| {
-            job.is_of("Maintenance", key, &uid)
-        })
-        .await?,
+        job: Owner::of(&*view)
+            .find(ctx, Some(names::OP_MAINTENANCE), None)
+            .await?,
         key: key.clone(),
-        refusals,
+        spec_errors: spec_errors(&view, repository.as_deref()),
         repository,
         facts,
-        sentence,
+        message,
         bad_request,
         view,
     })
@@ -108,91 +86,74 @@ fn created(view: &Maintenance) -> Timestamp {
     created.map_or(Timestamp::MAX, |t| t.0)
 }
 
-/// Whether an older one is of the same physical repository. One that is refused for its place has no turn.
-fn another(ctx: &Context, key: &ObjectKey, view: &Maintenance, named: &RepositoryKey) -> bool {
-    let queue = ctx.cache.queue_of(named);
+/// Whether an older Maintenance in a valid namespace targets the same physical repository.
+fn has_older_duplicate(
+    ctx: &Context,
+    key: &ObjectKey,
+    view: &Maintenance,
+    repository_key: &RepositoryKey,
+) -> bool {
+    let queue = ctx.cache.queue_of(repository_key);
     let order = |key: &ObjectKey, view: &Maintenance| (created(view), key.clone());
     let own = order(key, view);
-    let before = ctx.cache.maintenances(|other, theirs| {
-        let Some(repository) = keys::resolve(&theirs.spec.repository, &other.namespace) else {
+    let before = ctx.cache.maintenances(|other, candidate| {
+        let Some(repository) = keys::resolve(&candidate.spec.repository, &other.namespace) else {
             return false;
         };
-        let in_place = repository.namespace().unwrap_or(&ctx.settings.namespace) == other.namespace;
-        let same = repository == *named || ctx.cache.queue_of(&repository) == queue;
+        let in_job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace) == other.namespace;
+        let same = repository == *repository_key || ctx.cache.queue_of(&repository) == queue;
         other != key
             && same
-            && in_place
-            && theirs.metadata.deletion_timestamp.is_none()
-            && order(other, theirs) < own
+            && in_job_namespace
+            && candidate.metadata.deletion_timestamp.is_none()
+            && order(other, candidate) < own
     });
     !before.is_empty()
 }
 
-/// Whether a mover can run, and what is known beyond the reason why not.
+/// Checks whether a Job can run on the repository. The message adds detail to the reason.
 async fn state(
     ctx: &Context,
     key: &ObjectKey,
     repository: Option<&RepositoryView>,
 ) -> Result<(Repository, Option<String>), Error> {
-    let not = |why, sentence| Ok((Repository::Not(why), sentence));
+    let unusable = |cause, message| Ok((Repository::Not(cause), message));
     let Some(view) = repository else {
-        return not(Reason::RepositoryNotFound, None);
+        return unusable(Reason::RepositoryNotFound, None);
     };
-    let place = view.place(&ctx.settings.namespace);
-    if place != key.namespace {
-        let sentence = format!(
-            "The movers of {} run in {place}: a Maintenance of it is made there.",
+    let namespace = view.job_namespace(&ctx.settings.namespace);
+    if namespace != key.namespace {
+        let message = format!(
+            "Jobs for {} run in namespace {namespace}. Create the Maintenance in that namespace.",
             view.key
         );
-        return not(Reason::NamespaceNotAllowed, Some(sentence));
+        return unusable(Reason::NamespaceNotAllowed, Some(message));
     }
     if view.spec.suspend {
-        return not(Reason::RepositorySuspended, None);
+        return unusable(Reason::RepositorySuspended, None);
     }
-    let failed = view.status.phase == Some(RepositoryPhase::Failed);
-    let going = view.metadata.deletion_timestamp.is_some();
-    if view.unique_id().is_none() || failed || going || !view.refusals.is_empty() {
-        return not(Reason::RepositoryNotReady, None);
+    if !access::is_initialized(view) || view.metadata.deletion_timestamp.is_some() {
+        return unusable(Reason::RepositoryNotReady, None);
     }
-    // Slow is no reason to wait: less to read may be what makes it faster.
+    // A slow repository is still maintained, because maintenance may speed it up.
     let reached = conditions::get(&view.status.conditions, conditions::BACKEND_REACHABLE);
     if reached.is_some_and(|c| c.status == "False" && c.reason == Reason::BackendUnreachable.as_str()) {
-        return not(Reason::BackendUnreachable, None);
+        return unusable(Reason::BackendUnreachable, None);
     }
-    let password = &view.spec.encryption.password_secret_ref;
-    match secret(ctx, place, &password.name, &password.key).await? {
-        SecretFact::Usable(_) => {}
-        SecretFact::Missing => {
-            let sentence = format!("Secret {place}/{} does not exist. Create it.", password.name);
-            return not(Reason::MissingCredentialsSecret, Some(sentence));
-        }
-        SecretFact::NoKey => {
-            let sentence = format!(
-                "Secret {place}/{} has no key {}. Add it.",
-                password.name, password.key
-            );
-            return not(Reason::MissingCredentialsKey, Some(sentence));
-        }
-    }
-    if let Needs::Unmet(unmet) = needs::backend(ctx, place, place, view).await? {
-        let reason = match unmet {
-            Unmet::Claim(_) => Reason::MissingRepositoryClaim,
-            Unmet::Secret(_) => Reason::MissingCredentialsSecret,
-            Unmet::Key(..) => Reason::MissingCredentialsKey,
-            Unmet::CaBundle(..) => Reason::MissingCaBundle,
-        };
-        return not(reason, Some(unmet.message()));
+    if let Err(blocked) = jobs::check_prerequisites(ctx, view, namespace, false).await? {
+        return unusable(blocked.reason.into(), Some(blocked.message));
     }
     Ok((Repository::Usable, None))
 }
 
-/// What is known of the lane: of every object of the physical repository, what is most careful.
+/// Combines the deletion state of all objects that share the physical repository, taking the most
+/// restrictive.
 async fn queue(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> Result<DeletionQueue, Error> {
     let Some(id) = repository.unique_id() else {
         return Ok(DeletionQueue::default());
     };
     let objects = ctx.cache.repositories_of(&ctx.cache.queue_of(&repository.key));
-    let looks = objects
+    let verifications = objects
         .iter()
         .filter_map(|view| view.status.catalog.as_ref()?.second_look_at);
     let held = |view: &RepositoryView| {
@@ -203,15 +164,17 @@ async fn queue(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> Re
         paused: ctx.settings.deletions_paused,
         held: objects.iter().any(|view| held(view)),
         reappeared: objects.iter().any(|view| view.protection().reappeared.is_some()),
-        // One that is overdue is made now.
-        look_at: looks.min().map(|at| at.max(now)),
-        deleting: deletion::is_deleting(ctx, id).await?,
-        other_running: !ctx.cache.jobs(|job| works_on(job, id)).is_empty(),
+        look_at: verifications.min().map(|at| at.max(now)),
+        deleting: lock::is_deleting(ctx, id).await?,
+        other_running: !ctx
+            .cache
+            .jobs(|job| lock::is_running(job, id, lock::Operation::Maintenance))
+            .is_empty(),
     })
 }
 
-/// Cron, jitter and time zone of an effort.
-fn times(view: &Maintenance, effort: Effort) -> (CronSpec, Option<String>) {
+/// The cron spec and time zone of a maintenance mode.
+fn cron_spec(view: &Maintenance, effort: Effort) -> (CronSpec, Option<String>) {
     let schedule = view.spec.schedule.clone().unwrap_or_default();
     let (own, default) = match effort {
         Effort::Quick => (schedule.quick, QUICK_CRON),
@@ -225,14 +188,14 @@ fn times(view: &Maintenance, effort: Effort) -> (CronSpec, Option<String>) {
     (own, schedule.timezone)
 }
 
-/// What `status.<effort>.scheduledWith` says.
+/// The value of `status.<mode>.scheduledWith`.
 pub fn scheduled_with(view: &Maintenance, effort: Effort) -> String {
-    let (CronSpec { cron, jitter, .. }, timezone) = times(view, effort);
+    let (CronSpec { cron, jitter, .. }, timezone) = cron_spec(view, effort);
     let jitter = jitter.map(|j| format!(" jitter {j}")).unwrap_or_default();
     format!("{cron}{jitter} {}", timezone.as_deref().unwrap_or("UTC"))
 }
 
-/// `status.<effort>`.
+/// Returns `status.quick` or `status.full`.
 pub fn run_status(view: &Maintenance, effort: Effort) -> RunStatus {
     let status = view.status.clone().unwrap_or_default();
     let own = match effort {
@@ -243,7 +206,7 @@ pub fn run_status(view: &Maintenance, effort: Effort) -> RunStatus {
 }
 
 fn track(view: &Maintenance, effort: Effort, uid: &str) -> Result<Track, String> {
-    let (CronSpec { cron, jitter, .. }, timezone) = times(view, effort);
+    let (CronSpec { cron, jitter, .. }, timezone) = cron_spec(view, effort);
     let jitter = match jitter.as_deref() {
         None => SignedDuration::ZERO,
         Some(text) => shared::duration(text).ok_or_else(|| {
@@ -255,7 +218,7 @@ fn track(view: &Maintenance, effort: Effort, uid: &str) -> Result<Track, String>
     };
     let timetable = Timetable::new(&cron, timezone.as_deref(), jitter, uid).map_err(|error| {
         let field = format!("spec.schedule.{}", effort.as_str());
-        // The time zone is of both.
+        // Both modes share the time zone field.
         let text = error.to_string();
         if text.starts_with("spec.schedule.timezone") {
             text
@@ -274,7 +237,7 @@ fn track(view: &Maintenance, effort: Effort, uid: &str) -> Result<Track, String>
     })
 }
 
-/// What a person asked for and did not get yet; the error is the annotation's value and what is wrong with it.
+/// The unhandled manual run request. The error holds the annotation value and the problem.
 fn requested(view: &Maintenance) -> Result<Option<Request>, (String, String)> {
     let annotation = |name: &str| view.metadata.annotations.as_ref()?.get(name);
     let Some(value) = annotation(names::RUN_REQUESTED) else {
@@ -285,14 +248,29 @@ fn requested(view: &Maintenance) -> Result<Option<Request>, (String, String)> {
     if handled.is_some_and(|run| run.requested_at == *value) {
         return Ok(None);
     }
-    let bad = |why: &str| (value.clone(), why.to_owned());
+    let bad = |cause: &str| (value.clone(), cause.to_owned());
     let at: Timestamp = value
         .parse()
-        .map_err(|_| bad("it is not a time in RFC 3339, such as 2026-01-31T12:00:00Z"))?;
+        .map_err(|_| bad("it is not an RFC 3339 time such as 2026-01-31T12:00:00Z"))?;
     let effort = match annotation(names::RUN_MODE).map(String::as_str) {
         None | Some("full") => Effort::Full,
         Some("quick") => Effort::Quick,
-        Some(_) => return Err(bad("the annotation run-mode is neither quick nor full")),
+        Some(_) => return Err(bad("the run-mode annotation must be quick or full")),
     };
     Ok(Some(Request { effort, at }))
+}
+
+fn spec_errors(view: &Maintenance, repository: Option<&RepositoryView>) -> Vec<String> {
+    let mut errors: Vec<String> = validate::maintenance(&view.spec)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    if view.spec.ownership.is_some() && repository.is_some_and(|r| r.spec.engine == Engine::Restic) {
+        errors.push(
+            "spec.ownership requires engine Kopia, because restic repositories do not record a \
+             maintenance owner. Remove the field and make sure that only one client runs maintenance"
+                .to_owned(),
+        );
+    }
+    errors
 }

@@ -1,13 +1,11 @@
-//! What the end of a run means: recorded once, then the Job goes.
+//! Records the result of a maintenance Job in the status, metrics and events, then deletes the Job.
 
-use super::act::takeover;
-use super::observe::Observed;
+use super::observe::{Observed, run_status};
 use super::report;
 use crate::context::{Context, Error};
-use crate::jobs::create::remove_job;
-use crate::jobs::outcome::{JobFact, Read};
-use crate::runtime::metrics::{MaintenanceMode, MaintenanceResult, RepositoryKind};
-use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus, TakeoverPolicy};
+use crate::jobs::{self, MoverJob, UNEXPECTED_RESULT};
+use crate::metrics::{MaintenanceMode, MaintenanceResult, RepositoryKind};
+use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::maintenance::{Effort, Reason};
@@ -16,95 +14,69 @@ use jiff::Timestamp;
 use kube::api::PropagationPolicy;
 use kube::runtime::events::EventType;
 
-/// How a run ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ended {
-    /// It was made.
-    Made {
-        /// Bytes of storage freed.
+pub enum RunResult {
+    Succeeded {
+        /// Bytes freed.
         freed: u64,
-        /// Bytes that a later run frees.
+        /// Bytes that a later run will free.
         marked: u64,
-        /// Bytes in storage now.
+        /// Total bytes in storage.
         stored: Option<u64>,
-        /// Who the repository says maintains it.
+        /// The maintenance owner recorded in the repository.
         owner: Option<String>,
     },
-    /// Another maintains the repository.
+    /// Skipped because another client is the maintenance owner.
     NotOwner(String),
-    /// It failed.
     Failed(Reason, String),
 }
 
-/// Reads the end of a Job.
-#[must_use]
-pub fn ended(job: &JobFact) -> Ended {
-    let outcome = match &job.read {
-        Read::Unreadable(why) | Read::Silent(why) if job.job.ran_out_of_time() => {
-            let message = format!(
-                "It took longer than failurePolicy.activeDeadlineSeconds allows ({why}); what it had freed is free."
-            );
-            return Ended::Failed(Reason::MaintenanceFailed, message);
+fn parse_result(job: &MoverJob) -> RunResult {
+    let failed = |message| RunResult::Failed(Reason::MaintenanceFailed, message);
+    let outcome = match job.output.outcome() {
+        Ok(outcome) => outcome,
+        Err(cause) if job.job.exceeded_deadline() => {
+            return failed(format!(
+                "The Job exceeded spec.failurePolicy.activeDeadlineSeconds ({cause})."
+            ));
         }
-        Read::Unreadable(why) | Read::Silent(why) => {
-            let message = format!("The mover left no result: {why}.");
-            return Ended::Failed(Reason::MaintenanceFailed, message);
-        }
-        Read::Outcome { outcome, .. } => outcome,
+        Err(cause) => return failed(format!("The Job returned no result: {cause}.")),
     };
-    if let Some(failure) = &outcome.error {
-        let reason = match failure.class {
-            FailureClass::RepositoryReplaced => Reason::RepositoryReplaced,
-            FailureClass::InvalidPassword
-            | FailureClass::CredentialsRefused
-            | FailureClass::RepositoryNotInitialized
-            | FailureClass::BackendUnreachable
-            | FailureClass::SourceUnreadable
-            | FailureClass::InvalidWork
-            | FailureClass::OperationFailed
-            | FailureClass::Unknown => Reason::MaintenanceFailed,
-        };
-        return Ended::Failed(reason, failure.message.clone());
-    }
-    match &outcome.result {
-        OperationResult::Maintained {
-            freed_bytes,
-            marked_bytes,
-            stored_bytes,
+    match (outcome.error.clone(), outcome.result.clone()) {
+        (Some(failure), _) if failure.class == FailureClass::RepositoryReplaced => {
+            RunResult::Failed(Reason::RepositoryReplaced, failure.message)
+        }
+        (Some(failure), _) => failed(failure.message),
+        (
+            None,
+            OperationResult::Maintained {
+                freed_bytes,
+                marked_bytes,
+                stored_bytes,
+                owner,
+            },
+        ) => RunResult::Succeeded {
+            freed: freed_bytes,
+            marked: marked_bytes,
+            stored: stored_bytes,
             owner,
-        } => Ended::Made {
-            freed: *freed_bytes,
-            marked: *marked_bytes,
-            stored: *stored_bytes,
-            owner: owner.clone(),
         },
-        OperationResult::NotOwner { owner } => Ended::NotOwner(owner.clone()),
-        OperationResult::None
-        | OperationResult::Bootstrapped { .. }
-        | OperationResult::BackedUp { .. }
-        | OperationResult::Listed { .. }
-        | OperationResult::Pinned { .. }
-        | OperationResult::Restore(_)
-        | OperationResult::Batch { .. } => Ended::Failed(
-            Reason::MaintenanceFailed,
-            "The mover answered something else than was asked; are operator and mover of one release?".into(),
-        ),
+        (None, OperationResult::NotOwner { owner }) => RunResult::NotOwner(owner),
+        (None, _) => failed(UNEXPECTED_RESULT.to_owned()),
     }
 }
 
-/// What a Job was for.
+/// The parameters of a run, read from its Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Was {
-    /// How much it did.
+pub struct RunParameters {
     pub effort: Effort,
-    /// The annotation's value, when a person asked for it.
+    /// The `run-requested` annotation value of a manual run.
     pub request: Option<String>,
 }
 
-impl Was {
-    /// Reads a Job's annotations.
+impl RunParameters {
     #[must_use]
-    pub fn of(job: &JobFact) -> Self {
+    pub fn of(job: &MoverJob) -> Self {
         Self {
             effort: match job.job.annotation(names::MAINTENANCE_MODE) {
                 Some("quick") => Effort::Quick,
@@ -115,39 +87,48 @@ impl Was {
     }
 }
 
-/// `status.<effort>`, made when it is not there.
-pub fn of(status: &mut MaintenanceStatus, effort: Effort) -> &mut RunStatus {
+/// Returns `status.quick` or `status.full`, creating it if necessary.
+pub fn run_mut(status: &mut MaintenanceStatus, effort: Effort) -> &mut RunStatus {
     match effort {
         Effort::Quick => status.quick.get_or_insert_default(),
         Effort::Full => status.full.get_or_insert_default(),
     }
 }
 
-/// Writes the end of a run into the status: pure.
-pub fn apply(status: &mut MaintenanceStatus, was: &Was, ended: &Ended, now: Timestamp) {
+/// Applies a run's result to the status.
+pub fn apply(
+    status: &mut MaintenanceStatus,
+    parameters: &RunParameters,
+    run_result: &RunResult,
+    now: Timestamp,
+) {
     let bytes = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-    let whole = Timestamp::from_second(now.as_second()).unwrap_or(now);
-    if let Some(value) = &was.request {
+    let now_seconds = Timestamp::from_second(now.as_second()).unwrap_or(now);
+    if let Some(value) = &parameters.request {
         status.manual_run = Some(ManualRun {
             requested_at: value.clone(),
-            mode: was.effort.as_str().to_owned(),
-            succeeded: matches!(ended, Ended::Made { .. }),
-            message: match ended {
-                Ended::Made { freed, marked, .. } => format!("Freed {freed} bytes, marked {marked} bytes."),
-                Ended::NotOwner(owner) => format!("{owner} maintains the repository; nothing was done."),
-                Ended::Failed(_, why) => why.clone(),
+            mode: parameters.effort.as_str().to_owned(),
+            succeeded: matches!(run_result, RunResult::Succeeded { .. }),
+            message: match run_result {
+                RunResult::Succeeded { freed, marked, .. } => {
+                    format!("Freed {freed} bytes and marked {marked} bytes for later removal.")
+                }
+                RunResult::NotOwner(owner) => {
+                    format!("Skipped: {owner} is the repository's maintenance owner.")
+                }
+                RunResult::Failed(_, cause) => cause.clone(),
             },
         });
     }
-    match ended {
-        Ended::Made {
+    match run_result {
+        RunResult::Succeeded {
             freed,
             marked,
             stored,
             owner,
         } => {
-            let run = of(status, was.effort);
-            run.last_run_at = Some(whole);
+            let run = run_mut(status, parameters.effort);
+            run.last_run_at = Some(now_seconds);
             run.last_content_reclaimed_bytes = Some(bytes(*freed));
             run.last_content_marked_bytes = Some(bytes(*marked));
             status.stored_bytes = stored.map(bytes).or(status.stored_bytes);
@@ -157,36 +138,36 @@ pub fn apply(status: &mut MaintenanceStatus, was: &Was, ended: &Ended, now: Time
                 .and_then(|o| o.claimed_at);
             status.ownership = owner.clone().map(|owner| OwnershipStatus {
                 owner,
-                claimed_at: since.or(Some(whole)),
+                claimed_at: since.or(Some(now_seconds)),
             });
-            done(status, was.effort, now);
+            mark_handled(status, parameters.effort, now);
         }
-        Ended::NotOwner(owner) => {
+        RunResult::NotOwner(owner) => {
             status.ownership = Some(OwnershipStatus {
                 owner: owner.clone(),
                 claimed_at: None,
             });
-            done(status, was.effort, now);
+            mark_handled(status, parameters.effort, now);
         }
-        // What a person asked for is not tried again by itself.
-        Ended::Failed(..) if was.request.is_some() => {}
-        Ended::Failed(_, why) => {
-            let run = of(status, was.effort);
+        // Manual runs are not retried.
+        RunResult::Failed(..) if parameters.request.is_some() => {}
+        RunResult::Failed(_, cause) => {
+            let run = run_mut(status, parameters.effort);
             run.consecutive_failures = run.consecutive_failures.saturating_add(1);
-            run.last_error = Some(why.clone());
+            run.last_error = Some(cause.clone());
             run.next_attempt_at = Some(backoff::MAINTENANCE.next(run.consecutive_failures, now));
         }
     }
 }
 
-/// Due slots are done with: those of the effort, and of what it includes.
-fn done(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) {
+/// Marks due schedule slots as handled. A full run includes a quick run.
+fn mark_handled(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) {
     let included: &[Effort] = match effort {
         Effort::Quick => &[Effort::Quick],
         Effort::Full => &[Effort::Quick, Effort::Full],
     };
     for effort in included {
-        let run = of(status, *effort);
+        let run = run_mut(status, *effort);
         run.consecutive_failures = 0;
         run.last_error = None;
         run.next_attempt_at = None;
@@ -196,99 +177,95 @@ fn done(status: &mut MaintenanceStatus, effort: Effort, now: Timestamp) {
     }
 }
 
-/// Records the end of a run and removes its Job.
-pub async fn record(ctx: &Context, observed: &Observed, job: &JobFact, now: Timestamp) -> Result<(), Error> {
+pub async fn record(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
     let before = observed.view.status.clone().unwrap_or_default();
     if before.recorded_job.as_deref() != Some(job.job.uid()) {
-        tell(ctx, observed, job, now).await?;
+        publish(ctx, observed, job, now).await?;
     }
-    remove_job(ctx, &job.job, PropagationPolicy::Background).await
+    jobs::delete(ctx, &job.job, PropagationPolicy::Background).await
 }
 
-async fn tell(ctx: &Context, observed: &Observed, job: &JobFact, now: Timestamp) -> Result<(), Error> {
+async fn publish(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timestamp) -> Result<(), Error> {
     let before = observed.view.status.clone().unwrap_or_default();
-    let (was, ended) = (Was::of(job), ended(job));
+    let (parameters, run_result) = (RunParameters::of(job), parse_result(job));
     let generation = observed.view.metadata.generation;
-    let (reason, sentence, owned) = match &ended {
-        Ended::Made {
+    let (reason, message, owned) = match &run_result {
+        RunResult::Succeeded {
             freed, marked, owner, ..
         } => {
-            let sentence = format!(
-                "The last {} run freed {freed} bytes, and found {marked} bytes that a later one frees.",
-                was.effort.as_str()
+            let message = format!(
+                "The last {} run freed {freed} bytes and marked {marked} bytes for later removal.",
+                parameters.effort.as_str()
             );
-            (Reason::Scheduled, sentence, owner.as_ref().map(|_| true))
+            (Reason::Scheduled, message, owner.as_ref().map(|_| true))
         }
-        Ended::NotOwner(owner) => {
-            let reason = match takeover(observed) {
-                TakeoverPolicy::PromptCondition => Reason::TakeoverNeeded,
-                TakeoverPolicy::Never | TakeoverPolicy::Force | TakeoverPolicy::Unknown => {
-                    Reason::LeftToOwner
-                }
-            };
-            (reason, report::left_to(observed, owner), Some(false))
-        }
-        Ended::Failed(reason, why) => (*reason, format!("The last run failed: {why}"), None),
+        RunResult::NotOwner(owner) => (
+            report::not_owner_reason(observed),
+            report::not_owner_message(observed, owner),
+            Some(false),
+        ),
+        RunResult::Failed(reason, cause) => (*reason, format!("The last run failed: {cause}"), None),
     };
     let uid = job.job.uid().to_owned();
-    report::write(ctx, observed, reason, &sentence, now, |status| {
-        apply(status, &was, &ended, now);
+    report::write(ctx, observed, reason, &message, now, |status| {
+        apply(status, &parameters, &run_result, now);
         status.recorded_job = Some(uid);
         if let Some(ours) = owned {
-            let (word, text) = if ours {
+            let (owned_reason, text) = if ours {
                 (
                     "LeaseOwned",
-                    "The repository says that this Maintenance maintains it.",
+                    "This Maintenance is the repository's maintenance owner.",
                 )
             } else {
-                (reason.as_str(), sentence.as_str())
+                (reason.as_str(), message.as_str())
             };
             let list = &mut status.conditions;
-            conditions::set(list, conditions::LEASE_OWNED, ours, word, text, generation, now);
+            conditions::set(
+                list,
+                conditions::LEASE_OWNED,
+                ours,
+                owned_reason,
+                text,
+                generation,
+                now,
+            );
         }
     })
     .await?;
-    count(ctx, observed, &was, &ended);
-    let known = conditions::get(&before.conditions, conditions::LEASE_OWNED);
-    let failed_before = run_failures(&before, was.effort) > 0;
-    let told = match &ended {
-        Ended::Failed(..) if !failed_before => Some("ReadCondition"),
-        Ended::NotOwner(_)
+    record_metrics(ctx, observed, &parameters, &run_result);
+    let previous = conditions::get(&before.conditions, conditions::LEASE_OWNED);
+    let failed_before = run_status(&observed.view, parameters.effort).consecutive_failures > 0;
+    let event_action = match &run_result {
+        RunResult::Failed(..) if !failed_before => Some("ReadCondition"),
+        RunResult::NotOwner(_)
             if reason == Reason::TakeoverNeeded
-                && known.is_none_or(|c| c.reason != Reason::TakeoverNeeded.as_str()) =>
+                && previous.is_none_or(|c| c.reason != Reason::TakeoverNeeded.as_str()) =>
         {
             Some("TakeOver")
         }
-        Ended::Made { .. } | Ended::NotOwner(_) | Ended::Failed(..) => None,
+        RunResult::Succeeded { .. } | RunResult::NotOwner(_) | RunResult::Failed(..) => None,
     };
-    if let Some(action) = told {
+    if let Some(action) = event_action {
         let kind = EventType::Warning;
-        ctx.event_maintenance(&observed.view, kind, reason.as_str(), &sentence, action)
+        ctx.events
+            .publish(&observed.view, kind, reason.as_str(), &message, action)
             .await;
     }
     Ok(())
 }
 
-fn run_failures(status: &MaintenanceStatus, effort: Effort) -> u32 {
-    let run = match effort {
-        Effort::Quick => status.quick.as_ref(),
-        Effort::Full => status.full.as_ref(),
-    };
-    run.map_or(0, |run| run.consecutive_failures)
-}
-
-fn count(ctx: &Context, observed: &Observed, was: &Was, ended: &Ended) {
+fn record_metrics(ctx: &Context, observed: &Observed, parameters: &RunParameters, run_result: &RunResult) {
     let Some(repository) = &observed.repository else {
         return;
     };
-    let mode = match was.effort {
+    let mode = match parameters.effort {
         Effort::Quick => MaintenanceMode::Quick,
         Effort::Full => MaintenanceMode::Full,
     };
-    let (result, freed) = match ended {
-        Ended::Made { freed, .. } => (MaintenanceResult::Succeeded, Some(*freed)),
-        Ended::NotOwner(_) => (MaintenanceResult::LeftToOwner, None),
-        Ended::Failed(..) => (MaintenanceResult::Failed, None),
+    let (result, freed) = match run_result {
+        RunResult::Succeeded { freed, .. } => (MaintenanceResult::Succeeded, Some(*freed)),
+        RunResult::NotOwner(_) => (MaintenanceResult::LeftToOwner, None),
+        RunResult::Failed(..) => (MaintenanceResult::Failed, None),
     };
     let kind = RepositoryKind::from(&repository.key);
     ctx.metrics

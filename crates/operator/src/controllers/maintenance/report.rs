@@ -1,70 +1,82 @@
-//! What a Maintenance says about itself.
+//! Writes the status and conditions of a Maintenance.
 
-use super::observe::Observed;
+use super::observe::{Observed, run_status};
 use crate::context::{Context, Error};
-use crate::jobs::outcome::{JobFact, Read};
-use crate::runtime::{diff, write as api};
-use holdfast_api::maintenance::{Maintenance, MaintenanceStatus, TakeoverPolicy};
+use crate::runtime::condition_set::{ConditionSet, State};
+use crate::runtime::diff;
+use holdfast_api::maintenance::{MaintenanceStatus, TakeoverPolicy};
 use holdfast_api::{conditions, names};
-use holdfast_core::maintenance::{Means, Reason};
+use holdfast_core::maintenance::{Effort, Means, Reason};
 use jiff::Timestamp;
-use kube::api::Api;
 
-/// Writes the status if it changes, against the judged resourceVersion. True when something was written.
+/// Patches the status if it changes and returns whether it did. Returns a conflict if the object is stale.
 pub async fn write(
     ctx: &Context,
     observed: &Observed,
     reason: Reason,
-    sentence: &str,
+    message: &str,
     now: Timestamp,
     change: impl FnOnce(&mut MaintenanceStatus),
 ) -> Result<bool, Error> {
-    let view = &observed.view;
+    let view = &*observed.view;
     let before = view.status.clone().unwrap_or_default();
     let mut status = before.clone();
     change(&mut status);
-    let generation = view.metadata.generation;
-    status.observed_generation = generation;
-    let all = conditions::Kstatus {
-        ready: reason.means() == Means::Ready,
-        reconciling: reason.means() == Means::Reconciling,
-        stalled: reason.means() == Means::Stalled,
+    status.observed_generation = view.metadata.generation;
+    let state = match reason.means() {
+        Means::Ready => State::Ready,
+        Means::Reconciling => State::Reconciling,
+        Means::Stalled => State::Stalled,
     };
-    all.set(&mut status.conditions, reason.as_str(), sentence, generation, now);
+    ConditionSet::new(&mut status.conditions, &view.metadata, now).set_state(state, reason.as_str(), message);
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(false);
     };
-    ctx.leadership.guard()?;
-    let key = &observed.key;
-    let maintenances: Api<Maintenance> = Api::namespaced(ctx.client.clone(), &key.namespace);
-    let version = view.metadata.resource_version.as_deref().unwrap_or_default();
-    api::patch_status(&maintenances, &key.name, version, patch).await?;
+    ctx.writer.update_status(view, patch).await?;
     Ok(true)
 }
 
-/// A Job that has not ended.
-pub fn running(job: &JobFact) -> String {
-    let key = job.job.key();
-    match &job.read {
-        Read::Unreadable(why) | Read::Silent(why) => format!("Job {key} runs; {why}."),
-        Read::Outcome { .. } => format!("Job {key} runs."),
+/// The reason and message while no Job runs. `wait` is the reason why a due run is delayed.
+pub fn idle(observed: &Observed, wait: Option<Reason>) -> (Reason, String) {
+    let status = observed.view.status.clone().unwrap_or_default();
+    let owned = conditions::get(&status.conditions, conditions::LEASE_OWNED);
+    let not_owner = owned
+        .is_some_and(|c| c.status == "False")
+        .then(|| not_owner_reason(observed));
+    let reason = wait.or(not_owner).unwrap_or(Reason::Scheduled);
+    let failure = [Effort::Full, Effort::Quick].into_iter().find_map(|effort| {
+        let run = run_status(&observed.view, effort);
+        let next = run.next_attempt_at.map(|at| at.to_string()).unwrap_or_default();
+        Some(format!(
+            "The last run failed: {} Retrying at {next}.",
+            run.last_error?
+        ))
+    });
+    let message = match (reason, failure, status.ownership) {
+        (Reason::MaintenanceFailed, Some(failure), _) => failure,
+        (Reason::LeftToOwner | Reason::TakeoverNeeded, _, Some(o)) => not_owner_message(observed, &o.owner),
+        _ => reason.meaning().to_owned(),
+    };
+    (reason, observed.message.clone().unwrap_or(message))
+}
+
+pub fn not_owner_reason(observed: &Observed) -> Reason {
+    let ownership = observed.view.spec.ownership.as_ref();
+    match ownership.map(|o| o.takeover_policy).unwrap_or_default() {
+        TakeoverPolicy::PromptCondition => Reason::TakeoverNeeded,
+        TakeoverPolicy::Never | TakeoverPolicy::Force | TakeoverPolicy::Unknown => Reason::LeftToOwner,
     }
 }
 
-/// Another maintains the repository: what a person can do.
-pub fn left_to(observed: &Observed, owner: &str) -> String {
-    let ownership = observed.view.spec.ownership.as_ref();
-    match ownership.map(|o| o.takeover_policy).unwrap_or_default() {
-        TakeoverPolicy::PromptCondition => {
-            let patch = r#"{"spec":{"ownership":{"takeoverPolicy":"Force"}}}"#;
-            let of_group = format!("maintenances.{}", names::GROUP);
-            format!(
-                "The repository says that {owner} maintains it. If that one is gone for good: kubectl patch {of_group} -n {} {} --type merge -p '{patch}'. If not, delete this Maintenance.",
-                observed.key.namespace, observed.key.name
-            )
-        }
-        TakeoverPolicy::Never | TakeoverPolicy::Force | TakeoverPolicy::Unknown => {
-            format!("The repository says that {owner} maintains it, and it is left to them.")
-        }
+pub fn not_owner_message(observed: &Observed, owner: &str) -> String {
+    let message = format!("Maintenance is skipped because {owner} is the repository's maintenance owner.");
+    if not_owner_reason(observed) != Reason::TakeoverNeeded {
+        return message;
     }
+    let (group, namespace, name) = (names::GROUP, &observed.key.namespace, &observed.key.name);
+    let patch = r#"{"spec":{"ownership":{"takeoverPolicy":"Force"}}}"#;
+    format!(
+        "{message} If that client is gone for good, take over with: kubectl patch maintenances.{group} \
+     -n {namespace} {name} --type merge -p '{patch}'. Otherwise delete this Maintenance."
+    )
 }

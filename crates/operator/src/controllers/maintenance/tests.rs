@@ -1,6 +1,6 @@
-//! What the end of a run leaves in the status.
+//! Tests how maintenance results update the status.
 
-use super::record::{Ended, Was, apply};
+use super::record::{RunParameters, RunResult, apply};
 use holdfast_api::maintenance::{MaintenanceStatus, RunStatus};
 use holdfast_core::maintenance::{Effort, Reason};
 use jiff::Timestamp;
@@ -21,15 +21,15 @@ fn scheduled() -> MaintenanceStatus {
     }
 }
 
-fn was(effort: Effort) -> Was {
-    Was {
+fn parameters(effort: Effort) -> RunParameters {
+    RunParameters {
         effort,
         request: None,
     }
 }
 
-fn made(owner: Option<&str>) -> Ended {
-    Ended::Made {
+fn succeeded(owner: Option<&str>) -> RunResult {
+    RunResult::Succeeded {
         freed: 10,
         marked: 20,
         stored: Some(30),
@@ -38,9 +38,9 @@ fn made(owner: Option<&str>) -> Ended {
 }
 
 #[test]
-fn a_full_run_is_a_quick_one_too_and_not_the_other_way_round() {
+fn full_run_includes_quick_run_but_not_the_reverse() {
     let mut status = scheduled();
-    apply(&mut status, &was(Effort::Full), &made(None), t(1_000));
+    apply(&mut status, &parameters(Effort::Full), &succeeded(None), t(1_000));
     let (quick, full) = (status.quick.unwrap(), status.full.unwrap());
     assert_eq!(
         (quick.last_handled_at, full.last_handled_at),
@@ -52,24 +52,29 @@ fn a_full_run_is_a_quick_one_too_and_not_the_other_way_round() {
     assert_eq!((status.stored_bytes, status.ownership), (Some(30), None));
 
     let mut status = scheduled();
-    apply(&mut status, &was(Effort::Quick), &made(None), t(1_000));
+    apply(
+        &mut status,
+        &parameters(Effort::Quick),
+        &succeeded(None),
+        t(1_000),
+    );
     assert_eq!(status.full.unwrap().last_handled_at, None);
 }
 
 #[test]
-fn a_slot_that_is_not_due_stays_due() {
+fn future_slot_is_not_marked_handled() {
     let mut status = scheduled();
-    apply(&mut status, &was(Effort::Full), &made(None), t(920));
+    apply(&mut status, &parameters(Effort::Full), &succeeded(None), t(920));
     assert_eq!(status.full.unwrap().last_handled_at, None);
     assert_eq!(status.quick.unwrap().last_handled_at, Some(t(900)));
 }
 
 #[test]
-fn failures_count_and_pause_and_a_success_forgets_them() {
+fn failures_back_off_until_a_success() {
     let mut status = scheduled();
-    let failed = Ended::Failed(Reason::MaintenanceFailed, "why".into());
+    let failed = RunResult::Failed(Reason::MaintenanceFailed, "why".into());
     for (n, at) in [(1, 1_600), (2, 2_200)] {
-        apply(&mut status, &was(Effort::Full), &failed, t(1_000));
+        apply(&mut status, &parameters(Effort::Full), &failed, t(1_000));
         let full = status.full.clone().unwrap();
         assert_eq!(
             (full.consecutive_failures, full.next_attempt_at),
@@ -80,7 +85,7 @@ fn failures_count_and_pause_and_a_success_forgets_them() {
             (Some("why"), None)
         );
     }
-    apply(&mut status, &was(Effort::Full), &made(None), t(3_000));
+    apply(&mut status, &parameters(Effort::Full), &succeeded(None), t(3_000));
     let full = status.full.unwrap();
     assert_eq!(
         (full.consecutive_failures, full.next_attempt_at, full.last_error),
@@ -89,28 +94,28 @@ fn failures_count_and_pause_and_a_success_forgets_them() {
 }
 
 #[test]
-fn what_a_person_asked_for_is_answered_once_and_not_tried_again() {
+fn manual_run_is_not_retried() {
     let mut status = scheduled();
-    let asked = Was {
+    let manual = RunParameters {
         effort: Effort::Full,
         request: Some("2026-01-31T12:00:00Z".into()),
     };
-    let failed = Ended::Failed(Reason::MaintenanceFailed, "why".into());
-    apply(&mut status, &asked, &failed, t(1_000));
+    let failed = RunResult::Failed(Reason::MaintenanceFailed, "why".into());
+    apply(&mut status, &manual, &failed, t(1_000));
     let run = status.manual_run.clone().unwrap();
     assert_eq!((run.succeeded, run.message.as_str()), (false, "why"));
     assert_eq!(status.full.as_ref().unwrap().next_attempt_at, None);
-    apply(&mut status, &asked, &made(None), t(1_000));
+    apply(&mut status, &manual, &succeeded(None), t(1_000));
     assert!(status.manual_run.unwrap().succeeded);
 }
 
 #[test]
-fn the_owner_is_who_the_repository_says_and_ours_since_we_claimed_it() {
+fn ownership_mirrors_the_repository_and_keeps_its_claim_time() {
     let mut status = scheduled();
     apply(
         &mut status,
-        &was(Effort::Quick),
-        &Ended::NotOwner("they".into()),
+        &parameters(Effort::Quick),
+        &RunResult::NotOwner("they".into()),
         t(1_000),
     );
     let theirs = status.ownership.clone().unwrap();
@@ -118,11 +123,16 @@ fn the_owner_is_who_the_repository_says_and_ours_since_we_claimed_it() {
     assert_eq!(
         status.quick.as_ref().unwrap().last_run_at,
         None,
-        "nothing was done"
+        "the run was skipped"
     );
     assert_eq!(status.quick.as_ref().unwrap().last_handled_at, Some(t(900)));
     for now in [2_000, 3_000] {
-        apply(&mut status, &was(Effort::Quick), &made(Some("we")), t(now));
+        apply(
+            &mut status,
+            &parameters(Effort::Quick),
+            &succeeded(Some("we")),
+            t(now),
+        );
         let ours = status.ownership.clone().unwrap();
         assert_eq!((ours.owner.as_str(), ours.claimed_at), ("we", Some(t(2_000))));
     }

@@ -1,181 +1,85 @@
-//! Carrying out a step: records before acts.
+//! Carries out one step for a repository: starts the Jobs that connect to it or list its snapshots, and records
+//! their results before deleting them.
 
-use super::decide::{self, Reason, Step};
-use super::health;
-use super::observe::Facts;
-use super::report::{self, Said};
-use crate::cache::keys::RepositoryKey;
+use super::decide::{CONNECTED, Connection, Reason, Step, failed_reason, last_message};
+use super::observe::{Facts, job_name};
+use super::{catalog, health, report};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::controllers::catalog::{self, due};
-use crate::controllers::deletion::again;
-use crate::jobs::build::{Mover, Storage, repository_path};
-use crate::jobs::create::{Created, create, remove_job};
-use crate::jobs::outcome::JobFact;
-use crate::jobs::outcome::Read;
-use crate::jobs::{job_name, name_repository};
+use crate::jobs::{self, Mover, MoverJob, Owner, UNEXPECTED_RESULT, short_hash};
+use crate::repository::scan::{self, ScanRequest};
+use crate::repository::{access, verification};
 use crate::runtime::queue::Next;
 use holdfast_api::format::Parameters;
 use holdfast_api::names;
-use holdfast_api::repository::{ConnectionStatus, Engine, RepositoryPhase, S3Backend, StorageStats};
+use holdfast_api::repository::{ConnectionStatus, RepositoryPhase, StorageStats};
 use holdfast_core::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
-use holdfast_protocol::work::{
-    BucketAccess, EngineKind, KopiaFormat, Operation, RepositoryAccess, ResultsEndpoint, WorkDocument,
-};
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use holdfast_protocol::work::{KopiaFormat, Operation};
+use jiff::Timestamp;
 use kube::api::PropagationPolicy;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Seconds that a listing Job may take: one of 10,000 snapshots reads as many objects. Less than what it posts is
-/// remembered for (`runtime::results::SCAN_LIFE`).
+/// Must be shorter than the time for which the results server keeps a posted listing.
 const LIST_DEADLINE_SECONDS: i64 = 1_500;
+const POLL: Next = Next::After(Duration::from_secs(10));
 
-/// Carries out one step and says when to look again.
 pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> Result<Next, Error> {
+    let (obsolete_job, next) = match step {
+        Step::Report(reason, message, delay) => {
+            report::write(ctx, facts, reason, &message, now, |_| {}).await?;
+            (None, delay.map_or(Next::Settled, Next::from))
+        }
+        Step::Connect { create } => (None, connect(ctx, facts, create, now).await?),
+        Step::DeleteJob(job) => (Some(*job), Next::Settled),
+        Step::Record(connection) => {
+            record_connection(ctx, facts, connection, now).await?;
+            (facts.bootstrap.clone(), Next::Settled)
+        }
+        Step::Failed(reason, message, retry_at) => {
+            record_failure(ctx, facts, reason, &message, retry_at, now).await?;
+            (facts.bootstrap.clone(), POLL)
+        }
+        Step::List(request) => (None, start_scan(ctx, facts, &request, now).await?),
+        Step::Listed(job) => {
+            record_scan(ctx, facts, &job).await?;
+            (Some(*job), Next::Settled)
+        }
+    };
+    if let Some(job) = obsolete_job {
+        jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
+    }
+    Ok(next)
+}
+
+fn mover(ctx: &Context, view: &RepositoryView, op: &str, operation: Operation) -> Mover {
+    let owner = Owner::repository(ctx, view);
+    Mover::new(ctx, view, owner, job_name(view, op), operation)
+}
+
+async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> Result<Next, Error> {
     let view = &facts.view;
-    match step {
-        Step::Settle(reason, message, again) => {
-            let said = Said { reason, message };
-            report::write(ctx, facts, &said, now, |_| {}).await?;
-            Ok(again.map_or(Next::Settled, |d| Next::After(to_std(d))))
-        }
-        Step::Connect { create } => connect(ctx, facts, create, now).await,
-        Step::Recycle(job) => {
-            remove(ctx, &job).await?;
-            Ok(Next::Settled)
-        }
-        Step::Record {
-            unique_id,
-            snapshots,
-            created,
-            expiring,
-            parameters_refused,
-        } => {
-            let message = if created {
-                "The repository was created."
-            } else {
-                "The repository is connected."
-            };
-            let said = Said {
-                reason: Reason::Connected,
-                message: message.into(),
-            };
-            let inputs = facts.inputs.clone();
-            let was_away = view.status.phase == Some(RepositoryPhase::Degraded);
-            let before = view.status.connection.as_ref().and_then(|c| c.inputs.as_ref());
-            let changed = before != Some(&inputs);
-            report::write(ctx, facts, &said, now, |status| {
-                let catalog = status.catalog.take().unwrap_or_default();
-                status.catalog = Some(due::connected(catalog, snapshots, changed, now));
-                status.unique_id = Some(unique_id);
-                // What was slow once is given the same time again.
-                let deadline_seconds = status.connection.take().and_then(|c| c.deadline_seconds);
-                status.connection = Some(ConnectionStatus {
-                    failures: 0,
-                    next_attempt_at: None,
-                    deadline_seconds,
-                    inputs: Some(inputs),
-                });
-                health::reached(status, &facts.view, now);
-                let generation = facts.view.metadata.generation;
-                report::expiring(status, expiring.as_ref(), generation, now);
-                report::parameters(status, parameters_refused.as_deref(), generation, now);
-                status.storage_stats = Some(StorageStats {
-                    snapshot_count: i64::try_from(snapshots).ok(),
-                    last_observed_at: Some(now),
-                    total_size: status.storage_stats.as_ref().and_then(|s| s.total_size),
-                });
-            })
-            .await?;
-            health::well(ctx, view, was_away).await;
-            remove_bootstrap(ctx, facts).await?;
-            Ok(Next::Settled)
-        }
-        Step::Failed(reason, message, at) => {
-            let failures = view.status.connection.as_ref().map_or(0, |c| c.failures) + 1;
-            let inputs = facts.inputs.clone();
-            let same = view.status.connection.as_ref().and_then(|c| c.inputs.as_ref()) == Some(&inputs);
-            let refusal = Said::standing_refusal(view, reason);
-            let usable = view.unique_id().is_some()
-                && same
-                && refusal.is_none()
-                && reason.is_not_reached()
-                && core_health::is_usable(decide::probe(view), failures);
-            let say = |reason, message: &str| Said {
-                reason,
-                message: message.to_owned(),
-            };
-            let said = if let Some(refusal) = refusal {
-                refusal
-            } else if usable {
-                say(Reason::Connected, decide::CONNECTED)
-            } else {
-                say(reason, &message)
-            };
-            let slow = matches!(
-                reason,
-                Reason::BootstrapDeadlineExceeded | Reason::ProbeDeadlineExceeded
-            );
-            let seconds = decide::deadline(view);
-            report::write(ctx, facts, &said, now, |status| {
-                status.connection = Some(ConnectionStatus {
-                    failures,
-                    next_attempt_at: Some(at),
-                    deadline_seconds: Some(if slow {
-                        core_health::longer(seconds)
-                    } else {
-                        seconds
-                    })
-                    .filter(|seconds| *seconds != core_health::FIRST_DEADLINE),
-                    inputs: Some(inputs),
-                });
-                health::not_reached(status, &facts.view, (reason, &message), now);
-            })
-            .await?;
-            health::count(ctx, view, reason, failures, usable);
-            remove_bootstrap(ctx, facts).await?;
-            Ok(Next::After(Duration::from_secs(10)))
-        }
-        Step::List(request) => list(ctx, facts, &request, now).await,
-        Step::Listed(job) => listed(ctx, facts, &job).await,
+    let mut mover = mover(ctx, view, names::OP_BOOTSTRAP, Operation::Bootstrap { create });
+    mover.annotate(names::CONNECTION_INPUTS, &facts.inputs);
+    mover.document.repository.kopia = kopia_format(view);
+    let connecting = format!("Job {} is connecting to the repository.", mover.key());
+    let (mut reason, mut message) = match jobs::start(ctx, mover).await? {
+        Ok(_) if facts.is_probe() => return Ok(POLL),
+        Ok(_) => (Reason::Connecting, connecting),
+        Err(blocked) => (blocked.reason.into(), blocked.message),
+    };
+    if let Some(earlier) = unresolved_error(view, reason) {
+        reason = earlier;
+        message.insert_str(0, "The last connection was rejected and cannot be retried. ");
     }
+    report::write(ctx, facts, reason, &message, now, |_| {}).await?;
+    Ok(POLL)
 }
 
-fn to_std(d: SignedDuration) -> Duration {
-    Duration::try_from(d)
-        .unwrap_or_default()
-        .max(Duration::from_millis(500))
-}
-
-/// How movers reach the repository of this object.
-#[must_use]
-pub fn access(view: &RepositoryView) -> RepositoryAccess {
-    RepositoryAccess {
-        engine: match view.spec.engine {
-            Engine::Kopia => EngineKind::Kopia,
-            // A value of a newer release is refused before any Job is made (`holdfast_api::validate`).
-            Engine::Restic | Engine::Unknown => EngineKind::Restic,
-        },
-        path: match view.s3() {
-            None => repository_path(view.filesystem().map_or("/", |f| f.path.as_str())),
-            Some(_) => String::new(),
-        },
-        bucket: view.s3().map(bucket),
-        password_key: view.spec.encryption.password_secret_ref.key.clone(),
-        unique_id: view.unique_id().map(str::to_owned),
-        user: None,
-        cache: None,
-        kopia: None,
-    }
-}
-
-/// What the object says of a Kopia repository itself; none: nothing.
-fn format(view: &RepositoryView) -> Option<KopiaFormat> {
+/// The format settings of a kopia repository, if the spec sets any.
+fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
     let create = view.spec.create.clone().unwrap_or_default();
-    let least = view
+    let epoch = view
         .spec
         .parameters
         .as_ref()
@@ -185,234 +89,160 @@ fn format(view: &RepositoryView) -> Option<KopiaFormat> {
         splitter: create.splitter,
         hash: create.hash,
         ecc: create.ecc.map(|ecc| (ecc.algorithm, ecc.overhead_percent)),
-        epoch_min_seconds: least.and_then(|least| u64::try_from(least.as_secs()).ok()),
+        epoch_min_seconds: epoch.and_then(|epoch| u64::try_from(epoch.as_secs()).ok()),
     };
     (format != KopiaFormat::default()).then_some(format)
 }
 
-fn bucket(s3: &S3Backend) -> BucketAccess {
-    let tls = s3.tls.clone().unwrap_or_default();
-    BucketAccess {
-        name: s3.bucket.clone(),
-        prefix: s3.prefix.clone(),
-        endpoint: s3.endpoint.clone(),
-        region: s3.region.clone(),
-        disable_tls: tls.disable_tls,
-        insecure_skip_verify: tls.insecure_skip_verify,
-        private_ca: tls.ca_bundle_ref.is_some(),
-    }
+async fn record_connection(
+    ctx: &Context,
+    facts: &Facts,
+    connection: Connection,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let (view, generation) = (&facts.view, facts.view.metadata.generation);
+    let (snapshots, changed) = (connection.snapshots, !facts.inputs_unchanged());
+    let message = if connection.created {
+        "The repository was created."
+    } else {
+        CONNECTED
+    };
+    report::write(ctx, facts, Reason::Connected, message, now, |status| {
+        let catalog = status.catalog.take().unwrap_or_default();
+        status.catalog = Some(scan::after_connect(catalog, snapshots, changed, now));
+        status.unique_id = Some(connection.unique_id);
+        status.connection = Some(ConnectionStatus {
+            failures: 0,
+            next_attempt_at: None,
+            // A slow repository keeps its extended deadline.
+            deadline_seconds: status.connection.as_ref().and_then(|c| c.deadline_seconds),
+            inputs: Some(facts.inputs.clone()),
+        });
+        health::reached(status, view, now);
+        report::expiring(status, connection.expiring.as_ref(), generation, now);
+        report::parameters(status, connection.parameters_error.as_deref(), generation, now);
+        status.storage_stats = Some(StorageStats {
+            snapshot_count: i64::try_from(snapshots).ok(),
+            last_observed_at: Some(now),
+            total_size: status.storage_stats.as_ref().and_then(|s| s.total_size),
+        });
+    })
+    .await?;
+    health::report_success(ctx, view, view.status.phase == Some(RepositoryPhase::Degraded)).await;
+    Ok(())
 }
 
-/// Name of the Job that does this for the repository.
-pub(super) fn job_of(key: &RepositoryKey, op: &str) -> String {
-    let cluster = if key.namespace().is_none() { "cluster-" } else { "" };
-    let what = if op == names::OP_LIST { "list" } else { "bootstrap" };
-    job_name(&format!("{cluster}{}-{what}", key.name()))
+/// An earlier definite error, such as a wrong password, that a connectivity failure must not hide.
+fn unresolved_error(view: &RepositoryView, reason: Reason) -> Option<Reason> {
+    let earlier = failed_reason(view);
+    (view.unique_id().is_some() && reason.is_not_reached() && !earlier.is_not_reached()).then_some(earlier)
 }
 
-fn mover(ctx: &Context, facts: &Facts, op: &'static str, operation: Operation) -> Mover {
+async fn record_failure(
+    ctx: &Context,
+    facts: &Facts,
+    reason: Reason,
+    message: &str,
+    retry_at: Timestamp,
+    now: Timestamp,
+) -> Result<(), Error> {
     let view = &facts.view;
-    Mover {
-        name: job_of(&view.key, op),
-        namespace: facts.place.clone(),
-        op,
-        owner_uid: view.uid().to_owned(),
-        works_for: name_repository(&view.key),
-        owner: view.key.namespace().map(|_| owner(view)),
-        document: WorkDocument {
-            version: holdfast_protocol::VERSION,
-            cluster: ctx.cluster.clone(),
-            repository: access(view),
-            operation,
-            results: None,
-        },
-        image: ctx.settings.mover_image.clone(),
-        pull_policy: ctx.settings.mover_pull_policy.clone(),
-        settings: view.mover_defaults(),
-        storage: Storage::of(view),
-        secret: view.spec.encryption.password_secret_ref.name.clone(),
-        secret_key: view.spec.encryption.password_secret_ref.key.clone(),
-        sources: Vec::new(),
-        backoff_limit: 0,
-        active_deadline_seconds: decide::deadline(view),
-        labels: BTreeMap::new(),
-        annotations: BTreeMap::new(),
-    }
-}
-
-fn owner(view: &RepositoryView) -> OwnerReference {
-    OwnerReference {
-        api_version: names::API_VERSION.to_owned(),
-        kind: view.key.kind().to_owned(),
-        name: view.key.name().to_owned(),
-        uid: view.uid().to_owned(),
-        controller: Some(true),
-        block_owner_deletion: Some(false),
-    }
-}
-
-async fn connect(ctx: &Context, facts: &Facts, may_create: bool, now: Timestamp) -> Result<Next, Error> {
-    let mut mover = mover(
-        ctx,
-        facts,
-        names::OP_BOOTSTRAP,
-        Operation::Bootstrap { create: may_create },
-    );
-    mover
-        .annotations
-        .insert(names::CONNECTION_INPUTS.into(), facts.inputs.clone());
-    mover.document.repository.kopia = format(&facts.view);
-    let name = mover.name.clone();
-    let created = match create(ctx, &mover).await {
-        Ok(created) => created,
-        // A quota or a webhook: said where people look, and tried again.
-        Err(error) if error.is_refusal() => {
-            let mut said = Said {
-                reason: Reason::BootstrapJobFailed,
-                message: format!("The API server does not take Job {}/{name}: {error}", facts.place),
-            };
-            if let Some(refusal) = Said::standing_refusal(&facts.view, said.reason) {
-                said.reason = refusal.reason;
-                said.message.insert_str(
-                    0,
-                    "The last connection was refused, and no new one can be tried. ",
-                );
-            }
-            report::write(ctx, facts, &said, now, |_| {}).await?;
-            return Ok(Next::After(Duration::from_secs(30)));
-        }
-        Err(error) => return Err(error),
+    let failures = view.status.connection.as_ref().map_or(0, |c| c.failures) + 1;
+    let tolerated = reason.is_not_reached() && core_health::is_usable(access::probe(view), failures);
+    let (reported, text) = match unresolved_error(view, reason) {
+        Some(earlier) => (earlier, last_message(view)),
+        None if facts.is_probe() && tolerated => (Reason::Connected, CONNECTED.to_owned()),
+        None => (reason, message.to_owned()),
     };
-    // A probe changes nothing before it has an answer.
-    let probes = facts.view.unique_id().is_some()
-        && facts
-            .view
-            .status
-            .connection
-            .as_ref()
-            .and_then(|c| c.inputs.as_ref())
-            == Some(&facts.inputs);
-    if probes && matches!(created, Created::Yes(_)) {
-        return Ok(Next::After(Duration::from_secs(10)));
+    let mut deadline = access::deadline(view);
+    if let Reason::BootstrapDeadlineExceeded | Reason::ProbeDeadlineExceeded = reason {
+        deadline = core_health::longer(deadline);
     }
-    let said = match created {
-        Created::Yes(_) => Said {
-            reason: Reason::Connecting,
-            message: format!("Job {}/{name} connects.", facts.place),
-        },
-        // Ours is seen by the next event; a foreign one never becomes ours.
-        Created::Exists => Said {
-            reason: Reason::Connecting,
-            message: format!(
-                "Job {}/{name} exists already. If it is not of this repository, remove it: its name is needed.",
-                facts.place
-            ),
-        },
-        Created::NoPlace => Said {
-            reason: Reason::NoPlaceToRun,
-            message: format!(
-                "Namespace {} takes no new Jobs: it is missing or being deleted.",
-                facts.place
-            ),
-        },
-    };
-    report::write(ctx, facts, &said, now, |_| {}).await?;
-    Ok(Next::After(Duration::from_secs(10)))
+    report::write(ctx, facts, reported, &text, now, |status| {
+        status.connection = Some(ConnectionStatus {
+            failures,
+            next_attempt_at: Some(retry_at),
+            deadline_seconds: (deadline != core_health::FIRST_DEADLINE).then_some(deadline),
+            inputs: Some(facts.inputs.clone()),
+        });
+        health::not_reached(status, view, (reason, message), now);
+    })
+    .await?;
+    health::report_failure(ctx, view, reason, failures, reported == Reason::Connected);
+    Ok(())
 }
 
-async fn remove_bootstrap(ctx: &Context, facts: &Facts) -> Result<(), Error> {
-    match &facts.bootstrap {
-        Some(job) => remove(ctx, job).await,
-        None => Ok(()),
-    }
+/// The ID under which the mover posts its listing. It differs for each request.
+fn scan_id(facts: &Facts, request: &ScanRequest) -> String {
+    format!("{}-{}", facts.view.uid(), short_hash(&format!("{request:?}")))
 }
 
-async fn remove(ctx: &Context, job: &JobFact) -> Result<(), Error> {
-    remove_job(ctx, &job.job, PropagationPolicy::Background).await
-}
-
-/// Names the scan of a listing Job: new for each thing that is asked for.
-fn scan_name(facts: &Facts, request: &due::Request) -> String {
-    let hash = crate::jobs::short_hash(&format!("{request:?}"));
-    format!("{}-{hash}", facts.view.uid())
-}
-
-async fn list(ctx: &Context, facts: &Facts, request: &due::Request, now: Timestamp) -> Result<Next, Error> {
+async fn start_scan(
+    ctx: &Context,
+    facts: &Facts,
+    request: &ScanRequest,
+    now: Timestamp,
+) -> Result<Next, Error> {
     let catalog = facts.view.status.catalog.clone().unwrap_or_default();
-    if request.is_second_look(&catalog)
-        && let Some(at) = again::put_off(ctx, &facts.view, now).await?
+    if request.is_verification_only(&catalog)
+        && let Some(at) = verification::postpone(ctx, &facts.view, now).await?
     {
-        return Ok(Next::After(
-            Duration::try_from(at.duration_since(now)).unwrap_or_default(),
-        ));
+        return Ok(at.duration_since(now).into());
     }
-    let endpoint = ctx
-        .endpoint
-        .read()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-        .clone();
-    let Some(endpoint) = endpoint else {
-        return Ok(Next::After(Duration::from_secs(2)));
-    };
-    let mut mover = mover(ctx, facts, names::OP_LIST, Operation::List {});
+    let mut mover = mover(ctx, &facts.view, names::OP_LIST, Operation::List {});
     mover.active_deadline_seconds = LIST_DEADLINE_SECONDS;
-    let scan = scan_name(facts, request);
-    mover.document.results = Some(ResultsEndpoint {
-        address: endpoint.address,
-        server_name: endpoint.server_name,
-        ca: endpoint.ca,
-        scan: scan.clone(),
-    });
-    let said = [
-        (names::SCAN_REQUEST, &request.asked),
+    for (key, value) in [
+        (names::SCAN_REQUEST, &request.requested),
         (names::SCAN_DUE, &request.due),
-    ];
-    for (name, value) in said {
+    ] {
         if let Some(value) = value {
-            mover.annotations.insert(name.into(), value.clone());
+            mover.annotate(key, value);
         }
     }
-    // Expected before it can arrive.
-    if ctx.results.expect(&scan, &facts.place).is_err() {
+    let id = scan_id(facts, request);
+    if !mover.report_to_operator(ctx, &id) {
+        return Ok(Next::After(Duration::from_secs(2)));
+    }
+    // The results server must know the ID before the mover can post to it.
+    if ctx.results.expect(&id, &facts.namespace).is_err() {
         return Ok(Next::After(Duration::from_secs(30)));
     }
-    create(ctx, &mover).await?;
-    Ok(Next::After(Duration::from_secs(10)))
+    if let Err(blocked) = jobs::start(ctx, mover).await? {
+        tracing::warn!(repository = %facts.view.key, "cannot scan the repository: {}", blocked.message);
+        return Ok(Next::Failed);
+    }
+    Ok(POLL)
 }
 
-async fn listed(ctx: &Context, facts: &Facts, job: &JobFact) -> Result<Next, Error> {
-    let said = |name| job.job.annotation(name).map(str::to_owned);
-    let request = due::Request {
-        asked: said(names::SCAN_REQUEST),
-        due: said(names::SCAN_DUE),
+async fn record_scan(ctx: &Context, facts: &Facts, job: &MoverJob) -> Result<(), Error> {
+    let annotation = |name| job.job.annotation(name).map(str::to_owned);
+    let request = ScanRequest {
+        requested: annotation(names::SCAN_REQUEST),
+        due: annotation(names::SCAN_DUE),
     };
-    let scan = scan_name(facts, &request);
-    let listing = match &job.read {
-        Read::Outcome { outcome, .. } => match (&outcome.result, &outcome.error) {
-            (
-                OperationResult::Listed {
-                    snapshots,
-                    chunks,
-                    digest,
-                },
-                None,
-            ) => ctx
-                .results
-                .finish(&scan, *chunks, *snapshots, digest)
-                .map_err(|void| void.to_string()),
-            (_, Some(failure)) => Err(failure.message.clone()),
-            (_, None) => Err("the mover answered something else than was asked".to_owned()),
-        },
-        Read::Unreadable(why) | Read::Silent(why) => Err(why.clone()),
+    let id = scan_id(facts, &request);
+    let listing = match job.output.outcome().map(|o| (&o.error, &o.result)) {
+        Ok((
+            None,
+            OperationResult::Listed {
+                snapshots,
+                chunks,
+                digest,
+            },
+        )) => ctx
+            .results
+            .finish(&id, *chunks, *snapshots, digest)
+            .map_err(|error| error.to_string()),
+        Ok((None, _)) => Err(UNEXPECTED_RESULT.to_owned()),
+        Ok((Some(failure), _)) => Err(failure.message.clone()),
+        Err(cause) => Err(cause.to_string()),
     };
-    ctx.results.forget(&scan);
-    // A Job without a time began never: nothing is removed on its account.
-    let began = job.job.metadata.creation_timestamp.as_ref();
-    let began = began.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
+    ctx.results.forget(&id);
+    // Without a creation time the scan counts as older than every Snapshot, so it removes nothing.
+    let created = job.job.metadata.creation_timestamp.as_ref();
+    let started = created.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
     match listing {
-        Ok(rows) => catalog::arrived(ctx, &facts.view, began, &request, &rows).await?,
-        Err(why) => catalog::void(ctx, &facts.view, &request, &why).await?,
+        Ok(snapshots) => catalog::apply_listing(ctx, &facts.view, started, &request, &snapshots).await,
+        Err(cause) => catalog::record_failure(ctx, &facts.view, &request, &cause).await,
     }
-    remove(ctx, job).await?;
-    Ok(Next::Settled)
 }

@@ -1,29 +1,19 @@
-//! What is to be done about a repository: pure, time and facts as arguments.
+//! Chooses the next step for a repository: connect, probe, scan or wait. Performs no I/O.
 
 use super::observe::Facts;
 use crate::cache::views::{JobState, RepositoryView};
-use crate::controllers::catalog::due::{Request, Want, wanted};
-use crate::jobs::create::{NOT_READ, SecretFact};
-use crate::jobs::needs::{Needs, Unmet};
-use crate::jobs::outcome::{JobFact, Read};
+use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
+use crate::repository::access::{deadline, probe};
+use crate::repository::scan::{NextScan, ScanRequest, next_scan};
 use holdfast_api::names;
-use holdfast_api::repository::{Catalog, OnProbeFailure, RepositoryPhase};
+use holdfast_api::repository::{Catalog, RepositoryPhase};
 use holdfast_core::backoff;
 use holdfast_core::health::{self, Due, Probe};
 pub use holdfast_core::reasons::RepositoryReason as Reason;
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult};
 use jiff::{SignedDuration, Timestamp};
 
-fn missing(unmet: &Unmet) -> Reason {
-    match unmet {
-        Unmet::Claim(_) => Reason::MissingRepositoryClaim,
-        Unmet::Secret(_) => Reason::MissingCredentialsSecret,
-        Unmet::Key(..) => Reason::MissingCredentialsKey,
-        Unmet::CaBundle(..) => Reason::MissingCaBundle,
-    }
-}
-
-/// Phase that goes with it; `connected_before` is whether a unique id was ever recorded.
+/// The phase for a reason. `connected_before` is whether a unique ID was ever recorded.
 #[must_use]
 pub fn phase(reason: Reason, connected_before: bool) -> RepositoryPhase {
     match reason {
@@ -33,7 +23,7 @@ pub fn phase(reason: Reason, connected_before: bool) -> RepositoryPhase {
         | Reason::CredentialsRefused
         | Reason::RepositoryNotInitialized
         | Reason::RepositoryReplaced => RepositoryPhase::Failed,
-        // Slow is not dead: it is given more time.
+        // A slow repository gets a longer deadline.
         Reason::Connecting | Reason::BootstrapDeadlineExceeded if !connected_before => {
             RepositoryPhase::Initializing
         }
@@ -60,168 +50,131 @@ pub fn phase(reason: Reason, connected_before: bool) -> RepositoryPhase {
     }
 }
 
-/// The next step.
 #[derive(Debug, Clone)]
 pub enum Step {
-    /// Say what it is and wait, at most this long.
-    Settle(Reason, String, Option<SignedDuration>),
-    /// Create the bootstrap Job.
+    /// Set the conditions and requeue after the delay, if any.
+    Report(Reason, String, Option<SignedDuration>),
+    /// Create the bootstrap Job, which also serves as the health probe.
     Connect {
         /// Whether the Job may create the repository.
         create: bool,
     },
-    /// Remove a Job that no longer answers anything, then look again.
-    Recycle(Box<JobFact>),
-    /// The bootstrap Job connected: record this, then remove the Job.
-    Record {
-        /// Unique id as read.
-        unique_id: String,
-        /// Snapshots in it.
-        snapshots: u64,
-        /// Whether it was created.
-        created: bool,
-        /// What its own policies expire.
-        expiring: Option<Expiring>,
-        /// Why it has not the parameters that were asked for.
-        parameters_refused: Option<String>,
-    },
-    /// The bootstrap Job failed: record why and when to try again, then remove the Job.
+    /// Delete an outdated bootstrap Job.
+    DeleteJob(Box<MoverJob>),
+    /// Record the connection, then delete the Job.
+    Record(Connection),
+    /// Record the failure and the next attempt time, then delete the Job.
     Failed(Reason, String, Timestamp),
-    /// Create a listing Job for this.
-    List(Request),
-    /// The listing Job ended: assemble its listing.
-    Listed(Box<JobFact>),
+    /// Create a Job that lists the repository's snapshots.
+    List(ScanRequest),
+    /// Apply the result of the list Job.
+    Listed(Box<MoverJob>),
 }
 
-/// What a connected repository says.
+/// The result of a successful bootstrap Job.
+#[derive(Debug, Clone)]
+pub struct Connection {
+    pub unique_id: String,
+    pub snapshots: u64,
+    pub created: bool,
+    /// The sources to which kopia's own retention policies apply.
+    pub expiring: Option<Expiring>,
+    pub parameters_error: Option<String>,
+}
+
 pub const CONNECTED: &str = "The repository is connected.";
-/// How often what is missing is looked for again.
+/// Secrets, PVCs and ConfigMaps are not watched, so they are polled.
 const MISSING_RECHECK: SignedDuration = SignedDuration::from_secs(10);
-/// Decides. First match wins.
-#[must_use]
 pub fn decide(facts: &Facts, now: Timestamp) -> Step {
+    if let Some(step) = check_spec(facts) {
+        return step;
+    }
+    if let Some(blocked) = facts.blocked.clone() {
+        return Step::Report(blocked.reason.into(), blocked.message, Some(MISSING_RECHECK));
+    }
     let view = &facts.view;
-    if !view.refusals.is_empty() {
-        return Step::Settle(Reason::InvalidSpec, view.refusals.join("; "), None);
-    }
-    if view.metadata.deletion_timestamp.is_some() {
-        return Step::Settle(
-            Reason::Suspended,
-            "The object is being deleted; the data stays.".into(),
-            None,
-        );
-    }
-    if view.spec.suspend {
-        let message =
-            "spec.suspend is set: nothing connects and nothing is deleted. Set it to false to go on.";
-        return Step::Settle(Reason::Suspended, message.into(), None);
-    }
-    let reference = &view.spec.encryption.password_secret_ref;
-    if let Some(namespace) = &reference.namespace
-        && *namespace != facts.place
-    {
-        let message = format!(
-            "spec.encryption.passwordSecretRef.namespace is {namespace}, movers of a ClusterRepository run in {}: put the Secret there and name that namespace",
-            facts.place
-        );
-        return Step::Settle(Reason::InvalidSpec, message, None);
-    }
-    if let Some(namespace) = view
-        .s3()
-        .and_then(|s3| s3.auth.secret_ref.as_ref()?.namespace.as_ref())
-        && *namespace != facts.place
-    {
-        let message = format!(
-            "spec.backend.s3.auth.secretRef.namespace is {namespace}, movers of a ClusterRepository run in {}: put the Secret there and name that namespace",
-            facts.place
-        );
-        return Step::Settle(Reason::InvalidSpec, message, None);
-    }
-    if view.unique_id().is_none() && !facts.overlaps.is_empty() {
-        let message = format!(
-            "spec.backend.s3.prefix overlaps with that of {}: Kopia takes the folder of the inner repository for an object of the outer one, and its maintenance can fail on it. Give each a prefix beside the other, not below it.",
-            facts.overlaps.join(", ")
-        );
-        return Step::Settle(Reason::InvalidSpec, message, Some(MISSING_RECHECK));
-    }
-    match &facts.secret {
-        SecretFact::Usable(_) => {}
-        SecretFact::Missing => {
-            let message = format!("Secret {}/{} {NOT_READ}. Create it.", facts.place, reference.name);
-            return Step::Settle(Reason::MissingCredentialsSecret, message, Some(MISSING_RECHECK));
-        }
-        SecretFact::NoKey => {
-            let message = format!(
-                "Secret {}/{} has no key {}. Add it, or name the right one in spec.encryption.passwordSecretRef.key.",
-                facts.place, reference.name, reference.key
-            );
-            return Step::Settle(Reason::MissingCredentialsKey, message, Some(MISSING_RECHECK));
-        }
-    }
-    if let Needs::Unmet(unmet) = &facts.needs {
-        return Step::Settle(missing(unmet), unmet.message(), Some(MISSING_RECHECK));
-    }
     let connection = view.status.connection.clone().unwrap_or_default();
-    let recorded = connection.inputs.as_deref() == Some(facts.inputs.as_str());
     if let Some(job) = &facts.bootstrap {
         return decide_bootstrap(facts, job, connection.failures, now);
     }
-    let probe = probe(view);
-    let usable = view.unique_id().is_some() && recorded && is_usable(view, connection.failures);
-    if usable && connection.failures == 0 {
-        let listed = decide_list(facts, now);
-        // A listing under way, or about to be, asks the same.
-        let (None, Step::Settle(reason, message, again)) = (&facts.list, &listed) else {
-            return listed;
-        };
-        return match due(facts, probe, now) {
-            Due::Now => Step::Connect { create: false },
-            Due::Never => listed,
-            Due::At(at) => {
-                let wait = at.duration_since(now);
-                let again = again.map_or(wait, |again| again.min(wait));
-                Step::Settle(*reason, message.clone(), Some(again))
-            }
-        };
+    if facts.is_probe() && connection.failures == 0 {
+        return decide_connected(facts, now);
     }
-    if recorded
+    // A changed Secret or spec skips the backoff.
+    if facts.inputs_unchanged()
         && let Some(next) = connection.next_attempt_at
         && backoff::REPOSITORY.waits(next, now)
     {
-        // What failed stays said; a changed Secret or spec changes the inputs and is tried at once.
-        let again = Some(next.duration_since(now).min(MISSING_RECHECK));
-        return if usable {
-            Step::Settle(Reason::Connected, CONNECTED.into(), again)
-        } else {
-            Step::Settle(failed_reason(view), last_message(view), again)
-        };
+        let delay = next.duration_since(now).min(MISSING_RECHECK);
+        return keep_state(view, connection.failures, delay);
     }
-    // Never created again once a unique id was recorded.
     let create = view.unique_id().is_none() && view.spec.create.as_ref().is_some_and(|c| c.enabled);
     Step::Connect { create }
 }
 
-/// `spec.health.probe` with its defaults.
-#[must_use]
-pub fn probe(view: &RepositoryView) -> Probe {
-    let default = Probe::default();
-    let Some(said) = view.spec.health.as_ref().and_then(|h| h.probe.as_ref()) else {
-        return default;
+fn check_spec(facts: &Facts) -> Option<Step> {
+    let (view, namespace) = (&facts.view, &facts.namespace);
+    let stop = |reason, message: &str| Some(Step::Report(reason, message.to_owned(), None));
+    if !view.spec_errors.is_empty() {
+        return stop(Reason::InvalidSpec, &view.spec_errors.join("; "));
+    }
+    if view.metadata.deletion_timestamp.is_some() {
+        return stop(
+            Reason::Suspended,
+            "The object is being deleted. The backup data is kept.",
+        );
+    }
+    if view.spec.suspend {
+        let message = "spec.suspend is set, so backups, probes and deletions are paused. Unset it to resume.";
+        return stop(Reason::Suspended, message);
+    }
+    let password = view.spec.encryption.password_secret_ref.namespace.as_ref();
+    let keys = view
+        .s3()
+        .and_then(|s3| s3.auth.secret_ref.as_ref()?.namespace.as_ref());
+    for (field, actual) in [
+        ("encryption.passwordSecretRef", password),
+        ("backend.s3.auth.secretRef", keys),
+    ] {
+        if let Some(actual) = actual.filter(|actual| *actual != namespace) {
+            let message = format!(
+                "spec.{field}.namespace is {actual}, but this repository's Jobs run in \
+                 {namespace}. Move the Secret to that namespace and update the field."
+            );
+            return stop(Reason::InvalidSpec, &message);
+        }
+    }
+    let overlap = facts.overlap_message().filter(|_| view.unique_id().is_none())?;
+    Some(Step::Report(Reason::InvalidSpec, overlap, Some(MISSING_RECHECK)))
+}
+
+fn decide_connected(facts: &Facts, now: Timestamp) -> Step {
+    let step = decide_list(facts, now);
+    // A running or imminent scan makes a probe redundant.
+    let (None, Step::Report(reason, message, delay)) = (&facts.list, &step) else {
+        return step;
     };
-    let interval = said.interval.as_deref().and_then(holdfast_api::shared::duration);
-    Probe {
-        enabled: said.enabled,
-        interval: interval.unwrap_or(default.interval),
-        threshold: said.failure_threshold.unwrap_or(default.threshold),
-        degrades: match said.on_failure {
-            OnProbeFailure::Degrade | OnProbeFailure::Unknown => true,
-            OnProbeFailure::Alert => false,
-        },
+    match due(facts, probe(&facts.view), now) {
+        Due::Now => Step::Connect { create: false },
+        Due::Never => step,
+        Due::At(at) => {
+            let wait = at.duration_since(now);
+            Step::Report(*reason, message.clone(), Some(delay.unwrap_or(wait).min(wait)))
+        }
     }
 }
 
-/// Whether so many failures in a row leave it usable. After a positive answer, such as that the password is wrong, one is
-/// enough.
+/// Repeats the outcome of the previous connection attempts.
+fn keep_state(view: &RepositoryView, failures: u32, delay: SignedDuration) -> Step {
+    if view.unique_id().is_some() && is_usable(view, failures) {
+        Step::Report(Reason::Connected, CONNECTED.into(), Some(delay))
+    } else {
+        Step::Report(failed_reason(view), last_message(view), Some(delay))
+    }
+}
+
+/// Connectivity failures are tolerated up to the probe threshold. A definite error, such as a wrong password,
+/// is not.
 fn is_usable(view: &RepositoryView, failures: u32) -> bool {
     failures == 0 || (failed_reason(view).is_not_reached() && health::is_usable(probe(view), failures))
 }
@@ -229,114 +182,97 @@ fn is_usable(view: &RepositoryView, failures: u32) -> bool {
 fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
     let view = &facts.view;
     let known = view.status.health.clone().unwrap_or_default();
-    let asked = view.annotation(names::REVERIFY_REQUESTED_AT);
-    let asked = asked.is_some() && asked != known.reverify_honored.as_deref();
-    health::due(probe, known.last_probe_at, asked, now)
+    let requested = view.annotation(names::REVERIFY_REQUESTED_AT);
+    let requested = requested.is_some() && requested != known.reverify_honored.as_deref();
+    health::due(probe, known.last_probe_at, requested, now)
 }
 
-/// Seconds that connecting may take beyond what is usual: a Job with a deadline of its own is given them too.
-#[must_use]
-pub fn slowness(view: &RepositoryView) -> i64 {
-    deadline(view).saturating_sub(health::FIRST_DEADLINE).max(0)
-}
-
-/// Seconds that the next attempt may take.
-#[must_use]
-pub fn deadline(view: &RepositoryView) -> i64 {
-    let known = view.status.connection.as_ref().and_then(|c| c.deadline_seconds);
-    known.unwrap_or(health::FIRST_DEADLINE)
-}
-
-fn decide_bootstrap(facts: &Facts, job: &JobFact, failures: u32, now: Timestamp) -> Step {
+fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp) -> Step {
     let stale = job.job.annotation(names::CONNECTION_INPUTS) != Some(facts.inputs.as_str());
-    match job.state {
-        _ if stale || job.job.metadata.deletion_timestamp.is_some() => Step::Recycle(Box::new(job.clone())),
-        JobState::Active if let Some(why) = never_started(facts, job, now) => {
-            let at = health::next_attempt(probe(&facts.view), failures.saturating_add(1), now);
-            Step::Failed(Reason::BackendUnreachable, why, at)
-        }
-        JobState::Waiting | JobState::Active => {
-            let message = match &job.read {
-                Read::Unreadable(why) | Read::Silent(why) => {
-                    format!("Job {} connects; {why}.", job.job.key())
-                }
-                Read::Outcome { .. } => format!("Job {} connects.", job.job.key()),
-            };
-            let again = Some(SignedDuration::from_secs(5));
-            let view = &facts.view;
-            if view.unique_id().is_none() || recorded_inputs(view) != Some(facts.inputs.as_str()) {
-                return Step::Settle(Reason::Connecting, message, again);
-            }
-            // A probe changes nothing before it has an answer.
-            if is_usable(view, failures) {
-                Step::Settle(Reason::Connected, CONNECTED.into(), again)
-            } else {
-                Step::Settle(failed_reason(view), last_message(view), again)
-            }
-        }
-        JobState::Succeeded | JobState::Failed => {
-            let at = health::next_attempt(probe(&facts.view), failures.saturating_add(1), now);
-            let recorded = facts.view.unique_id();
-            match &job.read {
-                Read::Unreadable(_) | Read::Silent(_) if job.job.ran_out_of_time() => slow(facts, at),
-                Read::Unreadable(why) | Read::Silent(why) => Step::Failed(
-                    Reason::BootstrapJobFailed,
-                    format!("Job {} failed: {why}. It is tried again.", job.job.key()),
-                    at,
-                ),
-                Read::Outcome { outcome, .. } => match (&outcome.error, &outcome.result, &outcome.unique_id) {
-                    (None, OperationResult::Bootstrapped { created, snapshots, expiring, parameters_refused }, Some(id)) => {
-                        if recorded.is_some_and(|r| r != id) {
-                            let message = format!(
-                                "The repository there has unique id {id}, recorded is {}. Somebody replaced it: bring the old one back, or make a new Repository object for the new one.",
-                                recorded.unwrap_or_default()
-                            );
-                            return Step::Failed(Reason::RepositoryReplaced, message, at);
-                        }
-                        Step::Record {
-                            unique_id: id.clone(),
-                            snapshots: *snapshots,
-                            created: *created,
-                            expiring: expiring.clone(),
-                            parameters_refused: parameters_refused.clone(),
-                        }
-                    }
-                    (Some(failure), _, _) => Step::Failed(reason_of(failure.class), failure.message.clone(), at),
-                    (None, _, _) => Step::Failed(
-                        Reason::BootstrapJobFailed,
-                        "The mover answered something else than was asked; are operator and mover of one release?".into(),
-                        at,
-                    ),
-                },
-            }
-        }
+    if stale || job.job.metadata.deletion_timestamp.is_some() {
+        return Step::DeleteJob(Box::new(job.clone()));
     }
+    let retry_at = health::next_attempt(probe(&facts.view), failures.saturating_add(1), now);
+    if job.is_finished() {
+        return bootstrap_result(facts, job, retry_at);
+    }
+    if let Some(message) = never_started(facts, job, now) {
+        return Step::Failed(Reason::BackendUnreachable, message, retry_at);
+    }
+    let delay = SignedDuration::from_secs(5);
+    if facts.is_probe() {
+        return keep_state(&facts.view, failures, delay);
+    }
+    Step::Report(Reason::Connecting, job.progress_message(), Some(delay))
 }
 
-/// Looked at this long before the deadline ends the Job: after that nothing tells what its pod waited for.
-const LAST_LOOK: SignedDuration = SignedDuration::from_secs(20);
+fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step {
+    let failed = |reason, message| Step::Failed(reason, message, retry_at);
+    let outcome = match job.output.outcome() {
+        Ok(outcome) => outcome.clone(),
+        Err(_) if job.job.exceeded_deadline() => return timed_out(facts, retry_at),
+        Err(cause) => {
+            let message = format!("Job {} failed and will be retried: {cause}.", job.job.key());
+            return failed(Reason::BootstrapJobFailed, message);
+        }
+    };
+    if let Some(failure) = outcome.error {
+        return failed(reason_of(failure.class), failure.message);
+    }
+    let (
+        OperationResult::Bootstrapped {
+            created,
+            snapshots,
+            expiring,
+            parameters_refused,
+        },
+        Some(unique_id),
+    ) = (outcome.result, outcome.unique_id)
+    else {
+        return failed(Reason::BootstrapJobFailed, UNEXPECTED_RESULT.into());
+    };
+    if let Some(recorded) = facts.view.unique_id().filter(|id| *id != unique_id) {
+        let message = format!(
+            "The repository in storage was replaced: its unique ID is {unique_id}, but {recorded} \
+             was expected. Restore the original, or create a new Repository object for the replacement."
+        );
+        return failed(Reason::RepositoryReplaced, message);
+    }
+    Step::Record(Connection {
+        unique_id,
+        snapshots,
+        created,
+        expiring,
+        parameters_error: parameters_refused,
+    })
+}
 
-/// Why nothing of it has begun although its time is nearly over: a node that cannot mount the repository's volume, as
-/// with an NFS server that is away. That is no slow repository.
-fn never_started(facts: &Facts, job: &JobFact, now: Timestamp) -> Option<String> {
-    let made = job.job.metadata.creation_timestamp.as_ref()?.0;
-    let patience = SignedDuration::from_secs(deadline(&facts.view)) - LAST_LOOK;
-    (facts.mounting && now.duration_since(made) >= patience).then(|| {
+/// How long before its deadline a Job is diagnosed. Afterwards the pod and its status are gone.
+const DIAGNOSIS_MARGIN: SignedDuration = SignedDuration::from_secs(20);
+
+/// Detects a volume that cannot be mounted, which would otherwise look like a slow repository.
+fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<String> {
+    let created = job.job.metadata.creation_timestamp.as_ref()?.0;
+    let timeout = SignedDuration::from_secs(deadline(&facts.view)) - DIAGNOSIS_MARGIN;
+    (facts.mounting && now.duration_since(created) >= timeout).then(|| {
         format!(
-            "The node could not mount the volume of the repository for the pod of Job {} within {} s. `kubectl -n {} get events` says why; an NFS server may be away, or export something else. It is tried again.",
+            "The pod of Job {} could not mount the repository volume within {} s and will be retried. \
+             Check `kubectl -n {} get events`; for NFS, check the server and its exports.",
             job.job.key(),
-            patience.as_secs(),
+            timeout.as_secs(),
             job.job.key().namespace
         )
     })
 }
 
-/// It took longer than it may: no sign that the backend is away. The next try may take longer.
-fn slow(facts: &Facts, at: Timestamp) -> Step {
+/// Handles an exceeded deadline, which does not prove that the backend is down.
+fn timed_out(facts: &Facts, at: Timestamp) -> Step {
     let view = &facts.view;
     let (seconds, longer) = (deadline(view), health::longer(deadline(view)));
     let message = format!(
-        "Connecting took longer than {seconds} s and was cut off: the repository is slow, its backend does not answer, or the node was still pulling the image of the mover. The next try may take {longer} s."
+        "Connecting to the repository timed out after {seconds} s. The backend may be \
+     slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \
+     {longer} s."
     );
     let reason = if view.unique_id().is_some() {
         Reason::ProbeDeadlineExceeded
@@ -346,13 +282,9 @@ fn slow(facts: &Facts, at: Timestamp) -> Step {
     Step::Failed(reason, message, at)
 }
 
-fn recorded_inputs(view: &RepositoryView) -> Option<&str> {
-    view.status.connection.as_ref()?.inputs.as_deref()
-}
-
 fn decide_list(facts: &Facts, now: Timestamp) -> Step {
     let view = &facts.view;
-    let settled = |again| Step::Settle(Reason::Connected, CONNECTED.into(), again);
+    let settled = |delay| Step::Report(Reason::Connected, CONNECTED.into(), delay);
     if let Some(job) = &facts.list {
         return match job.state {
             JobState::Waiting | JobState::Active => settled(None),
@@ -361,14 +293,13 @@ fn decide_list(facts: &Facts, now: Timestamp) -> Step {
     }
     let catalog = view.status.catalog.clone().unwrap_or_default();
     let every = view.spec.catalog.as_ref().and_then(Catalog::interval);
-    match wanted(&catalog, view.annotation(names::SCAN_REQUESTED_AT), every, now) {
-        Want::Nothing => settled(None),
-        Want::At(at) => settled(Some(at.duration_since(now))),
-        Want::Now(request) => Step::List(request),
+    match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), every, now) {
+        NextScan::None => settled(None),
+        NextScan::At(at) => settled(Some(at.duration_since(now))),
+        NextScan::Now(request) => Step::List(request),
     }
 }
 
-/// The condition's word for a mover's class of failure.
 #[must_use]
 pub fn reason_of(class: FailureClass) -> Reason {
     match class {
@@ -384,7 +315,7 @@ pub fn reason_of(class: FailureClass) -> Reason {
     }
 }
 
-/// Why it was not connected when that was last said.
+/// The reason of the last failed connection.
 pub(super) fn failed_reason(view: &RepositoryView) -> Reason {
     let known = [
         Reason::InvalidPassword,
@@ -395,16 +326,17 @@ pub(super) fn failed_reason(view: &RepositoryView) -> Reason {
         Reason::BootstrapDeadlineExceeded,
         Reason::ProbeDeadlineExceeded,
     ];
-    let said = holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
-    let said = said.map(|c| c.reason.as_str()).unwrap_or_default();
+    let condition =
+        holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
+    let condition = condition.map(|c| c.reason.as_str()).unwrap_or_default();
     known
         .into_iter()
-        .find(|r| r.as_str() == said)
+        .find(|r| r.as_str() == condition)
         .unwrap_or(Reason::BootstrapJobFailed)
 }
 
-/// The sentence to it.
 pub(super) fn last_message(view: &RepositoryView) -> String {
-    let said = holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
-    said.map(|c| c.message.clone()).unwrap_or_default()
+    let condition =
+        holdfast_api::conditions::get(&view.status.conditions, holdfast_api::conditions::BOOTSTRAPPED);
+    condition.map(|c| c.message.clone()).unwrap_or_default()
 }

@@ -1,39 +1,26 @@
-//! Repositories: connected or created once, by a bootstrap Job, and looked at again when that is called for.
+//! Reconciles Repository and ClusterRepository objects: connects to or creates the backup repository with a Job,
+//! probes its health and scans it for snapshots.
 //!
-//! **Promises.** A repository is never created again once a unique id was recorded. Whatever is missing is named
-//! in a condition and looked for again without a restart. The password is never read beyond the question
-//! whether it is there.
-//!
-//! **Assumes.** The breaker's part of the status belongs to the wave controller; both write against the
-//! resourceVersion they judged.
+//! Once a repository's unique ID is recorded, the repository is never created again, so that lost storage cannot
+//! be mistaken for an empty repository.
 
 mod act;
+pub mod catalog;
 mod decide;
 mod health;
+mod managed_maintenance;
 mod observe;
 mod report;
-
-pub use act::access;
-pub use decide::{probe, slowness};
-pub use health::ask;
-pub use report::patch_status;
 #[cfg(test)]
 mod tests;
 
 use crate::cache::keys::RepositoryKey;
 use crate::context::{Context, Error};
-use crate::controllers::maintenance::provided;
 use crate::runtime::queue::Next;
 use holdfast_core::maintenance::provide;
 use std::time::Duration;
 
-/// How soon it is tried again to make a Maintenance that the API server did not take.
-const REFUSED_AGAIN: Duration = Duration::from_secs(60);
-
-/// One pass over one repository object.
-///
-/// # Errors
-/// [`Error`].
+/// Reconciles one Repository or ClusterRepository.
 pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
     if !ctx.cache.is_synced() {
         return Ok(Next::Settled);
@@ -43,18 +30,18 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         return Ok(Next::Settled);
     };
     let overlaps = observe::overlaps(ctx, &view);
-    let maintenance = provided::provide(ctx, &view, !overlaps.is_empty()).await?;
+    let maintenance = managed_maintenance::reconcile(ctx, &view, !overlaps.is_empty()).await?;
     let configured = maintenance.is_configured();
     ctx.metrics
         .maintenance_configured(key.into(), key.name(), configured);
-    let refused = maintenance.reason == provide::Reason::MaintenanceApplyFailed;
+    let rejected = maintenance.reason == provide::Reason::MaintenanceApplyFailed;
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
     let now = ctx.clock.now();
     let step = decide::decide(&facts, now);
     let next = act::apply(ctx, &facts, step, now).await?;
-    // No event tells that it would be taken now.
+    // No watch event signals that a rejected Maintenance would now be accepted.
     Ok(match next {
-        Next::Settled if refused => Next::After(REFUSED_AGAIN),
+        Next::Settled if rejected => Next::After(Duration::from_secs(60)),
         Next::Settled | Next::After(_) | Next::Failed => next,
     })
 }

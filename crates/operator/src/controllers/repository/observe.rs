@@ -1,156 +1,138 @@
-//! What the decision on a repository rests on.
+//! Gathers the prerequisites, Jobs and related objects of a repository.
 
-use super::act::job_of;
-use crate::cache::keys::ObjectKey;
-use crate::cache::views::{JobView, RepositoryView};
+use super::managed_maintenance::MaintenanceCondition;
+use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
-use crate::controllers::maintenance::provided::Standing;
-use crate::jobs::create::{SecretFact, secret};
-use crate::jobs::needs::{self, Needs};
-use crate::jobs::outcome::{JobFact, job_fact, waits_for_volumes};
-use crate::jobs::short_hash;
+use crate::jobs::{self, Blocked, MoverJob, Owner, short_hash};
+use crate::repository::access::allows;
 use holdfast_api::names;
 use holdfast_api::repository::{Engine, RepositorySpec};
 use std::sync::Arc;
 
-/// Facts about one repository object.
 #[derive(Debug, Clone)]
 pub struct Facts {
-    /// The object.
     pub view: Arc<RepositoryView>,
-    /// Where its Jobs run.
-    pub place: String,
-    /// The password Secret there.
-    pub secret: SecretFact,
-    /// What the backend needs there.
-    pub needs: Needs,
-    /// Hash of what a connection is made with.
+    /// The namespace where the repository's Jobs run.
+    pub namespace: String,
+    /// The first missing prerequisite.
+    pub blocked: Option<Blocked>,
+    /// Hash of the connection settings and Secret versions. A change triggers a reconnect.
     pub inputs: String,
-    /// The bootstrap Job, if there is one.
-    pub bootstrap: Option<JobFact>,
-    /// Whether that one waits for its volumes.
+    pub bootstrap: Option<MoverJob>,
+    /// Whether the bootstrap pod is waiting for its volumes.
     pub mounting: bool,
-    /// The listing Job, if there is one.
-    pub list: Option<JobFact>,
-    /// Other objects over the same physical repository.
+    pub list: Option<MoverJob>,
+    /// Other objects that point to the same physical repository.
     pub shared_with: Vec<String>,
-    /// Other objects one of which lies below the other's prefix, so that Kopia takes its folder for an object.
+    /// Other objects whose S3 prefix overlaps with this one.
     pub overlaps: Vec<String>,
-    /// Whether a Maintenance is of it.
-    pub maintenance: Standing,
-    /// Namespaces that may use a ClusterRepository.
+    pub maintenance: MaintenanceCondition,
+    /// The number of namespaces that may use a ClusterRepository.
     pub allowed_namespaces: Option<u32>,
 }
 
-/// The objects whose prefix overlaps with that of this one.
+impl Facts {
+    /// Whether the last connection attempt used the current settings and Secrets.
+    pub fn inputs_unchanged(&self) -> bool {
+        let connection = self.view.status.connection.as_ref();
+        connection.and_then(|c| c.inputs.as_ref()) == Some(&self.inputs)
+    }
+
+    /// Whether connecting now is only a health probe, which leaves the conditions alone until it has a result.
+    pub fn is_probe(&self) -> bool {
+        self.view.unique_id().is_some() && self.inputs_unchanged()
+    }
+
+    pub fn overlap_message(&self) -> Option<String> {
+        let others = self.overlaps.join(", ");
+        let message = format!(
+            "spec.backend.s3.prefix overlaps with the prefix of {others}. A repository nested \
+             inside a kopia repository can make maintenance fail. Use prefixes that do not contain each \
+             other."
+        );
+        (!others.is_empty()).then_some(message)
+    }
+}
+
 pub fn overlaps(ctx: &Context, view: &RepositoryView) -> Vec<String> {
     let overlapping = ctx
         .cache
-        .repositories_that(|r| r.key != view.key && overlap(&view.spec, &r.spec));
+        .repositories_matching(|r| r.key != view.key && overlap(&view.spec, &r.spec));
     overlapping.iter().map(|r| r.key.to_string()).collect()
 }
 
-/// Gathers the facts; reads what a mover needs live.
 pub async fn facts(
     ctx: &Context,
     view: Arc<RepositoryView>,
     overlaps: Vec<String>,
-    maintenance: Standing,
+    maintenance: MaintenanceCondition,
 ) -> Result<Facts, Error> {
-    let place = view.place(&ctx.settings.namespace).to_owned();
-    let reference = &view.spec.encryption.password_secret_ref;
-    let secret_fact = secret(ctx, &place, &reference.name, &reference.key).await?;
-    let needs = needs::backend(ctx, &place, &place, &view).await?;
-    let version = match &secret_fact {
-        SecretFact::Usable(version) => version.as_str(),
-        SecretFact::Missing | SecretFact::NoKey => "",
-    };
-    let backend = serde_json::to_string(&view.spec.backend).map_err(crate::jobs::build::BuildError::from)?;
-    let mut inputs = format!(
-        "{:?}|{backend}|{}|{}|{version}",
-        view.spec.engine, reference.name, reference.key
-    );
-    if let Needs::Met(versions) = &needs {
-        inputs.push_str(versions);
-    }
-    // What is to be changed in the repository is changed by connecting.
-    if let Some(parameters) = &view.spec.parameters {
-        inputs.push_str(&format!("{parameters:?}"));
-    }
-    let inputs = short_hash(&inputs);
-    let queue = ctx.cache.queue_of(&view.key);
-    let others = ctx
-        .cache
-        .repositories_of(&queue)
-        .into_iter()
-        .filter(|r| r.key != view.key);
-    let shared_with = others.map(|r| r.key.to_string()).collect();
+    let namespace = view.job_namespace(&ctx.settings.namespace).to_owned();
+    let prerequisites = jobs::check_prerequisites(ctx, &view, &namespace, false).await?;
+    let mut shared = ctx.cache.repositories_of(&ctx.cache.queue_of(&view.key));
+    shared.retain(|other| other.key != view.key);
     let allowed_namespaces = view.allowed.as_ref().map(|allowed| {
-        let n = ctx
+        let count = ctx
             .cache
-            .count_namespaces(|name, ns| super::super::snapshot::allows(allowed, name, &ns.labels));
-        u32::try_from(n).unwrap_or(u32::MAX)
+            .count_namespaces(|name, ns| allows(allowed, name, &ns.labels));
+        u32::try_from(count).unwrap_or(u32::MAX)
     });
-    let bootstrap = own_job(ctx, &view, &place, names::OP_BOOTSTRAP).await?;
-    let mounting = match &bootstrap {
-        Some(job) => waits_for_volumes(&ctx.client, job).await?,
-        None => false,
-    };
+    let bootstrap = find_job(ctx, &view, names::OP_BOOTSTRAP).await?;
     Ok(Facts {
+        mounting: match &bootstrap {
+            Some(job) => job.is_mounting(ctx).await?,
+            None => false,
+        },
         bootstrap,
-        mounting,
-        list: own_job(ctx, &view, &place, names::OP_LIST).await?,
+        list: find_job(ctx, &view, names::OP_LIST).await?,
+        inputs: inputs_hash(&view.spec, prerequisites.as_deref().unwrap_or_default())?,
+        blocked: prerequisites.err(),
+        shared_with: shared.iter().map(|other| other.key.to_string()).collect(),
         maintenance,
         view,
-        place,
-        secret: secret_fact,
-        needs,
-        inputs,
-        shared_with,
+        namespace,
         overlaps,
         allowed_namespaces,
     })
 }
 
-/// The Job of the repository that does this: of the name that it is to have, where its Jobs run, and controlled by a
-/// Repository. A ClusterRepository's is in the operator's namespace, where only those who run the operator make Jobs.
-async fn own_job(
-    ctx: &Context,
-    view: &RepositoryView,
-    place: &str,
-    op: &str,
-) -> Result<Option<JobFact>, Error> {
-    let named = ObjectKey::new(place, job_of(&view.key, op));
-    let object = view
-        .key
-        .namespace()
-        .map(|namespace| ObjectKey::new(namespace, view.key.name()));
-    let is_its = |job: &JobView| {
-        job.key() == named
-            && object
-                .as_ref()
-                .is_none_or(|object| job.is_of(view.key.kind(), object, view.uid()))
-    };
-    job_fact(ctx, view.uid(), op, is_its).await
+fn inputs_hash(spec: &RepositorySpec, versions: &str) -> Result<String, Error> {
+    let (engine, backend) = (spec.engine, serde_json::to_string(&spec.backend)?);
+    let secret = &spec.encryption.password_secret_ref;
+    let mut inputs = format!("{engine:?}|{backend}|{}|{}|{versions}", secret.name, secret.key);
+    // The bootstrap Job applies the parameters.
+    inputs.extend(spec.parameters.as_ref().map(|p| format!("{p:?}")));
+    Ok(short_hash(&inputs))
 }
 
-/// Whether two repositories lie in one bucket, one below the prefix of the other, and the outer one is Kopia's: it lists
-/// by the beginning of names, and a folder is a name to it. Not two over one place.
+pub fn job_name(view: &RepositoryView, op: &str) -> String {
+    let prefix = view.key.namespace().map_or("cluster-", |_| "");
+    let suffix = op.trim_start_matches("repository-");
+    jobs::job_name(&format!("{prefix}{}-{suffix}", view.key.name()))
+}
+
+async fn find_job(ctx: &Context, view: &RepositoryView, op: &str) -> Result<Option<MoverJob>, Error> {
+    let owner = Owner::repository(ctx, view);
+    owner.find(ctx, Some(op), Some(&job_name(view, op))).await
+}
+
+/// Whether one repository is nested in the S3 prefix of a kopia repository. kopia lists by prefix and would
+/// mistake the nested directory for its own object. Identical prefixes do not count.
 #[must_use]
-pub fn overlap(one: &RepositorySpec, other: &RepositorySpec) -> bool {
-    let (Some(a), Some(b)) = (&one.backend.s3, &other.backend.s3) else {
+pub fn overlap(first: &RepositorySpec, second: &RepositorySpec) -> bool {
+    let (Some(a), Some(b)) = (&first.backend.s3, &second.backend.s3) else {
         return false;
     };
-    let below = |outer: &RepositorySpec, prefix: &str, inner: &str| {
-        let lists_by_beginning = match outer.engine {
-            // What a newer release knows may do so.
+    let contains = |outer: &RepositorySpec, prefix: &str, inner: &str| {
+        let lists_by_prefix = match outer.engine {
+            // Assume the worst of an unknown engine.
             Engine::Kopia | Engine::Unknown => true,
             Engine::Restic => false,
         };
         let rest = inner.strip_prefix(prefix);
-        lists_by_beginning && rest.is_some_and(|rest| !rest.trim_matches('/').is_empty())
+        lists_by_prefix && rest.is_some_and(|rest| !rest.trim_matches('/').is_empty())
     };
     a.bucket == b.bucket
         && a.endpoint == b.endpoint
-        && (below(one, &a.prefix, &b.prefix) || below(other, &b.prefix, &a.prefix))
+        && (contains(first, &a.prefix, &b.prefix) || contains(second, &b.prefix, &a.prefix))
 }

@@ -1,13 +1,10 @@
-//! The decisions on a repository.
+//! Tests the connection, probe and scan decisions for a repository.
 
 use super::decide::{Reason, Step, decide};
+use super::managed_maintenance::MaintenanceCondition;
 use super::observe::{Facts, overlap};
 use crate::cache::views::{JobState, JobView, RepositoryView};
-use crate::controllers::maintenance::provided::Standing;
-use crate::jobs::create::SecretFact;
-use crate::jobs::needs::{Needs, Unmet};
-use crate::jobs::outcome::JobFact;
-use crate::jobs::outcome::Read;
+use crate::jobs::{BlockReason, Blocked, MoverJob, NoResult, Output};
 use holdfast_api::Repository;
 use holdfast_core::maintenance::provide;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
@@ -37,16 +34,15 @@ fn facts(spec: Value, status: Value) -> Facts {
     .unwrap();
     Facts {
         view: Arc::new(RepositoryView::namespaced(object)),
-        place: "a".into(),
-        secret: SecretFact::Usable("1".into()),
-        needs: Needs::Met(String::new()),
+        namespace: "a".into(),
+        blocked: None,
         inputs: "in".into(),
         bootstrap: None,
         mounting: false,
         list: None,
         shared_with: Vec::new(),
         overlaps: Vec::new(),
-        maintenance: Standing {
+        maintenance: MaintenanceCondition {
             reason: provide::Reason::MaintenanceDisabled,
             message: String::new(),
         },
@@ -54,20 +50,20 @@ fn facts(spec: Value, status: Value) -> Facts {
     }
 }
 
-fn job(state: JobState, inputs: &str, read: Read) -> JobFact {
+fn job(state: JobState, inputs: &str, output: Output) -> MoverJob {
     let view: JobView = serde_json::from_value(json!({ "metadata": {
         "name": "r-bootstrap", "namespace": "a", "uid": "j",
         "annotations": { "kopiur.home-operations.com/connection-inputs": inputs },
     } }))
     .unwrap();
-    JobFact {
+    MoverJob {
         job: Arc::new(view),
         state,
-        read,
+        output,
     }
 }
 
-fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Read {
+fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
     let result = match error {
         None => OperationResult::Bootstrapped {
             created: true,
@@ -77,8 +73,8 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Read {
         },
         Some(_) => OperationResult::None,
     };
-    Read::Outcome {
-        exited_well: error.is_none(),
+    Output::Reported {
+        exit_ok: error.is_none(),
         outcome: Box::new(Outcome {
             version: 1,
             unique_id: unique_id.map(str::to_owned),
@@ -91,15 +87,15 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Read {
     }
 }
 
-fn settles(step: &Step) -> Option<Reason> {
+fn reported_reason(step: &Step) -> Option<Reason> {
     match step {
-        Step::Settle(reason, message, _) => {
+        Step::Report(reason, message, _) => {
             assert!(!message.is_empty());
             Some(*reason)
         }
         Step::Connect { .. }
-        | Step::Recycle(_)
-        | Step::Record { .. }
+        | Step::DeleteJob(_)
+        | Step::Record(_)
         | Step::Failed(..)
         | Step::List(_)
         | Step::Listed(_) => None,
@@ -107,54 +103,55 @@ fn settles(step: &Step) -> Option<Reason> {
 }
 
 #[test]
-fn an_absent_repository_is_created_only_before_a_unique_id_was_recorded() {
+fn repository_is_created_only_before_its_first_connection() {
     let fresh = decide(&facts(json!({}), json!({})), now());
     assert!(matches!(fresh, Step::Connect { create: true }), "{fresh:?}");
     let known = decide(&facts(json!({}), json!({ "uniqueId": "u1" })), now());
     assert!(
         matches!(known, Step::Connect { create: false }),
-        "never created again: {known:?}"
+        "must not be re-created: {known:?}"
     );
-    let not_asked = decide(&facts(json!({ "create": null }), json!({})), now());
+    let disabled = decide(&facts(json!({ "create": null }), json!({})), now());
     assert!(
-        matches!(not_asked, Step::Connect { create: false }),
-        "{not_asked:?}"
+        matches!(disabled, Step::Connect { create: false }),
+        "{disabled:?}"
     );
 }
 
 #[test]
-fn what_is_missing_is_named_and_looked_for_again() {
+fn missing_prerequisite_is_reported_and_polled() {
     let mut missing = facts(json!({}), json!({}));
-    missing.secret = SecretFact::Missing;
-    let step = decide(&missing, now());
-    assert_eq!(settles(&step), Some(Reason::MissingCredentialsSecret));
-    assert!(
-        matches!(step, Step::Settle(_, _, Some(_))),
-        "looked for again without an event"
-    );
-    missing.secret = SecretFact::NoKey;
-    assert_eq!(
-        settles(&decide(&missing, now())),
-        Some(Reason::MissingCredentialsKey)
-    );
-    missing.secret = SecretFact::Usable("1".into());
-    missing.needs = Needs::Unmet(Unmet::Claim("a/repo".into()));
-    assert_eq!(
-        settles(&decide(&missing, now())),
-        Some(Reason::MissingRepositoryClaim)
-    );
+    for (cause, reason) in [
+        (
+            BlockReason::MissingCredentialsSecret,
+            Reason::MissingCredentialsSecret,
+        ),
+        (BlockReason::MissingCredentialsKey, Reason::MissingCredentialsKey),
+        (
+            BlockReason::MissingRepositoryClaim,
+            Reason::MissingRepositoryClaim,
+        ),
+    ] {
+        missing.blocked = Some(Blocked::new(cause, "missing"));
+        let step = decide(&missing, now());
+        assert_eq!(reported_reason(&step), Some(reason));
+        assert!(matches!(step, Step::Report(_, _, Some(_))), "must be polled");
+    }
 }
 
 #[test]
-fn a_refused_spec_and_a_suspended_one_do_nothing() {
-    let refused = facts(json!({ "server": {} }), json!({}));
-    assert_eq!(settles(&decide(&refused, now())), Some(Reason::InvalidSpec));
+fn invalid_or_suspended_repository_starts_no_job() {
+    let error = facts(json!({ "server": {} }), json!({}));
+    assert_eq!(reported_reason(&decide(&error, now())), Some(Reason::InvalidSpec));
     let suspended = facts(json!({ "suspend": true }), json!({}));
-    assert_eq!(settles(&decide(&suspended, now())), Some(Reason::Suspended));
+    assert_eq!(
+        reported_reason(&decide(&suspended, now())),
+        Some(Reason::Suspended)
+    );
 }
 
 #[test]
-fn another_unique_id_than_the_recorded_one_is_a_replaced_repository() {
+fn changed_unique_id_means_the_repository_was_replaced() {
     let mut f = facts(json!({}), json!({ "uniqueId": "u1" }));
     f.bootstrap = Some(job(JobState::Succeeded, "in", outcome(Some("u2"), None)));
     let step = decide(&f, now());
@@ -163,11 +160,11 @@ fn another_unique_id_than_the_recorded_one_is_a_replaced_repository() {
         "{step:?}"
     );
     f.bootstrap = Some(job(JobState::Succeeded, "in", outcome(Some("u1"), None)));
-    assert!(matches!(decide(&f, now()), Step::Record { .. }));
+    assert!(matches!(decide(&f, now()), Step::Record(_)));
 }
 
 #[test]
-fn a_job_of_other_inputs_is_recycled_whatever_it_says() {
+fn job_with_outdated_inputs_is_deleted() {
     let mut f = facts(json!({}), json!({}));
     for state in [
         JobState::Waiting,
@@ -176,12 +173,12 @@ fn a_job_of_other_inputs_is_recycled_whatever_it_says() {
         JobState::Failed,
     ] {
         f.bootstrap = Some(job(state, "older", outcome(Some("u1"), None)));
-        assert!(matches!(decide(&f, now()), Step::Recycle(_)));
+        assert!(matches!(decide(&f, now()), Step::DeleteJob(_)));
     }
 }
 
 #[test]
-fn each_class_of_failure_has_its_word_and_a_later_try() {
+fn failure_classes_map_to_reasons_and_are_retried() {
     let classes = [
         (FailureClass::InvalidPassword, Reason::InvalidPassword),
         (FailureClass::CredentialsRefused, Reason::CredentialsRefused),
@@ -205,14 +202,14 @@ fn each_class_of_failure_has_its_word_and_a_later_try() {
 }
 
 #[test]
-fn a_failed_connection_waits_and_a_changed_secret_is_tried_at_once() {
+fn changed_secret_skips_the_backoff() {
     let status = json!({ "connection": {
         "failures": 3, "inputs": "in", "nextAttemptAt": "1970-01-12T13:47:40Z",
     } });
     let waiting = decide(&facts(json!({}), status.clone()), now());
     assert!(
-        matches!(waiting, Step::Settle(Reason::BootstrapJobFailed, _, Some(_)))
-            || settles(&waiting).is_some()
+        matches!(waiting, Step::Report(Reason::BootstrapJobFailed, _, Some(_)))
+            || reported_reason(&waiting).is_some()
     );
     let mut changed = facts(json!({}), status);
     changed.inputs = "other".into();
@@ -220,7 +217,7 @@ fn a_failed_connection_waits_and_a_changed_secret_is_tried_at_once() {
 }
 
 #[test]
-fn a_next_attempt_by_a_clock_that_was_wrong_is_not_waited_for() {
+fn implausible_next_attempt_time_is_ignored() {
     let status = json!({ "connection": {
         "failures": 3, "inputs": "in", "nextAttemptAt": "2050-01-01T00:00:00Z",
     } });
@@ -231,9 +228,9 @@ fn a_next_attempt_by_a_clock_that_was_wrong_is_not_waited_for() {
 }
 
 #[test]
-fn an_unreadable_result_connects_nothing() {
+fn missing_result_is_a_failed_connection() {
     let mut f = facts(json!({}), json!({}));
-    f.bootstrap = Some(job(JobState::Succeeded, "in", Read::Unreadable("gone".into())));
+    f.bootstrap = Some(job(JobState::Succeeded, "in", Output::Missing(NoResult::NoPod)));
     assert!(matches!(
         decide(&f, now()),
         Step::Failed(Reason::BootstrapJobFailed, _, _)
@@ -241,7 +238,7 @@ fn an_unreadable_result_connects_nothing() {
 }
 
 #[test]
-fn one_listing_per_request() {
+fn each_scan_request_causes_one_scan() {
     let mut connected = json!({
         "uniqueId": "u1", "connection": { "failures": 0, "inputs": "in" },
         "health": { "lastProbeAt": "1970-01-12T13:46:39Z" },
@@ -249,11 +246,11 @@ fn one_listing_per_request() {
     let first = decide(&facts(json!({}), connected.clone()), now());
     assert!(
         matches!(first, Step::List(_)),
-        "what was never listed is: {first:?}"
+        "a new repository is scanned: {first:?}"
     );
     connected["catalog"] = json!({ "lastRefreshAt": "1970-01-01T00:00:00Z" });
     let mut f = facts(json!({}), connected);
-    assert_eq!(settles(&decide(&f, now())), Some(Reason::Connected));
+    assert_eq!(reported_reason(&decide(&f, now())), Some(Reason::Connected));
     let mut view = (*f.view).clone();
     view.metadata.annotations = Some(
         [(
@@ -263,7 +260,7 @@ fn one_listing_per_request() {
         .into(),
     );
     f.view = Arc::new(view.clone());
-    assert!(matches!(decide(&f, now()), Step::List(request) if request.asked.as_deref() == Some("t1")));
+    assert!(matches!(decide(&f, now()), Step::List(request) if request.requested.as_deref() == Some("t1")));
     view.status.catalog = Some(holdfast_api::repository::CatalogStatus {
         scan_request_honored: Some("t1".into()),
         last_refresh_at: Some(now()),
@@ -271,14 +268,14 @@ fn one_listing_per_request() {
     });
     f.view = Arc::new(view);
     assert_eq!(
-        settles(&decide(&f, now())),
+        reported_reason(&decide(&f, now())),
         Some(Reason::Connected),
-        "answered once"
+        "the request was already handled"
     );
 }
 
 #[test]
-fn kopia_prefixes_that_lie_below_one_another_overlap_and_nothing_new_is_connected_there() {
+fn nested_kopia_prefixes_block_the_first_connection() {
     let spec = |engine: &str, bucket: &str, prefix: &str| {
         let s3 =
             json!({ "s3": { "bucket": bucket, "prefix": prefix, "auth": { "secretRef": { "name": "k" } } } });
@@ -306,14 +303,14 @@ fn kopia_prefixes_that_lie_below_one_another_overlap_and_nothing_new_is_connecte
     let mut fresh = facts(json!({}), json!({}));
     fresh.overlaps = known.overlaps;
     let step = decide(&fresh, now());
-    assert_eq!(settles(&step), Some(Reason::InvalidSpec));
-    let Step::Settle(_, message, _) = step else {
+    assert_eq!(reported_reason(&step), Some(Reason::InvalidSpec));
+    let Step::Report(_, message, _) = step else {
         panic!()
     };
     assert!(message.contains("b/other"), "{message}");
 }
 
-/// A repository that was connected with these inputs, and asked a second ago.
+/// A connected repository that was probed one second ago.
 fn connected(health: Value) -> Facts {
     let mut f = facts(
         json!({ "health": { "probe": health } }),
@@ -341,9 +338,13 @@ fn with_failures(mut f: Facts, failures: u32) -> Facts {
     f
 }
 
-/// A Job that its deadline ended.
-fn cut_off() -> JobFact {
-    let mut fact = job(JobState::Failed, "in", Read::Silent("killed".into()));
+/// A Job that exceeded its deadline.
+fn timed_out_job() -> MoverJob {
+    let mut fact = job(
+        JobState::Failed,
+        "in",
+        Output::Missing(NoResult::Crashed("killed".into())),
+    );
     let mut view = (*fact.job).clone();
     let status =
         json!({ "conditions": [{ "type": "Failed", "status": "True", "reason": "DeadlineExceeded" }] });
@@ -353,66 +354,70 @@ fn cut_off() -> JobFact {
 }
 
 #[test]
-fn a_volume_that_no_node_can_mount_is_away_and_not_slow() {
+fn unmountable_volume_is_unreachable_rather_than_slow() {
     let waits = |seconds: i64, mounting: bool| {
         let mut f = connected(json!({}));
-        let mut fact = job(JobState::Active, "in", Read::Unreadable("it waits".into()));
+        let mut fact = job(JobState::Active, "in", Output::Missing(NoResult::Creating));
         let mut view = (*fact.job).clone();
-        let made = now() - jiff::SignedDuration::from_secs(seconds);
-        view.metadata.creation_timestamp = Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(made));
+        let created = now() - jiff::SignedDuration::from_secs(seconds);
+        view.metadata.creation_timestamp =
+            Some(k8s_openapi::apimachinery::pkg::apis::meta::v1::Time(created));
         fact.job = Arc::new(view);
         f.bootstrap = Some(fact);
         f.mounting = mounting;
         decide(&f, now())
     };
     let Step::Failed(Reason::BackendUnreachable, message, _) = waits(101, true) else {
-        panic!("the last look before the deadline");
+        panic!("expected a failure shortly before the deadline");
     };
-    assert!(message.contains("could not mount the volume"), "{message}");
+    assert!(
+        message.contains("could not mount the repository volume"),
+        "{message}"
+    );
     for step in [waits(60, true), waits(101, false)] {
-        assert!(matches!(step, Step::Settle(Reason::Connected, ..)), "{step:?}");
+        assert!(matches!(step, Step::Report(Reason::Connected, ..)), "{step:?}");
     }
 }
 
 #[test]
-fn a_connected_repository_is_probed_once_in_an_interval() {
+fn connected_repository_is_probed_once_per_interval() {
     let f = connected(json!({ "interval": "30s" }));
-    let Step::Settle(Reason::Connected, _, Some(again)) = decide(&f, now()) else {
-        panic!("settled until the probe");
+    let Step::Report(Reason::Connected, _, Some(delay)) = decide(&f, now()) else {
+        panic!("expected a requeue for the next probe");
     };
-    assert_eq!(again.as_secs(), 29);
+    assert_eq!(delay.as_secs(), 29);
     let later = Timestamp::from_second(1_000_029).unwrap();
     assert!(matches!(decide(&f, later), Step::Connect { create: false }));
     let off = connected(json!({ "enabled": false }));
     let much_later = Timestamp::from_second(9_000_000).unwrap();
     assert!(matches!(
         decide(&off, much_later),
-        Step::Settle(Reason::Connected, _, None)
+        Step::Report(Reason::Connected, _, None)
     ));
 }
 
 #[test]
-fn a_failed_backup_asks_for_one_probe() {
+fn probe_request_causes_one_probe() {
     let mut f = connected(json!({}));
     let mut view = (*f.view).clone();
-    let asked = (
+    let request = (
         "kopiur.home-operations.com/reverify-requested-at".to_owned(),
         "t".to_owned(),
     );
-    view.metadata.annotations = Some([asked].into());
+    view.metadata.annotations = Some([request].into());
     f.view = Arc::new(view.clone());
     let soon = Timestamp::from_second(1_000_040).unwrap();
     assert!(matches!(decide(&f, soon), Step::Connect { create: false }));
     view.status.health.as_mut().unwrap().reverify_honored = Some("t".into());
     f.view = Arc::new(view);
     assert!(
-        matches!(decide(&f, soon), Step::Settle(Reason::Connected, ..)),
+        matches!(decide(&f, soon), Step::Report(Reason::Connected, ..)),
         "once"
     );
 }
 
 #[test]
-fn a_repository_stays_usable_below_the_threshold_and_while_it_is_probed() {
+fn repository_stays_usable_below_the_failure_threshold() {
     for (failures, reason) in [
         (0, Reason::Connected),
         (2, Reason::Connected),
@@ -420,23 +425,23 @@ fn a_repository_stays_usable_below_the_threshold_and_while_it_is_probed() {
     ] {
         let mut f = with_failures(connected(json!({})), failures);
         if failures > 0 {
-            assert_eq!(settles(&decide(&f, now())), Some(reason), "{failures}");
+            assert_eq!(reported_reason(&decide(&f, now())), Some(reason), "{failures}");
         }
-        f.bootstrap = Some(job(JobState::Active, "in", Read::Unreadable("runs".into())));
+        f.bootstrap = Some(job(JobState::Active, "in", Output::Missing(NoResult::Running)));
         let step = decide(&f, now());
-        let Step::Settle(said, ..) = step else {
+        let Step::Report(reported, ..) = step else {
             panic!("{step:?}")
         };
-        assert_eq!(said, reason, "{failures}");
+        assert_eq!(reported, reason, "{failures}");
     }
     let alert = with_failures(connected(json!({ "onFailure": "Alert" })), 30);
-    assert_eq!(settles(&decide(&alert, now())), Some(Reason::Connected));
+    assert_eq!(reported_reason(&decide(&alert, now())), Some(Reason::Connected));
 }
 
-/// One wrong key is wrong however many failures a store that is away is given.
+/// The failure threshold applies only to connectivity failures.
 #[test]
-fn a_connected_repository_that_refuses_says_so_until_it_is_opened_again() {
-    for (word, reason) in [
+fn definite_error_is_reported_until_a_connection_succeeds() {
+    for (name, reason) in [
         ("InvalidPassword", Reason::InvalidPassword),
         ("CredentialsRefused", Reason::CredentialsRefused),
         ("RepositoryReplaced", Reason::RepositoryReplaced),
@@ -444,15 +449,19 @@ fn a_connected_repository_that_refuses_says_so_until_it_is_opened_again() {
         for probe in [json!({}), json!({ "onFailure": "Alert" })] {
             let mut f = with_failures(connected(probe), 1);
             let mut view = (*f.view).clone();
-            word.clone_into(&mut view.status.conditions[0].reason);
+            name.clone_into(&mut view.status.conditions[0].reason);
             f.view = Arc::new(view);
-            assert_eq!(settles(&decide(&f, now())), Some(reason));
+            assert_eq!(reported_reason(&decide(&f, now())), Some(reason));
             assert!(reason.is_stalled() && !reason.is_not_reached());
-            // What is put right on the server's side changes no Secret: it is tried again all the same.
+            // A server-side fix changes no Secret, so retries must continue.
             let later = Timestamp::from_second(1_000_021).unwrap();
             assert!(matches!(decide(&f, later), Step::Connect { create: false }));
-            f.bootstrap = Some(job(JobState::Active, "in", Read::Unreadable("runs".into())));
-            assert_eq!(settles(&decide(&f, now())), Some(reason), "while it is tried");
+            f.bootstrap = Some(job(JobState::Active, "in", Output::Missing(NoResult::Running)));
+            assert_eq!(
+                reported_reason(&decide(&f, now())),
+                Some(reason),
+                "during the retry"
+            );
             let mut changed = f.clone();
             changed.bootstrap = None;
             changed.inputs = "another Secret".into();
@@ -462,7 +471,7 @@ fn a_connected_repository_that_refuses_says_so_until_it_is_opened_again() {
 }
 
 #[test]
-fn what_heals_is_seen_within_one_probe() {
+fn backoff_never_exceeds_the_probe_interval() {
     let mut f = with_failures(connected(json!({ "interval": "30s" })), 20);
     f.bootstrap = Some(job(
         JobState::Failed,
@@ -476,13 +485,13 @@ fn what_heals_is_seen_within_one_probe() {
 }
 
 #[test]
-fn a_first_connection_that_takes_minutes_is_waited_for_and_never_declared_dead() {
+fn slow_first_connection_gets_a_longer_deadline() {
     let mut f = facts(json!({}), json!({}));
-    f.bootstrap = Some(job(JobState::Active, "in", Read::Unreadable("runs".into())));
-    assert_eq!(settles(&decide(&f, now())), Some(Reason::Connecting));
-    f.bootstrap = Some(cut_off());
+    f.bootstrap = Some(job(JobState::Active, "in", Output::Missing(NoResult::Running)));
+    assert_eq!(reported_reason(&decide(&f, now())), Some(Reason::Connecting));
+    f.bootstrap = Some(timed_out_job());
     let Step::Failed(reason, message, _) = decide(&f, now()) else {
-        panic!("cut off");
+        panic!("expected a timeout");
     };
     assert_eq!(reason, Reason::BootstrapDeadlineExceeded);
     assert!(
@@ -494,9 +503,9 @@ fn a_first_connection_that_takes_minutes_is_waited_for_and_never_declared_dead()
         super::decide::phase(reason, false),
         holdfast_api::repository::RepositoryPhase::Initializing
     );
-    // What is slow is told from what is away.
+    // A timeout is reported differently from an unreachable backend.
     let mut known = connected(json!({}));
-    known.bootstrap = Some(cut_off());
+    known.bootstrap = Some(timed_out_job());
     let step = decide(&known, now());
     assert!(
         matches!(step, Step::Failed(Reason::ProbeDeadlineExceeded, ..)),
@@ -505,16 +514,20 @@ fn a_first_connection_that_takes_minutes_is_waited_for_and_never_declared_dead()
 }
 
 #[test]
-fn a_threshold_of_probes_that_is_set_counts() {
+fn custom_failure_threshold_is_used() {
     for (threshold, reason) in [(3, Reason::BootstrapJobFailed), (5, Reason::Connected)] {
         let failing = with_failures(connected(json!({ "failureThreshold": threshold })), 3);
-        assert_eq!(settles(&decide(&failing, now())), Some(reason), "{threshold}");
+        assert_eq!(
+            reported_reason(&decide(&failing, now())),
+            Some(reason),
+            "{threshold}"
+        );
     }
 }
 
 #[test]
-fn the_secrets_of_a_cluster_repository_are_where_its_movers_run_or_that_is_said() {
-    let of = |password: &str, keys: &str| {
+fn cluster_repository_secrets_must_be_in_the_job_namespace() {
+    let decide_with = |password: &str, keys: &str| {
         let object = serde_json::from_value(json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "ClusterRepository",
             "metadata": { "name": "r", "uid": "u", "generation": 1 },
@@ -532,12 +545,18 @@ fn the_secrets_of_a_cluster_repository_are_where_its_movers_run_or_that_is_said(
         f.view = Arc::new(RepositoryView::cluster(object.unwrap()));
         decide(&f, now())
     };
-    assert!(matches!(of("a", "a"), Step::Connect { create: true }));
+    assert!(matches!(decide_with("a", "a"), Step::Connect { create: true }));
     for (step, field) in [
-        (of("b", "a"), "spec.encryption.passwordSecretRef.namespace is b"),
-        (of("a", "b"), "spec.backend.s3.auth.secretRef.namespace is b"),
+        (
+            decide_with("b", "a"),
+            "spec.encryption.passwordSecretRef.namespace is b",
+        ),
+        (
+            decide_with("a", "b"),
+            "spec.backend.s3.auth.secretRef.namespace is b",
+        ),
     ] {
-        let Step::Settle(Reason::InvalidSpec, message, _) = step else {
+        let Step::Report(Reason::InvalidSpec, message, _) = step else {
             panic!("{step:?}")
         };
         assert!(message.starts_with(field), "{message}");
@@ -545,7 +564,7 @@ fn the_secrets_of_a_cluster_repository_are_where_its_movers_run_or_that_is_said(
 }
 
 #[test]
-fn what_the_repository_itself_expires_is_said_until_it_no_longer_does() {
+fn kopia_retention_is_reported_until_it_is_disabled() {
     use holdfast_protocol::outcome::Expiring;
     let mut status = holdfast_api::repository::RepositoryStatus::default();
     let found = Expiring {
@@ -553,37 +572,37 @@ fn what_the_repository_itself_expires_is_said_until_it_no_longer_does() {
         first: "wiki@apps:/data".into(),
     };
     super::report::expiring(&mut status, Some(&found), Some(1), now());
-    let said = &status.conditions[0];
+    let reported = &status.conditions[0];
     assert_eq!(
-        (said.type_.as_str(), said.status.as_str()),
+        (reported.type_.as_str(), reported.status.as_str()),
         ("OwnRetention", "True")
     );
     assert!(
-        said.message.contains("kopia policy set 'wiki@apps:/data'"),
+        reported.message.contains("kopia policy set 'wiki@apps:/data'"),
         "{}",
-        said.message
+        reported.message
     );
     super::report::expiring(&mut status, None, Some(1), now());
-    assert_eq!(status.conditions.len(), 1, "what could not be read is not known");
+    assert_eq!(status.conditions.len(), 1, "an unknown state keeps the condition");
     super::report::expiring(&mut status, Some(&Expiring::default()), Some(1), now());
     assert!(status.conditions.is_empty());
 }
 
 #[test]
-fn a_command_to_copy_names_the_source_whatever_its_name_and_is_not_given_for_half_a_name() {
+fn suggested_command_is_quoted_and_omitted_for_truncated_names() {
     use holdfast_protocol::outcome::{Expiring, SOURCE_LIMIT};
-    let said = |first: String| {
+    let reported = |first: String| {
         let mut status = holdfast_api::repository::RepositoryStatus::default();
         let found = Expiring { sources: 1, first };
         super::report::expiring(&mut status, Some(&found), Some(1), now());
         status.conditions.remove(0).message
     };
-    let quoted = said("wiki@apps:/it's; reboot".into());
+    let quoted = reported("wiki@apps:/it's; reboot".into());
     assert!(
         quoted.contains(r"kopia policy set 'wiki@apps:/it'\''s; reboot' --keep"),
         "{quoted}"
     );
-    let cut = said(format!("wiki@apps:{}", "/".repeat(SOURCE_LIMIT - 10)));
+    let cut = reported(format!("wiki@apps:{}", "/".repeat(SOURCE_LIMIT - 10)));
     assert!(
         cut.contains("wiki@apps") && !cut.contains("kopia policy set"),
         "{cut}"
@@ -591,15 +610,19 @@ fn a_command_to_copy_names_the_source_whatever_its_name_and_is_not_given_for_hal
 }
 
 #[test]
-fn parameters_that_are_not_in_force_are_said_until_they_are() {
+fn rejected_parameters_are_reported_until_applied() {
     let mut status = holdfast_api::repository::RepositoryStatus::default();
     super::report::parameters(&mut status, Some("kopia says why"), Some(1), now());
-    let said = &status.conditions[0];
+    let reported = &status.conditions[0];
     assert_eq!(
-        (said.type_.as_str(), said.reason.as_str()),
+        (reported.type_.as_str(), reported.reason.as_str()),
         ("ParametersRefused", "NotInForce")
     );
-    assert!(said.message.contains("kopia says why"), "{}", said.message);
+    assert!(
+        reported.message.contains("kopia says why"),
+        "{}",
+        reported.message
+    );
     super::report::parameters(&mut status, None, Some(1), now());
     assert!(status.conditions.is_empty());
 }

@@ -1,141 +1,127 @@
-//! Carrying out a step. What a Job is for is recorded before the Job is created.
+//! Carries out one step for a Restore: updates the status, and creates PVCs and Jobs.
 
-use super::claims::{Claim, SELECTED_NODE};
 use super::decide::Step;
-use super::observe::{self, Facts, Target};
-use super::{copies, finish, job, report};
+use super::observe::Facts;
+use super::pvcs::{Pvc, SELECTED_NODE};
+use super::{credentials, finish, job, report};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::colocation;
-use crate::jobs::create::{Created, create_job};
-use crate::jobs::keep;
-use crate::jobs::outcome::{JobFact, Read, refused_pod};
-use crate::jobs::projection::{self, Hold, Projection};
+use crate::jobs::{self, MoverJob, Owner, colocation};
 use crate::runtime::queue::Next;
-use crate::runtime::write::{self, WriteError};
+use crate::runtime::write::WriteError;
 use holdfast_api::restore::{BoundClaim, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
 use holdfast_api::snapshot::{JobStatus, Timing};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::restore::{Reason, room_for};
 use holdfast_protocol::work::Operation;
-use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::batch::v1::Job;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kube::api::{Api, PostParams, PropagationPolicy};
+use kube::api::PropagationPolicy;
 use kube::runtime::events::EventType;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a running Job's progress is read.
-const PACE: Duration = Duration::from_secs(5);
+/// How often the progress of a running Job is copied to the status.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Carries out one step and says when to look again.
 pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> Result<Next, Error> {
     match step {
-        Step::Rest(again) => Ok(again.map_or(Next::Settled, after)),
-        Step::Say(reason, message, again) => {
-            copies::while_waiting(ctx, facts).await?;
-            report::write(ctx, facts, |status| {
-                report::say(status, facts, reason, &message, now)
-            })
-            .await?;
-            let status = facts.view.status.as_ref();
-            let said = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
-            let new = said.is_none_or(|c| c.reason != reason.as_str());
-            if reason == Reason::PrivilegedMoverNotPermitted && new {
-                let word = reason.as_str();
-                report::event(
-                    ctx,
-                    facts,
-                    EventType::Warning,
-                    word,
-                    &message,
-                    "AnnotateNamespace",
-                )
-                .await;
-            }
-            Ok(after(again))
+        Step::Idle(delay) => Ok(delay.map_or(Next::Settled, Next::from)),
+        Step::Wait(reason, message, delay) => {
+            credentials::while_waiting(ctx, facts).await?;
+            report_blocked(ctx, facts, reason, &message, now).await?;
+            Ok(delay.into())
         }
-        Step::Fail(reason, message) => finish::end(ctx, facts, reason, &message, now).await,
-        Step::Finish(reason, message) => finish::end(ctx, facts, reason, &message, now).await,
-        Step::Begin(claim) => begin(ctx, facts, &claim, now).await,
-        Step::Forget => {
-            copies::withdraw_recorded(ctx, facts).await?;
-            ctx.results.progress().forget(&job::run(&facts.view));
-            // With them goes the claim that one of them owns.
-            remove_all(ctx, &observe::jobs_of(ctx, &facts.view)).await?;
-            let message = "The claim that was being filled is gone. Waiting for another one.";
-            report::write(ctx, facts, |status| {
-                begin_anew(status, facts);
-                report::say(status, facts, Reason::WaitingForClaim, message, now);
-            })
-            .await?;
-            Ok(Next::After(PACE))
+        Step::Fail(reason, message) | Step::Finish(reason, message) => {
+            finish::end(ctx, facts, reason, &message, now).await
         }
-        Step::Remove(jobs) => {
-            remove_all(ctx, &jobs).await?;
+        Step::Begin(pvc) => begin(ctx, facts, &pvc, now).await,
+        Step::AbandonPvc => abandon_pvc(ctx, facts, now).await,
+        Step::DeleteJobs(jobs) => {
+            delete_jobs(ctx, &jobs).await?;
             Ok(Next::After(Duration::from_secs(2)))
         }
-        Step::StartOver => {
-            copies::withdraw_recorded(ctx, facts).await?;
-            ctx.results.progress().forget(&job::run(&facts.view));
-            report::write(ctx, facts, |status| {
-                let target = status.target.take().filter(|_| facts.populates());
-                begin_anew(status, facts);
-                status.target = target.map(|target| TargetStatus {
-                    pvc_prime: None,
-                    ..target
-                });
-                let message = "The spec was edited: what was recorded for the old one is forgotten.";
-                report::say(status, facts, Reason::Resolving, message, now);
-            })
-            .await?;
-            Ok(Next::Settled)
+        Step::Restart => restart(ctx, facts, now).await,
+        Step::Select(resolved) => record_resolved(ctx, facts, *resolved, now).await,
+        Step::StartQuery(query, repository) => {
+            let wanted = query.wanted;
+            start(ctx, facts, &repository, Operation::Resolve { wanted }, None, now).await
         }
-        Step::Pin(resolved) => pin(ctx, facts, *resolved, now).await,
-        Step::Ask(asks, repository) => {
-            let operation = Operation::Resolve {
-                wanted: asks.wanted.clone(),
-            };
-            start(ctx, facts, &repository, operation, None, now).await
+        Step::StartRestore(repository, target) => {
+            let item = job::item(&facts.view, facts.resolved().ok_or(Error::Conflict)?);
+            let operation = Operation::Restore { item };
+            start(ctx, facts, &repository, operation, Some(target), now).await
         }
-        Step::Write(repository, target) => {
-            let Some(resolved) = facts.resolved() else {
-                return Err(Error::Conflict);
-            };
-            let item = job::item(&facts.view, resolved);
-            start(
-                ctx,
-                facts,
-                &repository,
-                Operation::Restore { item },
-                Some(target),
-                now,
-            )
-            .await
+        Step::CreatePvc => create_target(ctx, facts, now).await,
+        Step::CreatePrime(pvc) => {
+            credentials::while_waiting(ctx, facts).await?;
+            create_prime(ctx, facts, &pvc, now).await
         }
-        Step::MakeClaim => make_claim(ctx, facts, now).await,
-        Step::MakePrime(claim) => {
-            copies::while_waiting(ctx, facts).await?;
-            make_prime(ctx, facts, &claim, now).await
-        }
-        Step::Running(job) => running(ctx, facts, &job, now).await,
-        Step::Retry(reason, why, next) => retry(ctx, facts, reason, &why, next, now).await,
+        Step::Running(job) => monitor(ctx, facts, &job, now).await,
+        Step::Retry(reason, cause, next) => retry(ctx, facts, reason, &cause, next, now).await,
         Step::Written(written) => finish::written(ctx, facts, &written, now).await,
-        Step::HandOver(volume, claim) => finish::hand_over(ctx, facts, &volume, &claim, now).await,
+        Step::Rebind(volume, pvc) => finish::rebind(ctx, facts, &volume, &pvc, now).await,
     }
 }
 
-pub(super) fn after(d: SignedDuration) -> Next {
-    let d = Duration::try_from(d).unwrap_or_default();
-    Next::After(d.max(Duration::from_millis(200)))
+/// Releases the credentials and progress entry of the current Job.
+pub(super) async fn cleanup(ctx: &Context, facts: &Facts) -> Result<(), Error> {
+    credentials::delete(ctx, facts).await?;
+    ctx.results.progress().forget(&job::progress_id(&facts.view));
+    Ok(())
 }
 
-/// Forgets everything but what is said, and which claims this generation is done with.
-pub(super) fn begin_anew(status: &mut RestoreStatus, facts: &Facts) {
+async fn report_blocked(
+    ctx: &Context,
+    facts: &Facts,
+    reason: Reason,
+    message: &str,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    report::write(ctx, facts, |s| report::set_phase(s, facts, reason, message, now)).await?;
+    let status = facts.view.status.as_ref();
+    let previous = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
+    if reason == Reason::PrivilegedMoverNotPermitted && previous.is_none_or(|c| c.reason != reason.as_str()) {
+        ctx.events
+            .warn(&facts.view, reason.as_str(), message, "AnnotateNamespace")
+            .await;
+    }
+    Ok(Next::After(Duration::from_secs(10)))
+}
+
+async fn abandon_pvc(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, Error> {
+    cleanup(ctx, facts).await?;
+    delete_jobs(ctx, &Owner::of(&*facts.view).jobs(ctx)).await?;
+    let message = "The PVC being populated was deleted. Waiting for a new PVC.";
+    report::write(ctx, facts, |status| {
+        reset_status(status, facts);
+        report::set_phase(status, facts, Reason::WaitingForClaim, message, now);
+    })
+    .await?;
+    Ok(Next::After(PROGRESS_INTERVAL))
+}
+
+async fn restart(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, Error> {
+    cleanup(ctx, facts).await?;
+    report::write(ctx, facts, |status| {
+        let target = status.target.take().filter(|_| facts.populates());
+        reset_status(status, facts);
+        status.target = target.map(|target| TargetStatus {
+            pvc_prime: None,
+            ..target
+        });
+        let message = "The spec changed, so the restore starts over.";
+        report::set_phase(status, facts, Reason::Resolving, message, now);
+    })
+    .await?;
+    Ok(Next::Settled)
+}
+
+/// Clears the progress but keeps the conditions and the PVCs already attempted in this generation.
+pub(super) fn reset_status(status: &mut RestoreStatus, facts: &Facts) {
     let conditions = std::mem::take(&mut status.conditions);
     let mut ended = std::mem::take(&mut status.ended_claims);
     if facts.is_edited() {
@@ -149,48 +135,51 @@ pub(super) fn begin_anew(status: &mut RestoreStatus, facts: &Facts) {
     };
 }
 
-/// A claim asks: everything of an earlier one is forgotten, the snapshot among it.
-async fn begin(ctx: &Context, facts: &Facts, claim: &Claim, now: Timestamp) -> Result<Next, Error> {
-    copies::withdraw_recorded(ctx, facts).await?;
-    ctx.results.progress().forget(&job::run(&facts.view));
-    let before = facts.filling().is_some();
-    let message = format!("Claim {} asks to be filled.", claim.name);
+/// Starts populating a PVC. The snapshot is selected again for each PVC.
+async fn begin(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
+    cleanup(ctx, facts).await?;
+    let before = facts.populating_uid().is_some();
+    let message = format!("Populating PVC {}.", pvc.name);
     report::write(ctx, facts, |status| {
-        begin_anew(status, facts);
+        reset_status(status, facts);
         status.target = Some(TargetStatus {
             pvc_ref: Some(BoundClaim {
-                name: claim.name.clone(),
-                uid: Some(claim.uid.clone()),
+                name: pvc.name.clone(),
+                uid: Some(pvc.uid.clone()),
             }),
             ..TargetStatus::default()
         });
-        report::say(status, facts, Reason::Resolving, &message, now);
+        report::set_phase(status, facts, Reason::Resolving, &message, now);
     })
     .await?;
     if before {
         let note = format!(
-            "Claim {} is another one than was filled before; it is filled anew.",
-            claim.name
+            "PVC {} is new or was re-created, so the restore runs again.",
+            pvc.name
         );
-        report::event(
-            ctx,
-            facts,
-            EventType::Normal,
-            "ClaimRecreated",
-            &note,
-            "FillClaim",
-        )
-        .await;
+        ctx.events
+            .publish(
+                &facts.view,
+                EventType::Normal,
+                "ClaimRecreated",
+                &note,
+                "FillClaim",
+            )
+            .await;
     }
     Ok(Next::Settled)
 }
 
-async fn pin(ctx: &Context, facts: &Facts, resolved: ResolvedRestore, now: Timestamp) -> Result<Next, Error> {
-    copies::withdraw_recorded(ctx, facts).await?;
-    ctx.results.progress().forget(&job::run(&facts.view));
+async fn record_resolved(
+    ctx: &Context,
+    facts: &Facts,
+    resolved: ResolvedRestore,
+    now: Timestamp,
+) -> Result<Next, Error> {
+    cleanup(ctx, facts).await?;
     let message = match &resolved.kopia_snapshot_id {
-        Some(id) => format!("It is snapshot {id}."),
-        None => "There is no snapshot; the target is left as it is.".to_owned(),
+        Some(id) => format!("Restoring snapshot {id}."),
+        None => "No snapshot was found, so the target stays unchanged.".to_owned(),
     };
     report::write(ctx, facts, |status| {
         status.resolved = Some(resolved);
@@ -206,16 +195,16 @@ async fn pin(ctx: &Context, facts: &Facts, resolved: ResolvedRestore, now: Times
                 ..TargetStatus::default()
             });
         }
-        report::say(status, facts, Reason::Restoring, &message, now);
+        report::set_phase(status, facts, Reason::Restoring, &message, now);
     })
     .await?;
     if let Some(job) = &facts.job {
-        keep::for_a_while(ctx, &job.job).await?;
+        jobs::set_ttl(ctx, &job.job).await?;
     }
     Ok(Next::Settled)
 }
 
-/// Records the Job, then creates it: a crash in between leaves a name without a Job, never the reverse.
+/// Records the Job in one reconcile and creates it in the next, so that a crash never leaves an unrecorded Job.
 async fn start(
     ctx: &Context,
     facts: &Facts,
@@ -224,172 +213,82 @@ async fn start(
     target: Option<String>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let restore = &facts.view;
-    let mut mover = job::mover(ctx, restore, repository, operation);
-    let place = format!("{}/{}", mover.namespace, mover.name);
-    let reason = if target.is_some() {
-        Reason::Restoring
-    } else {
-        Reason::Resolving
-    };
-    let message = match &target {
-        Some(claim) => format!("Job {place} writes to claim {claim}."),
-        None => format!("Job {place} looks up which snapshot it is."),
-    };
-    let recorded = restore.status.as_ref().and_then(|s| s.job.as_ref());
-    if recorded.is_none_or(|job| job.name != mover.name) {
-        report::write(ctx, facts, |status| {
-            status.job = Some(JobStatus {
-                name: mover.name.clone(),
-            });
-            if target.is_some() {
-                status.timing = Some(Timing {
-                    start_time: Some(now),
-                    ..Timing::default()
-                });
-            }
-            if facts.populates() && target.is_some() {
-                let place = status.target.get_or_insert_default();
-                place.pvc_prime = Some(job::prime(restore));
-            }
-            report::say(status, facts, reason, &message, now);
-        })
-        .await?;
+    let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
+    let (key, status) = (mover.key(), facts.view.status.clone().unwrap_or_default());
+    if status.job.is_none_or(|job| job.name != key.name) {
+        report::write(ctx, facts, |s| set_started(s, facts, &key, target, now)).await?;
         return Ok(Next::Settled);
     }
-    ctx.results
-        .progress()
-        .expect(&job::run(restore), &mover.namespace);
-    let copy = job::projects(restore).then(|| {
-        let uid = restore.metadata.uid.as_deref().unwrap_or_default();
-        Projection::of(ctx, repository, &mover.namespace, &mover.name, uid)
-    });
-    if let (Some(copy), Some(owner)) = (&copy, mover.owner.clone()) {
-        copy.apply(&mut mover);
-        if let Some(hold) = projection::ensure(ctx, copy, &owner).await? {
-            report::write(ctx, facts, |status| {
-                report::say(status, facts, held(&hold), hold.message(), now)
-            })
-            .await?;
-            return Ok(Next::After(Duration::from_secs(10)));
-        }
+    let id = job::progress_id(&facts.view);
+    ctx.results.progress().expect(&id, &key.namespace);
+    let pvc = status.target.and_then(|target| target.pvc_ref);
+    if let Some(pvc) = pvc.filter(|_| facts.populates() && target.is_some()) {
+        colocation::inherit_tolerations(&ctx.client, &mut mover, &pvc.name).await?;
     }
-    let asking = restore
-        .status
-        .as_ref()
-        .and_then(|s| s.target.as_ref()?.pvc_ref.as_ref());
-    if let Some(claim) = asking.filter(|_| facts.populates() && target.is_some()) {
-        colocation::admit(&ctx.client, &mut mover, &claim.name).await?;
-    }
-    let built = job::built(restore, &mover, target.as_deref())?;
-    let (reason, message) = match create_job(ctx, &mover.namespace, built).await {
-        Ok(Created::Yes(job)) => {
-            if let Some(copy) = &copy {
-                projection::ensure(ctx, copy, &projection::owned_by(&job)).await?;
-            }
-            return Ok(Next::After(PACE));
-        }
-        Ok(Created::Exists) => match copies::own_job(ctx, facts).await? {
-            // Its own, which the watch has not shown yet.
-            Some(owner) => {
-                if let Some(copy) = &copy {
-                    projection::ensure(ctx, copy, &owner).await?;
-                }
-                return Ok(Next::After(PACE));
-            }
-            None => (
-                Reason::JobNameTaken,
-                format!(
-                    "Job {place} exists and is not of this Restore; the restore goes on when it is gone."
-                ),
-            ),
-        },
-        Ok(Created::NoPlace) => (
-            Reason::NoPlaceToRun,
-            format!("Namespace {} takes no new Jobs.", mover.namespace),
-        ),
-        Err(error) if error.is_refusal() => (
-            Reason::JobRefused,
-            format!("The API server does not take Job {place}: {error}"),
-        ),
-        Err(error) => return Err(error),
-    };
-    if let Some(copy) = &copy {
-        projection::withdraw_unused(ctx, copy).await?;
-    }
-    report::write(ctx, facts, |status| {
-        report::say(status, facts, reason, &message, now)
-    })
-    .await?;
-    Ok(Next::After(Duration::from_secs(10)))
-}
-
-fn held(hold: &Hold) -> Reason {
-    match hold {
-        Hold::Source(_) => Reason::MissingCredentialsSecret,
-        Hold::Taken(_) => Reason::ProjectedSecretTaken,
-        Hold::Forbidden(_) => Reason::CredentialProjectionNotAllowed,
+    match jobs::start(ctx, mover).await? {
+        Ok(_) => Ok(Next::After(PROGRESS_INTERVAL)),
+        Err(blocked) => report_blocked(ctx, facts, blocked.reason.into(), &blocked.message, now).await,
     }
 }
 
-async fn running(ctx: &Context, facts: &Facts, job: &JobFact, now: Timestamp) -> Result<Next, Error> {
-    let followed = copies::follow(ctx, facts, &job.job).await?;
-    let run = job::run(&facts.view);
-    ctx.results.progress().expect(&run, &job.job.key().namespace);
-    let told = ctx.results.progress().of(&run);
-    let writes = job.job.label(names::OP_LABEL) == Some(names::OP_RESTORE);
-    let reason = if writes {
-        Reason::Restoring
-    } else {
-        Reason::Resolving
+fn set_started(
+    status: &mut RestoreStatus,
+    facts: &Facts,
+    key: &ObjectKey,
+    target: Option<String>,
+    now: Timestamp,
+) {
+    let name = key.name.clone();
+    status.job = Some(JobStatus { name });
+    let Some(pvc) = target else {
+        let message = format!("Job {key} is searching the repository for the snapshot.");
+        return report::set_phase(status, facts, Reason::Resolving, &message, now);
     };
-    let created = job.job.metadata.creation_timestamp.as_ref();
-    let age = created.map(|t| now.duration_since(t.0));
-    let message = match &job.read {
-        // A container that does not start is worth a word, but not for the seconds that every start takes.
-        Read::Unreadable(why) | Read::Silent(why)
-            if age.is_some_and(|a| a > SignedDuration::from_secs(20)) =>
-        {
-            Some(format!("Job {} runs; {why}.", job.job.key()))
-        }
-        Read::Unreadable(_) | Read::Silent(_) | Read::Outcome { .. } => None,
+    status.timing.insert(Timing::default()).start_time = Some(now);
+    if facts.populates() {
+        status.target.get_or_insert_default().pvc_prime = Some(job::prime(&facts.view));
+    }
+    let message = format!("Job {key} is restoring to PVC {pvc}.");
+    report::set_phase(status, facts, Reason::Restoring, &message, now);
+}
+
+async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
+    let revoked = credentials::sync(ctx, facts, &job.job).await?;
+    let id = job::progress_id(&facts.view);
+    ctx.results.progress().expect(&id, &job.job.key().namespace);
+    let reason = match (job.rejection(), job.job.label(names::OP_LABEL)) {
+        (Some(blocked), _) => blocked.reason.into(),
+        (None, Some(names::OP_RESTORE)) => Reason::Restoring,
+        (None, _) => Reason::Resolving,
     };
-    let (reason, message) = match message {
-        None => (reason, None),
-        Some(message) => match refused_pod(&ctx.client, job).await? {
-            Some(refused) => (Reason::JobRefused, Some(refused)),
-            None => (reason, Some(message)),
-        },
-    };
-    let message = message.or(followed);
+    let slow = job.output.outcome().is_err() && job.is_past_startup(now);
     report::write(ctx, facts, |status| {
-        if let Some(told) = told {
+        if let Some(progress) = ctx.results.progress().of(&id) {
             let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
             status.progress = Some(RestoreProgress {
-                bytes_restored: signed(told.bytes_done),
-                bytes_total: (told.bytes_total > 0).then(|| signed(told.bytes_total)),
+                bytes_restored: signed(progress.bytes_done),
+                bytes_total: (progress.bytes_total > 0).then(|| signed(progress.bytes_total)),
                 files_restored: 0,
             });
         }
-        if let Some(message) = message {
-            report::say(status, facts, reason, &message, now);
+        if let Some(message) = slow.then(|| job.progress_message()).or(revoked) {
+            report::set_phase(status, facts, reason, &message, now);
         }
     })
     .await?;
-    Ok(Next::After(PACE))
+    Ok(Next::After(PROGRESS_INTERVAL))
 }
 
-/// Nothing came of the Job: it goes, and another comes later.
+/// Schedules another attempt and deletes the Job.
 async fn retry(
     ctx: &Context,
     facts: &Facts,
     reason: Reason,
-    why: &str,
+    cause: &str,
     next: Option<Timestamp>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    copies::withdraw_recorded(ctx, facts).await?;
-    ctx.results.progress().forget(&job::run(&facts.view));
+    cleanup(ctx, facts).await?;
     let attempts = facts
         .view
         .status
@@ -398,10 +297,10 @@ async fn retry(
         .unwrap_or(0)
         .saturating_add(1);
     let (next, message) = match next {
-        Some(next) => (next, why.to_owned()),
+        Some(next) => (next, cause.to_owned()),
         None => {
             let next = backoff::REPOSITORY.next(attempts, now);
-            (next, format!("{why} Tried again at {next}."))
+            (next, format!("{cause} Retrying at {next}."))
         }
     };
     report::write(ctx, facts, |status| {
@@ -411,46 +310,36 @@ async fn retry(
         if let Some(target) = &mut status.target {
             target.pvc_prime = None;
         }
-        report::say(status, facts, reason, &message, now);
+        report::set_phase(status, facts, reason, &message, now);
     })
     .await?;
-    remove(ctx, facts).await?;
-    Ok(after(next.duration_since(now)))
+    delete_job(ctx, facts).await?;
+    Ok(next.duration_since(now).into())
 }
 
-/// Removes the Job of the stage, and with it the claim that it owns.
-pub(super) async fn remove(ctx: &Context, facts: &Facts) -> Result<(), Error> {
+/// Deletes the current Job and the prime PVC that it owns.
+pub(super) async fn delete_job(ctx: &Context, facts: &Facts) -> Result<(), Error> {
     match &facts.job {
-        Some(job) => remove_all(ctx, &[Arc::clone(&job.job)]).await,
+        Some(job) => delete_jobs(ctx, &[Arc::clone(&job.job)]).await,
         None => Ok(()),
     }
 }
 
-/// Removes Jobs, and with them the claims that they own. Each stays until its pods are gone: while it is there, a pod
-/// may still write.
-pub(super) async fn remove_all(ctx: &Context, jobs: &[Arc<JobView>]) -> Result<(), Error> {
+/// Deletes Jobs in the foreground, so that each stays visible as long as its pod can still write.
+pub(super) async fn delete_jobs(ctx: &Context, jobs: &[Arc<JobView>]) -> Result<(), Error> {
     for job in jobs {
-        if job.metadata.deletion_timestamp.is_some() {
-            continue;
-        }
-        ctx.leadership.guard()?;
-        let key = job.key();
-        let api: Api<Job> = Api::namespaced(ctx.client.clone(), &key.namespace);
-        match write::delete(&api, &key.name, job.uid(), None, PropagationPolicy::Foreground).await {
-            Ok(()) | Err(WriteError::Gone) => {}
-            Err(error) => return Err(error.into()),
-        }
+        jobs::delete(ctx, job, PropagationPolicy::Foreground).await?;
     }
     Ok(())
 }
 
-/// The claim of `spec.target.pvc`: without an owner, so that it stays whatever becomes of the Restore.
-async fn make_claim(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, Error> {
+/// Creates `spec.target.pvc` without an owner, so that it outlives the Restore.
+async fn create_target(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next, Error> {
     let Some(new) = &facts.view.spec.target.pvc else {
         return Err(Error::Conflict);
     };
     let size = facts.resolved().and_then(|r| r.size_bytes).unwrap_or(0);
-    let room = room_for(u64::try_from(size).unwrap_or(0));
+    let capacity = room_for(u64::try_from(size).unwrap_or(0));
     let modes = if new.access_modes.is_empty() {
         vec!["ReadWriteOnce".to_owned()]
     } else {
@@ -458,7 +347,7 @@ async fn make_claim(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next
     };
     let mut spec = json!({
         "accessModes": modes,
-        "resources": { "requests": { "storage": new.capacity.clone().unwrap_or_else(|| room.to_string()) } },
+        "resources": { "requests": { "storage": new.capacity.clone().unwrap_or_else(|| capacity.to_string()) } },
     });
     if let Some(class) = &new.storage_class_name {
         spec["storageClassName"] = json!(class);
@@ -467,33 +356,32 @@ async fn make_claim(ctx: &Context, facts: &Facts, now: Timestamp) -> Result<Next
         "name": new.name,
         "annotations": { names::MADE_BY_RESTORE: facts.view.metadata.uid },
     });
-    create_claim(ctx, facts, metadata, spec, now).await
+    create_pvc(ctx, facts, metadata, spec, now).await
 }
 
-/// The claim that is filled in the place of another: like it, without its data source.
-async fn make_prime(ctx: &Context, facts: &Facts, claim: &Claim, now: Timestamp) -> Result<Next, Error> {
+/// Creates the temporary PVC: a copy of the target PVC without its data source.
+async fn create_prime(ctx: &Context, facts: &Facts, pvc: &Pvc, now: Timestamp) -> Result<Next, Error> {
     let restore = &facts.view;
     let name = job::prime(restore);
-    let named = restore
+    let recorded = restore
         .status
         .as_ref()
         .and_then(|s| s.target.as_ref())
         .and_then(|t| t.pvc_prime.as_deref());
-    if named != Some(name.as_str()) {
+    if recorded != Some(name.as_str()) {
         report::write(ctx, facts, |status| {
             status.target.get_or_insert_default().pvc_prime = Some(name.clone());
         })
         .await?;
         return Ok(Next::Settled);
     }
-    let wanted = claim.object.spec.clone().unwrap_or_default();
+    let wanted = pvc.object.spec.clone().unwrap_or_default();
     let spec = json!({
         "accessModes": wanted.access_modes,
         "resources": { "requests": wanted.resources.and_then(|r| r.requests) },
         "storageClassName": wanted.storage_class_name,
         "volumeMode": wanted.volume_mode,
     });
-    // It goes with the Job that fills it; without one, with the Restore.
     let owner = match &facts.job {
         Some(job) => {
             json!({ "apiVersion": "batch/v1", "kind": "Job", "name": job.job.key().name, "uid": job.job.uid() })
@@ -504,15 +392,15 @@ async fn make_prime(ctx: &Context, facts: &Facts, claim: &Claim, now: Timestamp)
         }),
     };
     let mut annotations = json!({ names::MADE_BY_RESTORE: restore.metadata.uid });
-    let on = claim.object.metadata.annotations.as_ref();
-    if let Some(node) = on.and_then(|a| a.get(SELECTED_NODE)) {
+    let existing = pvc.object.metadata.annotations.as_ref();
+    if let Some(node) = existing.and_then(|a| a.get(SELECTED_NODE)) {
         annotations[SELECTED_NODE] = json!(node);
     }
     let metadata = json!({ "name": name, "annotations": annotations, "ownerReferences": [owner] });
-    create_claim(ctx, facts, metadata, spec, now).await
+    create_pvc(ctx, facts, metadata, spec, now).await
 }
 
-async fn create_claim(
+async fn create_pvc(
     ctx: &Context,
     facts: &Facts,
     mut metadata: Value,
@@ -522,40 +410,18 @@ async fn create_claim(
     let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
     metadata["namespace"] = json!(namespace);
     metadata["labels"] = json!({ names::MANAGED_BY_LABEL: names::MANAGED_BY });
-    let claim: PersistentVolumeClaim = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }))
-        .map_err(crate::jobs::build::BuildError::from)?;
-    let api: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), &namespace);
-    let params = PostParams {
-        field_manager: Some(names::FIELD_MANAGER.to_owned()),
-        ..PostParams::default()
+    let pvc: PersistentVolumeClaim = serde_json::from_value(json!({ "metadata": metadata, "spec": spec }))?;
+    let error = match ctx.writer.create(&ctx.api(&namespace), &pvc).await {
+        // The next reconcile checks who created an existing PVC.
+        Ok(_) | Err(WriteError::Conflict) => return Ok(Next::After(Duration::from_millis(500))),
+        Err(error) => Error::from(error),
     };
-    ctx.leadership.guard()?;
-    match api.create(&params, &claim).await {
-        Ok(_) => Ok(Next::After(Duration::from_millis(500))),
-        // Somebody was faster: who made it is looked at next.
-        Err(kube::Error::Api(status)) if status.code == 409 => Ok(Next::After(Duration::from_millis(500))),
-        Err(error) => {
-            let error = Error::from(WriteError::from(error));
-            if !error.is_refusal() {
-                return Err(error);
-            }
-            let message = format!(
-                "The API server does not take the claim {}: {error}",
-                claim.metadata.name.unwrap_or_default()
-            );
-            report::write(ctx, facts, |status| {
-                report::say(status, facts, Reason::WaitingForVolume, &message, now);
-            })
-            .await?;
-            Ok(Next::After(Duration::from_secs(10)))
-        }
+    if !error.is_rejection() {
+        return Err(error);
     }
-}
-
-/// Whether the target is a claim that is filled in another's place.
-pub(super) fn populates(facts: &Facts) -> bool {
-    match &facts.target {
-        Target::Populate(_) => true,
-        Target::New(_) | Target::Existing(_) | Target::Unread => false,
-    }
+    let message = format!(
+        "Cannot create PVC {}: {error}",
+        pvc.metadata.name.unwrap_or_default()
+    );
+    report_blocked(ctx, facts, Reason::WaitingForVolume, &message, now).await
 }

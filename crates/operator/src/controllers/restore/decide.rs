@@ -1,107 +1,101 @@
-//! What is to be done about a Restore: pure, time and facts as arguments. First match wins.
+//! Chooses the next step for a Restore. Performs no I/O.
 
-use super::claims::Claim;
-use super::job::{self, Answer};
-use super::observe::{Facts, Populate, Target, since};
-use super::source::{self, Asks, Source};
+use super::job;
+use super::observe::{Facts, Populate, Target, wait_start};
+use super::pvcs::Pvc;
+use super::source::{self, Query, Source};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
-use crate::cache::views::{JobState, JobView, RepositoryView};
-use crate::jobs::outcome::JobFact;
+use crate::cache::views::{JobView, RepositoryView};
+use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use holdfast_api::names;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
 use holdfast_core::restore::{Missing, OnMissing, Reason, may_restore, may_restore_of, missing};
-use holdfast_protocol::restore::{Found, NotSet};
+use holdfast_protocol::outcome::{FailureClass, OperationResult};
+use holdfast_protocol::restore::{Found, NotSet, Refused, RestoreAnswer};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
-/// How often what is missing is looked for again.
-const AGAIN: SignedDuration = SignedDuration::from_secs(10);
-/// How often a Restore that fills claims looks for one.
-const CLAIMS: SignedDuration = SignedDuration::from_secs(15);
+/// Poll interval for missing prerequisites.
+const POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(10);
+/// How often a volume populator checks for new PVCs.
+const PVC_POLL_INTERVAL: SignedDuration = SignedDuration::from_secs(15);
 
-/// The next step.
 #[derive(Debug, Clone)]
 pub enum Step {
-    /// Nothing, for so long; none is until an event comes.
-    Rest(Option<SignedDuration>),
-    /// Say what it waits for, and look again.
-    Say(Reason, String, SignedDuration),
-    /// It ends without the data.
+    /// Requeue after the delay, if any.
+    Idle(Option<SignedDuration>),
+    /// Report an obstacle and requeue.
+    Wait(Reason, String, SignedDuration),
     Fail(Reason, String),
-    /// It ends well.
     Finish(Reason, String),
-    /// A claim asks to be filled: begin anew for it.
-    Begin(Box<Claim>),
-    /// The claim that was being filled is gone: wait for another.
-    Forget,
-    /// These Jobs are not wanted any more: remove them, and begin nothing before they are gone.
-    Remove(Vec<Arc<JobView>>),
-    /// The spec was edited while it was at work: forget what was recorded for the old one.
-    StartOver,
-    /// Record which snapshot it is.
-    Pin(Box<ResolvedRestore>),
-    /// Create the Job that asks the repository.
-    Ask(Box<Asks>, Arc<RepositoryView>),
-    /// Make the claim.
-    MakeClaim,
-    /// Make the claim that is filled in the place of this one.
-    MakePrime(Box<Claim>),
-    /// Create the Job that writes.
-    Write(Arc<RepositoryView>, String),
-    /// The Job runs.
-    Running(Box<JobFact>),
-    /// Nothing came of the Job, and another may do better, after this time or by the backoff.
+    /// Start populating this PVC.
+    Begin(Box<Pvc>),
+    /// The PVC being populated was deleted.
+    AbandonPvc,
+    /// Delete obsolete Jobs. Nothing else starts until they are gone.
+    DeleteJobs(Vec<Arc<JobView>>),
+    /// The spec changed during the restore. Discard the progress.
+    Restart,
+    /// Record the selected snapshot.
+    Select(Box<ResolvedRestore>),
+    /// Start the Job that searches the repository for the snapshot.
+    StartQuery(Box<Query>, Arc<RepositoryView>),
+    CreatePvc,
+    /// Create the temporary ("prime") PVC that receives the data on behalf of this PVC.
+    CreatePrime(Box<Pvc>),
+    /// Start the Job that restores into the named PVC.
+    StartRestore(Arc<RepositoryView>, String),
+    Running(Box<MoverJob>),
+    /// Retry with a new Job at the given time, or after the default backoff.
     Retry(Reason, String, Option<Timestamp>),
-    /// Everything is written: record how much.
+    /// Record the statistics of the finished Job.
     Written(Box<Written>),
-    /// Give the volume to this claim.
-    HandOver(String, Box<Claim>),
+    /// Rebind the named PersistentVolume from the prime PVC to this PVC.
+    Rebind(String, Box<Pvc>),
 }
 
-/// What a mover wrote.
+/// The result of a restore Job that wrote all files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Written {
-    /// Files.
     pub files: u64,
-    /// Bytes.
     pub bytes: u64,
-    /// What could not be set, if the engine can tell.
+    /// File metadata that could not be restored, if the engine reports it.
     pub not_set: Option<NotSet>,
-    /// Why that makes it fail.
+    /// Set if the missing metadata fails the Restore.
     pub failed: Option<String>,
 }
 
-/// Decides.
 #[must_use]
 pub fn decide(facts: &Facts, now: Timestamp) -> Step {
     if facts.phase() == Some(RestorePhase::Unknown) {
-        return Step::Rest(None);
+        return Step::Idle(None);
     }
-    let leftovers = (!facts.leftovers.is_empty()).then(|| Step::Remove(facts.leftovers.clone()));
+    let leftovers = (!facts.leftovers.is_empty()).then(|| Step::DeleteJobs(facts.leftovers.clone()));
     if facts.has_ended() {
-        return leftovers.unwrap_or_else(|| after_the_end(facts));
+        return leftovers.unwrap_or_else(|| next_pvc(facts));
     }
-    if !facts.refusals.is_empty() {
-        return Step::Fail(Reason::InvalidSpec, facts.refusals.join("; "));
+    if !facts.spec_errors.is_empty() {
+        return Step::Fail(Reason::InvalidSpec, facts.spec_errors.join("; "));
     }
     if let Some(step) = leftovers {
         return step;
     }
-    if is_to_start_over(facts) {
-        return Step::StartOver;
+    if needs_restart(facts) {
+        return Step::Restart;
     }
     if let Target::Populate(populate) = &facts.target
-        && let Some(step) = choose_claim(facts, populate)
+        && let Some(step) = choose_pvc(facts, populate)
     {
         return step;
     }
-    if let (Some(repository), false) = (&facts.keeps, facts.is_written()) {
+    if let (Some(repository), false) = (&facts.stored_repository, facts.is_written()) {
         return Step::Fail(
             Reason::TargetIsRepository,
             format!(
-                "{repository} keeps its repository on the claim that this Restore goes to. Nothing was written. Restore to another claim."
+                "The target PVC stores the data of {repository}. Nothing was written. Restore to a \
+             different PVC."
             ),
         );
     }
@@ -110,62 +104,62 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         .next_attempt_at
         .filter(|next| backoff::REPOSITORY.waits(*next, now))
     {
-        // The conditions say already what is waited for.
-        return Step::Rest(Some(next.duration_since(now).min(AGAIN)));
+        // The conditions already explain the wait.
+        return Step::Idle(Some(next.duration_since(now).min(POLL_INTERVAL)));
     }
     match facts.resolved() {
         None => resolve(facts, now),
         Some(resolved) => match resolved.resolution {
             Resolution::Snapshot => write(facts, resolved),
             Resolution::NoSnapshot => leave_empty(facts),
-            Resolution::Unknown => Step::Rest(None),
+            Resolution::Unknown => Step::Idle(None),
         },
     }
 }
 
-/// What was recorded and begun answers for the spec it was begun for. A volume that is filled is still handed over.
-fn is_to_start_over(facts: &Facts) -> bool {
+/// Progress is only valid for the generation that started it, but a fully restored volume is still rebound.
+fn needs_restart(facts: &Facts) -> bool {
     let status = facts.view.status.as_ref();
     let begun = status.is_some_and(|s| s.resolved.is_some() || s.job.is_some() || s.attempts.is_some());
     begun && facts.is_edited() && !facts.is_written() && facts.volume().is_none()
 }
 
-/// A Restore that fills claims goes on for a claim that it has not filled.
-fn after_the_end(facts: &Facts) -> Step {
+/// A finished volume populator continues with the next PVC that it has not attempted.
+fn next_pvc(facts: &Facts) -> Step {
     let Target::Populate(populate) = &facts.target else {
-        return Step::Rest(None);
+        return Step::Idle(None);
     };
     let status = facts.view.status.as_ref();
     let ended = status.map(|s| s.ended_claims.as_slice()).unwrap_or_default();
-    let again = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
-    let is_done = |uid: &String| Some(uid.as_str()) == facts.filling() || ended.contains(uid);
-    let fresh = |claim: &&Claim| again || !is_done(&claim.uid);
+    let retry_failed = facts.phase() == Some(RestorePhase::Failed) && facts.is_edited();
+    let is_done = |uid: &String| Some(uid.as_str()) == facts.populating_uid() || ended.contains(uid);
+    let fresh = |pvc: &&Pvc| retry_failed || !is_done(&pvc.uid);
     match populate.unbound.iter().find(fresh) {
-        Some(claim) => Step::Begin(Box::new(claim.clone())),
-        None => Step::Rest(Some(CLAIMS)),
+        Some(pvc) => Step::Begin(Box::new(pvc.clone())),
+        None => Step::Idle(Some(PVC_POLL_INTERVAL)),
     }
 }
 
-/// Which claim is filled; none when the recorded one is.
-fn choose_claim(facts: &Facts, populate: &Populate) -> Option<Step> {
-    match facts.filling() {
+/// Selects the PVC to populate. Returns `None` to continue with the recorded PVC.
+fn choose_pvc(facts: &Facts, populate: &Populate) -> Option<Step> {
+    match facts.populating_uid() {
         Some(uid) => match populate.find(uid) {
             Some(_) => None,
-            None => Some(Step::Forget),
+            None => Some(Step::AbandonPvc),
         },
         None => Some(match (populate.unbound.first(), populate.bound.first()) {
-            (Some(claim), _) => Step::Begin(Box::new(claim.clone())),
+            (Some(pvc), _) => Step::Begin(Box::new(pvc.clone())),
             (None, Some(bound)) => Step::Finish(
                 Reason::TargetAlreadyBound,
                 format!(
-                    "Claim {} was bound before it was looked at; nothing was written to it.",
+                    "PVC {} was already bound, so nothing was restored to it.",
                     bound.name
                 ),
             ),
-            (None, None) => Step::Say(
+            (None, None) => Step::Wait(
                 Reason::WaitingForClaim,
-                "No unbound claim of this namespace names this Restore in spec.dataSourceRef.".into(),
-                CLAIMS,
+                "Waiting for an unbound PVC whose spec.dataSourceRef names this Restore.".into(),
+                PVC_POLL_INTERVAL,
             ),
         }),
     }
@@ -173,54 +167,93 @@ fn choose_claim(facts: &Facts, populate: &Populate) -> Option<Step> {
 
 fn resolve(facts: &Facts, now: Timestamp) -> Step {
     match facts.source.clone() {
-        None => Step::Rest(Some(AGAIN)),
-        Some(Source::Waits((reason, message))) => Step::Say(reason, message, AGAIN),
-        Some(Source::Ends((reason, message))) => Step::Fail(reason, message),
-        Some(Source::Missing(what)) => none_there(facts, &what, &[], now),
-        Some(Source::Known(resolved)) => Step::Pin(resolved),
-        Some(Source::Asks(asks)) => match &facts.job {
-            None => match &facts.repository {
-                Some(Ok(repository)) => Step::Ask(asks, Arc::clone(repository)),
-                Some(Err((reason, message))) => Step::Say(*reason, message.clone(), AGAIN),
-                None => Step::Rest(Some(AGAIN)),
-            },
-            Some(job) => match job.state {
-                JobState::Waiting | JobState::Active => Step::Running(Box::new(job.clone())),
-                JobState::Succeeded | JobState::Failed => match job::answer(job) {
-                    Answer::Resolved(found) => match other_cluster(facts, &asks, &found) {
-                        Some(message) => Step::Say(Reason::OtherCluster, message, AGAIN),
-                        None => Step::Pin(Box::new(job::pin(&found, asks.repository.as_ref(), job, now))),
-                    },
-                    Answer::Nothing { of_identity, others } => {
-                        let wanted = &asks.wanted;
-                        let path = wanted.path.as_deref().unwrap_or("any path");
-                        let what = format!(
-                            "The repository has {of_identity} snapshots of {}@{} {path}, and none fits",
-                            wanted.username, wanted.hostname
-                        );
-                        none_there(facts, &what, &others, now)
-                    }
-                    Answer::Ambiguous(paths) => Step::Fail(
-                        Reason::AmbiguousIdentity,
-                        format!(
-                            "The identity has snapshots of several paths: {}. Name one in spec.source.identity.sourcePath of a new Restore.",
-                            paths.join(", ")
-                        ),
-                    ),
-                    Answer::Later(reason, why) => Step::Retry(reason, why, None),
-                    Answer::Failed(reason, why) => Step::Fail(reason, why),
-                    Answer::Gone | Answer::Written(_) => {
-                        Step::Fail(Reason::RestoreFailed, "The mover answered something else than was asked; are operator and mover of one release?".into())
-                    }
-                },
-            },
+        None => Step::Idle(Some(POLL_INTERVAL)),
+        Some(Source::Pending(reason, message)) => Step::Wait(reason, message, POLL_INTERVAL),
+        Some(Source::Rejected(reason, message)) => Step::Fail(reason, message),
+        Some(Source::Missing(problem)) => no_snapshot(facts, &problem, &[], now),
+        Some(Source::Known(resolved)) => Step::Select(resolved),
+        Some(Source::Query(query)) => match &facts.job {
+            None => with_repository(facts, |view| Step::StartQuery(query, view)),
+            Some(job) if job.is_finished() => query_result(facts, &query, job, now),
+            Some(job) => Step::Running(Box::new(job.clone())),
         },
     }
 }
 
-/// Why a snapshot that was found is not restored unasked: another cluster took it.
-fn other_cluster(facts: &Facts, asks: &Asks, found: &Found) -> Option<String> {
-    let of_cluster = matches!(asks.repository, Some(RepositoryKey::ClusterRepository { .. }));
+fn with_repository(facts: &Facts, next: impl FnOnce(Arc<RepositoryView>) -> Step) -> Step {
+    match facts.repository.clone() {
+        Some(Ok(view)) => next(view),
+        Some(Err(blocked)) => Step::Wait(blocked.reason, blocked.message, POLL_INTERVAL),
+        None => Step::Idle(Some(POLL_INTERVAL)),
+    }
+}
+
+/// The restore-specific result of a Job, and the error message that accompanies it.
+fn job_result(job: &MoverJob) -> Option<(RestoreAnswer, Option<String>)> {
+    let outcome = job.output.outcome().ok()?.clone();
+    let OperationResult::Restore(result) = outcome.result else {
+        return None;
+    };
+    Some((result, outcome.error.map(|failure| failure.message)))
+}
+
+/// Handles a Job that finished without the expected result.
+fn job_failure(job: &MoverJob) -> Step {
+    let failure = job
+        .output
+        .outcome()
+        .map(|o| o.error.clone().map(|f| (f.class, f.message)));
+    let message = match failure {
+        Ok(Some((FailureClass::BackendUnreachable, message))) => {
+            return Step::Retry(Reason::BackendUnreachable, message, None);
+        }
+        Ok(Some((FailureClass::CredentialsRefused, message))) => {
+            return Step::Retry(Reason::CredentialsRefused, message, None);
+        }
+        Ok(Some((FailureClass::RepositoryReplaced, message))) => {
+            return Step::Fail(Reason::RepositoryReplaced, message);
+        }
+        Ok(Some((_, message))) => message,
+        Ok(None) => UNEXPECTED_RESULT.to_owned(),
+        Err(cause) => format!("The Job failed: {cause}. The target may be partially restored."),
+    };
+    Step::Fail(Reason::RestoreFailed, message)
+}
+
+fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) -> Step {
+    let Some(RestoreAnswer::Resolved {
+        found,
+        of_identity,
+        paths,
+        others,
+    }) = job_result(job).map(|(result, _)| result)
+    else {
+        return job_failure(job);
+    };
+    if let Some(found) = found {
+        return match other_cluster(facts, query, &found) {
+            Some(message) => Step::Wait(Reason::OtherCluster, message, POLL_INTERVAL),
+            None => Step::Select(job::resolved(&found, query.repository.as_ref(), job, now).into()),
+        };
+    }
+    if !paths.is_empty() {
+        let paths = paths.join(", ");
+        let message = format!(
+            "The identity has snapshots of several paths: {paths}. Create a new Restore that sets \
+             spec.source.identity.sourcePath."
+        );
+        return Step::Fail(Reason::AmbiguousIdentity, message);
+    }
+    let (user, host) = (&query.wanted.username, &query.wanted.hostname);
+    let path = query.wanted.path.as_deref().unwrap_or("any path");
+    let problem =
+        format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches");
+    no_snapshot(facts, &problem, &others, now)
+}
+
+/// Returns a message if the snapshot comes from another cluster and no annotation allows restoring it.
+fn other_cluster(facts: &Facts, query: &Query, found: &Found) -> Option<String> {
+    let cluster_scoped = matches!(query.repository, Some(RepositoryKey::ClusterRepository { .. }));
     let meta = &facts.view.metadata;
     let own = meta
         .annotations
@@ -228,7 +261,7 @@ fn other_cluster(facts: &Facts, asks: &Asks, found: &Found) -> Option<String> {
         .and_then(|a| a.get(names::RESTORE_FROM_CLUSTERS));
     let repository = facts.repository.as_ref().and_then(|r| r.as_ref().ok());
     let granted = repository.and_then(|r| r.annotation(names::RESTORE_FROM_CLUSTERS));
-    let asked_for: Vec<&str> = own
+    let allowed_clusters: Vec<&str> = own
         .map(String::as_str)
         .into_iter()
         .chain(granted)
@@ -236,29 +269,32 @@ fn other_cluster(facts: &Facts, asks: &Asks, found: &Found) -> Option<String> {
         .map(str::trim)
         .collect();
     let other = found.other_cluster.as_deref();
-    let by_id = asks.wanted.snapshot_id.is_some();
-    if may_restore_of(of_cluster, other, by_id, &asked_for) {
+    let by_id = query.wanted.snapshot_id.is_some();
+    if may_restore_of(cluster_scoped, other, by_id, &allowed_clusters) {
         return None;
     }
     let (other, key) = (other.unwrap_or_default(), names::RESTORE_FROM_CLUSTERS);
     Some(format!(
-        "The snapshot that fits, {} of {}, was taken by another cluster ({other}), and this one has none of {}@{}. The namespace of the same name there may be somebody else's, so nothing is restored unasked. If it is yours: kubectl -n {} annotate restore/{} {key}={other}. For every restore from this repository: the same annotation on the ClusterRepository.",
+        "The matching snapshot {} from {} was taken by another cluster ({other}), and this cluster has no \
+         snapshots of {}@{}. The namespace may belong to someone else in that cluster. If the data is \
+         yours, run: kubectl -n {} annotate restore/{} {key}={other}. To allow this for all Restores, \
+         annotate the ClusterRepository instead.",
         found.snapshot_id,
         found.start_time,
-        asks.wanted.username,
-        asks.wanted.hostname,
+        query.wanted.username,
+        query.wanted.hostname,
         meta.namespace.as_deref().unwrap_or_default(),
         meta.name.as_deref().unwrap_or_default(),
     ))
 }
 
-/// Nothing is there: wait, fail, or leave the target empty; `others` have snapshots that may be of it.
-fn none_there(facts: &Facts, what: &str, others: &[String], now: Timestamp) -> Step {
-    let named = match others {
+/// Applies `spec.policy` when no snapshot matches. `others` are identities with snapshots of the same path.
+fn no_snapshot(facts: &Facts, problem: &str, others: &[String], now: Timestamp) -> Step {
+    let suffix = match others {
         [] => String::new(),
-        _ => format!("; there are snapshots of {}", others.join(", ")),
+        _ => format!("; snapshots exist for {}", others.join(", ")),
     };
-    let what = format!("{what}{named}");
+    let problem = format!("{problem}{suffix}");
     let policy = facts.view.spec.policy.clone().unwrap_or_default();
     let from_policy = facts.view.spec.source.from_policy.is_some();
     let on = match policy.on_missing_snapshot {
@@ -272,31 +308,35 @@ fn none_there(facts: &Facts, what: &str, others: &[String], now: Timestamp) -> S
         .as_deref()
         .and_then(duration)
         .unwrap_or_default();
-    match missing(on, since(facts), wait, now, !others.is_empty()) {
+    match missing(on, wait_start(facts), wait, now, !others.is_empty()) {
         Missing::LookAgain(until) => {
-            let message = format!("{what}. Looked for again until {until}.");
-            let pause = AGAIN.min(until.duration_since(now));
+            let message = format!("{problem}. Retrying until {until}.");
+            let pause = POLL_INTERVAL.min(until.duration_since(now));
             if facts.job.is_some() {
                 let next = now.checked_add(pause).unwrap_or(until);
                 Step::Retry(Reason::SnapshotNotFound, message, Some(next))
             } else {
-                Step::Say(Reason::SnapshotNotFound, message, pause)
+                Step::Wait(Reason::SnapshotNotFound, message, pause)
             }
         }
         Missing::Fail => Step::Fail(
             Reason::SnapshotMissing,
             format!(
-                "{what}. Make a new Restore when there is one, or with spec.policy.onMissingSnapshot: Continue to go on without."
+                "{problem}. Create a new Restore once a snapshot exists, or with \
+             spec.policy.onMissingSnapshot: Continue to proceed without data."
             ),
         ),
         Missing::OtherIdentity => Step::Retry(
             Reason::OtherIdentity,
             format!(
-                "{what}. The name or the path that the policy says may have been another one then, so the target is not left empty. To restore one of these, make a new Restore that says its username, hostname and sourcePath in spec.source.identity; to go on without data, one that says the policy's own there, with spec.policy.onMissingSnapshot: Continue."
+                "{problem}. The policy's identity or path may have changed, so the Restore does not \
+             proceed with an empty volume. To restore one of these, create a new Restore with its \
+             username, hostname and sourcePath in spec.source.identity. To proceed without data, put the \
+             policy's identity there and set spec.policy.onMissingSnapshot: Continue."
             ),
             None,
         ),
-        Missing::Continue => Step::Pin(Box::new(ResolvedRestore {
+        Missing::Continue => Step::Select(Box::new(ResolvedRestore {
             resolution: Resolution::NoSnapshot,
             kopia_snapshot_id: None,
             snapshot_ref: None,
@@ -312,109 +352,123 @@ fn none_there(facts: &Facts, what: &str, others: &[String], now: Timestamp) -> S
 
 fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
     if facts.is_written() {
-        return hand_over(facts, Reason::RestoreSucceeded);
+        return rebind(facts, Reason::RestoreSucceeded);
     }
     if let Some(step) = target_missing(facts) {
         return step;
     }
     let Some(job) = &facts.job else {
-        return match &facts.repository {
-            Some(Ok(view))
-                if resolved.unique_id.is_some() && view.unique_id() != resolved.unique_id.as_deref() =>
-            {
-                let message = format!(
-                    "{} has the unique id {}, recorded is {}: it is another repository. Nothing was written.",
-                    view.key,
-                    view.unique_id().unwrap_or_default(),
-                    resolved.unique_id.clone().unwrap_or_default()
-                );
-                Step::Fail(Reason::RepositoryReplaced, message)
-            }
-            Some(Ok(view)) if !is_allowed(facts, resolved, view) => Step::Fail(
-                Reason::IdentityNotAllowed,
-                "The recorded identity is not this namespace's. Nothing was written. Make a new Restore."
-                    .into(),
-            ),
-            Some(Ok(view)) => Step::Write(Arc::clone(view), job::target(&facts.view)),
-            Some(Err((reason, message))) => Step::Say(*reason, message.clone(), AGAIN),
-            None => Step::Rest(Some(AGAIN)),
-        };
+        return with_repository(facts, |view| start_restore(facts, resolved, view));
     };
-    match job.state {
-        JobState::Waiting | JobState::Active if !job::refused(job) => match &facts.target {
-            // Made after its Job, which owns it: it goes with the Job.
-            Target::Populate(Populate { prime: None, .. }) => {
-                filled_claim(facts).map_or(Step::Forget, |claim| Step::MakePrime(Box::new(claim)))
+    match job_result(job) {
+        // A rejection is final, so the Job's retries are not awaited.
+        Some((RestoreAnswer::Refused { why }, error)) => rejected(why, error.unwrap_or_default(), resolved),
+        _ if !job.is_finished() => {
+            // The Job owns the prime PVC and therefore has to exist first.
+            if let Target::Populate(Populate { prime: None, .. }) = facts.target {
+                return target_pvc(facts).map_or(Step::AbandonPvc, |pvc| Step::CreatePrime(Box::new(pvc)));
             }
-            Target::Populate(_) | Target::New(_) | Target::Existing(_) | Target::Unread => {
-                Step::Running(Box::new(job.clone()))
-            }
-        },
-        JobState::Waiting | JobState::Active | JobState::Succeeded | JobState::Failed => match job::answer(
-            job,
-        ) {
-            Answer::Written(written) => Step::Written(Box::new(written)),
-            // Going on without is for a snapshot that never was: this one was there, and its data was asked for.
-            Answer::Gone => Step::Fail(
-                Reason::SnapshotMissing,
-                format!(
-                    "Snapshot {} is not in the repository any more: it was deleted after it was recorded. Make a new Restore, of another one.",
-                    resolved.kopia_snapshot_id.clone().unwrap_or_default()
-                ),
-            ),
-            Answer::Later(reason, why) => Step::Retry(reason, why, None),
-            Answer::Failed(reason, why) => Step::Fail(reason, why),
-            Answer::Resolved(_) | Answer::Nothing { .. } | Answer::Ambiguous(_) => Step::Fail(
-                Reason::RestoreFailed,
-                "The mover answered something else than was asked; are operator and mover of one release?"
-                    .into(),
-            ),
-        },
+            Step::Running(Box::new(job.clone()))
+        }
+        Some((
+            RestoreAnswer::Restored {
+                files,
+                bytes,
+                not_set,
+                ..
+            },
+            failed,
+        )) => Step::Written(Box::new(Written {
+            files,
+            bytes,
+            not_set,
+            failed,
+        })),
+        _ => job_failure(job),
     }
 }
 
-/// What is recorded is not trusted: whose data it is was asked before it was recorded, and is asked again.
-fn is_allowed(facts: &Facts, resolved: &ResolvedRestore, view: &RepositoryView) -> bool {
-    let of_cluster = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let hostname = resolved.identity.as_ref().map(|i| i.hostname.as_str());
-    let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
-    let whose = source::whose(view, hostname.unwrap_or_default(), facts.recorded_name);
-    may_restore(of_cluster, whose, &namespace)
+fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<RepositoryView>) -> Step {
+    if let Some(expected) = resolved.unique_id.as_deref()
+        && view.unique_id() != Some(expected)
+    {
+        let (key, actual) = (&view.key, view.unique_id().unwrap_or_default());
+        let message = format!(
+            "{key} was replaced: its unique ID is {actual}, but the snapshot is in {expected}. \
+             Nothing was written."
+        );
+        return Step::Fail(Reason::RepositoryReplaced, message);
+    }
+    if !is_allowed(facts, resolved, &view) {
+        let message = "The snapshot in status.resolved belongs to another namespace. Nothing was written. \
+         Create a new Restore.";
+        return Step::Fail(Reason::IdentityNotAllowed, message.into());
+    }
+    Step::StartRestore(view, job::target(&facts.view))
 }
 
-/// What has to be there before a mover can write.
+fn rejected(cause: Refused, message: String, resolved: &ResolvedRestore) -> Step {
+    match cause {
+        // `onMissingSnapshot: Continue` does not apply, because the snapshot did exist.
+        Refused::SnapshotNotFound => {
+            let id = resolved.kopia_snapshot_id.as_deref().unwrap_or_default();
+            let message = format!(
+                "Snapshot {id} was deleted from the repository after it was selected. Create a new \
+                 Restore for another snapshot."
+            );
+            Step::Fail(Reason::SnapshotMissing, message)
+        }
+        Refused::TargetNotEmpty => Step::Fail(Reason::TargetNotEmpty, message),
+        Refused::TargetIsRepository => Step::Fail(Reason::TargetIsRepository, message),
+        Refused::Unknown => Step::Fail(Reason::RestoreFailed, message),
+    }
+}
+
+/// Checks again that the snapshot belongs to this namespace, because the status is not trusted.
+fn is_allowed(facts: &Facts, resolved: &ResolvedRestore, view: &RepositoryView) -> bool {
+    let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
+    let hostname = resolved.identity.as_ref().map(|i| i.hostname.as_str());
+    let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
+    let owning_namespace =
+        source::owning_namespace(view, hostname.unwrap_or_default(), facts.identity_recorded);
+    may_restore(cluster_scoped, owning_namespace, &namespace)
+}
+
+/// Returns the step needed before a Job can write to the target, if any.
 fn target_missing(facts: &Facts) -> Option<Step> {
     let uid = facts.view.metadata.uid.as_deref();
     match &facts.target {
-        Target::New(None) => Some(Step::MakeClaim),
-        Target::New(Some(claim)) if claim.made_by.as_deref() != uid => Some(Step::Fail(
+        Target::New(None) => Some(Step::CreatePvc),
+        Target::New(Some(pvc)) if pvc.created_by.as_deref() != uid => Some(Step::Fail(
             Reason::TargetExists,
             format!(
-                "Claim {} exists, and this Restore did not make it. Use spec.target.pvcRef on a new Restore for a claim that is there.",
-                claim.name
+                "PVC {} already exists and was not created by this Restore. To restore into an existing \
+                 PVC, create a new Restore with spec.target.pvcRef.",
+                pvc.name
             ),
         )),
-        Target::Existing(None) => Some(Step::Say(
+        Target::Existing(None) => Some(Step::Wait(
             Reason::TargetNotFound,
-            "The claim of spec.target.pvcRef does not exist. Create it; the restore goes on then.".into(),
-            AGAIN,
+            "The PVC in spec.target.pvcRef does not exist. Create it.".into(),
+            POLL_INTERVAL,
         )),
         Target::Populate(populate) => {
-            let claim = filled_claim(facts)?;
-            if claim.volume.is_some() && filled_volume(facts, populate) != claim.volume {
-                return Some(hijacked(&claim));
+            let pvc = target_pvc(facts)?;
+            if pvc.volume.is_some() && restored_volume(facts, populate) != pvc.volume {
+                return Some(hijacked(&pvc));
             }
-            if let Some(prime) = populate.prime.as_ref().filter(|p| p.made_by.as_deref() != uid) {
-                return Some(foreign(prime));
+            if let Some(prime) = populate.prime.as_ref().filter(|p| p.created_by.as_deref() != uid) {
+                return Some(prime_name_taken(prime));
             }
-            claim.waits_for_consumer.then(|| {
-                Step::Say(
+            pvc.waits_for_consumer.then(|| {
+                Step::Wait(
                     Reason::WaitingForConsumer,
                     format!(
-                        "The storage class of claim {} binds when a pod uses it, and none does yet.",
-                        claim.name
+                        "Waiting for a pod to use PVC {}, because its StorageClass uses \
+                         WaitForFirstConsumer.",
+                        pvc.name
                     ),
-                    AGAIN,
+                    POLL_INTERVAL,
                 )
             })
         }
@@ -422,46 +476,49 @@ fn target_missing(facts: &Facts) -> Option<Step> {
     }
 }
 
-fn hijacked(claim: &Claim) -> Step {
+fn hijacked(pvc: &Pvc) -> Step {
     Step::Fail(
         Reason::PopulateHijacked,
         format!(
-            "Claim {} was bound to volume {} by another, while its own was being filled: its provisioner ignores dataSourceRef. Nothing was handed over. Use a class whose provisioner heeds it, and make the claim anew.",
-            claim.name,
-            claim.volume.clone().unwrap_or_default()
+            "PVC {} was bound to volume {} before the restored volume was ready, so it does not contain \
+             the restored data. Re-create the PVC with a StorageClass whose provisioner honors \
+             dataSourceRef.",
+            pvc.name,
+            pvc.volume.clone().unwrap_or_default()
         ),
     )
 }
 
-fn filled_claim(facts: &Facts) -> Option<Claim> {
+fn target_pvc(facts: &Facts) -> Option<Pvc> {
     let Target::Populate(populate) = &facts.target else {
         return None;
     };
-    populate.find(facts.filling()?).cloned()
+    populate.find(facts.populating_uid()?).cloned()
 }
 
-/// The volume that is recorded as the filled one, else that of the claim which is filled.
-fn filled_volume(facts: &Facts, populate: &Populate) -> Option<String> {
+/// The recorded PersistentVolume, or else the volume of the prime PVC.
+fn restored_volume(facts: &Facts, populate: &Populate) -> Option<String> {
     let recorded = facts.volume().map(str::to_owned);
     recorded.or_else(|| populate.prime.as_ref().and_then(|p| p.volume.clone()))
 }
 
-fn foreign(prime: &Claim) -> Step {
+fn prime_name_taken(prime: &Pvc) -> Step {
     Step::Fail(
         Reason::RestoreFailed,
         format!(
-            "Claim {} was not made by this Restore, and has the name of the one to be filled. Nothing was handed over. Remove it, and make the claim anew.",
+            "PVC {} has the name of this Restore's temporary PVC but was not created by it. Delete that \
+             PVC and re-create the target PVC.",
             prime.name
         ),
     )
 }
 
-/// There is no snapshot and that is fine: the claim is made or bound all the same.
+/// Creates or binds the target PVC without data.
 fn leave_empty(facts: &Facts) -> Step {
     let done = || {
         Step::Finish(
             Reason::NoSnapshot,
-            "There is no snapshot, and onMissingSnapshot is Continue: the target was left as it was.".into(),
+            "No snapshot was found and onMissingSnapshot is Continue, so the target is unchanged.".into(),
         )
     };
     match &facts.target {
@@ -471,21 +528,21 @@ fn leave_empty(facts: &Facts) -> Step {
             if let Some(step) = target_missing(facts) {
                 return step;
             }
-            match (&populate.prime, filled_claim(facts)) {
-                (None, Some(claim)) if claim.volume.is_none() && facts.volume().is_none() => {
-                    Step::MakePrime(Box::new(claim))
+            match (&populate.prime, target_pvc(facts)) {
+                (None, Some(pvc)) if pvc.volume.is_none() && facts.volume().is_none() => {
+                    Step::CreatePrime(Box::new(pvc))
                 }
-                (_, _) => hand_over(facts, Reason::NoSnapshot),
+                (_, _) => rebind(facts, Reason::NoSnapshot),
             }
         }
     }
 }
 
-/// The volume is as it is to be: it becomes the claim's.
-fn hand_over(facts: &Facts, reason: Reason) -> Step {
+/// Finishes the restore. A volume populator first rebinds the volume to the target PVC.
+fn rebind(facts: &Facts, reason: Reason) -> Step {
     let message = || {
         if reason == Reason::NoSnapshot {
-            "There is no snapshot, and onMissingSnapshot is Continue: the volume is empty.".to_owned()
+            "No snapshot was found and onMissingSnapshot is Continue, so the volume is empty.".to_owned()
         } else {
             done_message(facts)
         }
@@ -493,35 +550,36 @@ fn hand_over(facts: &Facts, reason: Reason) -> Step {
     let Target::Populate(populate) = &facts.target else {
         return Step::Finish(reason, message());
     };
-    let Some(claim) = filled_claim(facts) else {
-        return Step::Forget;
+    let Some(pvc) = target_pvc(facts) else {
+        return Step::AbandonPvc;
     };
     let uid = facts.view.metadata.uid.as_deref();
     let prime = populate.prime.as_ref();
-    match (&claim.volume, filled_volume(facts, populate)) {
-        (Some(own), filled) if Some(own) != filled.as_ref() => hijacked(&claim),
-        (Some(_), _) if claim.bound => Step::Finish(reason, message()),
-        (Some(_), _) => waiting_for_volume(&claim),
-        (None, _) if prime.is_some_and(|p| p.made_by.as_deref() != uid) => {
-            prime.map_or_else(|| waiting_for_volume(&claim), foreign)
+    match (&pvc.volume, restored_volume(facts, populate)) {
+        (Some(own), restored) if Some(own) != restored.as_ref() => hijacked(&pvc),
+        (Some(_), _) if pvc.bound => Step::Finish(reason, message()),
+        (Some(_), _) => waiting_for_volume(&pvc),
+        (None, _) if prime.is_some_and(|p| p.created_by.as_deref() != uid) => {
+            prime.map_or_else(|| waiting_for_volume(&pvc), prime_name_taken)
         }
-        // Whether a volume whose first claim is gone was handed over in time, its own record says.
-        (None, Some(filled)) => Step::HandOver(filled, Box::new(claim)),
+        // If the prime PVC is gone, the volume's claimRef shows whether it was rebound in time.
+        (None, Some(restored)) => Step::Rebind(restored, Box::new(pvc)),
         (None, None) if prime.is_none() => Step::Fail(
             Reason::RestoreFailed,
             format!(
-                "The claim that was filled for claim {} is gone, and its volume was not handed over. Make the claim anew.",
-                claim.name
+                "The temporary PVC was deleted before its volume was bound to PVC {}. Re-create the target \
+                 PVC.",
+                pvc.name
             ),
         ),
-        (None, None) => waiting_for_volume(&claim),
+        (None, None) => waiting_for_volume(&pvc),
     }
 }
 
-fn waiting_for_volume(claim: &Claim) -> Step {
-    Step::Say(
+fn waiting_for_volume(pvc: &Pvc) -> Step {
+    Step::Wait(
         Reason::WaitingForVolume,
-        format!("The volume for claim {} is not bound yet.", claim.name),
+        format!("Waiting for PVC {} to be bound.", pvc.name),
         SignedDuration::from_secs(2),
     )
 }
@@ -529,20 +587,33 @@ fn waiting_for_volume(claim: &Claim) -> Step {
 pub(super) fn done_message(facts: &Facts) -> String {
     let status = facts.view.status.clone().unwrap_or_default();
     let progress = status.progress.unwrap_or_default();
-    let all = status
+    let count = status
         .not_restored
         .map(|n| n.owners + n.modes + n.times + n.xattrs + n.special_files);
-    let lacks = match all {
+    let caveat = match count {
         Some(0) => String::new(),
-        Some(all) if facts.view.spec.options.as_ref().is_some_and(|o| o.skip_existing == Some(true)) => {
-            format!(" At least {all} things could not be set (status.notRestored): with skipExisting files are not compared.")
+        Some(count)
+            if facts
+                .view
+                .spec
+                .options
+                .as_ref()
+                .is_some_and(|o| o.skip_existing == Some(true)) =>
+        {
+            format!(
+                " At least {count} file attributes or special files were not restored (see \
+             status.notRestored); skipExisting prevents a full check."
+            )
         }
-        Some(all) => format!(" {all} things could not be set; status.notRestored has them."),
-        None => " Whether every owner, mode and time could be set is not known: skipExisting is set, or the mover's log says why."
+        Some(count) => {
+            format!(" {count} file attributes or special files were not restored; see status.notRestored.")
+        }
+        None => " Owners, modes and times were not verified. Unless skipExisting is set, see the Job's \
+         log."
             .to_owned(),
     };
     format!(
-        "{} files with {} bytes are restored.{lacks}",
+        "Restored {} files ({} bytes).{caveat}",
         progress.files_restored, progress.bytes_restored
     )
 }

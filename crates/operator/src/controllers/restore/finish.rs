@@ -1,17 +1,17 @@
-//! How a restore ends: what was written is recorded, a filled volume is handed over, the end is told once.
+//! Completes a Restore: records its statistics, rebinds a populated volume to the target PVC and reports the
+//! result.
 
-use super::act::{populates, remove, remove_all};
-use super::claims::Claim;
+use super::act::{cleanup, delete_job, delete_jobs};
 use super::decide::Written;
-use super::observe::{self, Facts, Target};
-use super::{copies, job, report};
+use super::observe::{Facts, Target};
+use super::pvcs::Pvc;
+use super::report;
 use crate::cache::keys::ObjectKey;
-use crate::cache::views::JobState;
 use crate::context::{Context, Error};
-use crate::jobs::keep;
-use crate::runtime::metrics::BackupResult;
+use crate::jobs::{self, Owner};
+use crate::metrics::BackupResult;
 use crate::runtime::queue::Next;
-use crate::runtime::write;
+use crate::runtime::read::find;
 use holdfast_api::restore::{NotRestored, RestoreProgress, RestoreStatus};
 use holdfast_api::snapshot::RunFailure;
 use holdfast_core::restore::{Means, Reason};
@@ -23,12 +23,11 @@ use kube::runtime::events::EventType;
 use serde_json::json;
 use std::time::Duration;
 
-/// Records what was written. A volume that is to be handed over is so next; everything else is done.
+/// Records the statistics of the finished restore Job.
 pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Timestamp) -> Result<Next, Error> {
-    // Also where the Job stays for the claim that it owns: it reads no repository any more.
-    copies::withdraw_recorded(ctx, facts).await?;
+    // The Job may stay as the owner of the prime PVC, but no longer needs credentials.
+    cleanup(ctx, facts).await?;
     let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
-    ctx.results.progress().forget(&job::run(&facts.view));
     report::write(ctx, facts, |status| {
         status.progress = Some(RestoreProgress {
             bytes_restored: signed(written.bytes),
@@ -42,38 +41,38 @@ pub async fn written(ctx: &Context, facts: &Facts, written: &Written, now: Times
         timing.duration_seconds = Some(now.duration_since(start).as_secs());
         status.timing = Some(timing);
         match &written.failed {
-            Some(why) => {
+            Some(cause) => {
                 status.failure = Some(RunFailure {
                     class: Reason::NotAllSet.as_str().to_owned(),
-                    message: why.clone(),
+                    message: cause.clone(),
                 });
-                remember_claim(status, facts);
-                report::say(status, facts, Reason::NotAllSet, why, now);
+                mark_attempted(status, facts);
+                report::set_phase(status, facts, Reason::NotAllSet, cause, now);
             }
             None => {
-                let message = "Everything is written; the volume is handed over.";
-                report::say(status, facts, Reason::WaitingForVolume, message, now);
+                let message = "All files are restored. Waiting for the volume to be bound.";
+                report::set_phase(status, facts, Reason::WaitingForVolume, message, now);
             }
         }
     })
     .await?;
-    if let Some(why) = &written.failed {
-        told(ctx, facts, Reason::NotAllSet, why, now).await;
+    if let Some(cause) = &written.failed {
+        publish_result(ctx, facts, Reason::NotAllSet, cause, now).await;
     }
-    // The Job owns the claim whose volume is to be handed over: it does not go by itself before.
+    // A populator's Job owns the prime PVC, so it must not expire before the volume is rebound.
     if let Some(job) = facts
         .job
         .as_ref()
-        .filter(|_| !populates(facts) || written.failed.is_some())
+        .filter(|_| !facts.populates() || written.failed.is_some())
     {
-        keep::for_a_while(ctx, &job.job).await?;
+        jobs::set_ttl(ctx, &job.job).await?;
     }
     Ok(Next::Settled)
 }
 
-/// The claim is not tried again by this generation. Those that are gone are forgotten.
-pub(super) fn remember_claim(status: &mut RestoreStatus, facts: &Facts) {
-    let (Target::Populate(populate), Some(uid)) = (&facts.target, facts.filling()) else {
+/// Marks the PVC as attempted for this generation, and drops entries of deleted PVCs.
+pub(super) fn mark_attempted(status: &mut RestoreStatus, facts: &Facts) {
+    let (Target::Populate(populate), Some(uid)) = (&facts.target, facts.populating_uid()) else {
         return;
     };
     if facts.is_edited() {
@@ -86,31 +85,23 @@ pub(super) fn remember_claim(status: &mut RestoreStatus, facts: &Facts) {
 }
 
 fn not_restored(not_set: &NotSet) -> NotRestored {
-    let NotSet {
-        owners,
-        modes,
-        times,
-        xattrs,
-        special_files,
-        examples,
-    } = not_set;
-    let signed = |n: &u64| i64::try_from(*n).unwrap_or(i64::MAX);
+    let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     NotRestored {
-        owners: signed(owners),
-        modes: signed(modes),
-        times: signed(times),
-        xattrs: signed(xattrs),
-        special_files: signed(special_files),
-        examples: examples.clone(),
+        owners: signed(not_set.owners),
+        modes: signed(not_set.modes),
+        times: signed(not_set.times),
+        xattrs: signed(not_set.xattrs),
+        special_files: signed(not_set.special_files),
+        examples: not_set.examples.clone(),
     }
 }
 
-/// Makes the filled volume that of the claim: the claim it was made for loses it in the same write.
-pub async fn hand_over(
+/// Moves the volume's `claimRef` from the prime PVC to the target PVC in a single patch.
+pub async fn rebind(
     ctx: &Context,
     facts: &Facts,
     volume: &str,
-    claim: &Claim,
+    pvc: &Pvc,
     now: Timestamp,
 ) -> Result<Next, Error> {
     if facts.volume() != Some(volume) {
@@ -121,8 +112,9 @@ pub async fn hand_over(
         return Ok(Next::Settled);
     }
     let api: Api<PersistentVolume> = Api::all(ctx.client.clone());
-    let Some(found) = api.get_opt(volume).await? else {
-        let message = format!("Volume {volume}, which was filled, is gone. Make the claim anew.");
+    let Some(found) = find(&api, volume).await? else {
+        let message =
+            format!("The restored PersistentVolume {volume} was deleted. Re-create the target PVC.");
         return end(ctx, facts, Reason::RestoreFailed, &message, now).await;
     };
     let reference = found
@@ -130,7 +122,7 @@ pub async fn hand_over(
         .as_ref()
         .and_then(|s| s.claim_ref.clone())
         .unwrap_or_default();
-    if reference.uid.as_deref() == Some(claim.uid.as_str()) {
+    if reference.uid.as_deref() == Some(pvc.uid.as_str()) {
         return Ok(Next::After(Duration::from_secs(1)));
     }
     let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
@@ -140,29 +132,29 @@ pub async fn hand_over(
     };
     let Some(prime) = prime else {
         let message = format!(
-            "The claim that was filled is gone, and its volume {volume} was not handed over. Make the claim anew."
+            "The temporary PVC was deleted before volume {volume} was rebound. Re-create the \
+             target PVC."
         );
         return end(ctx, facts, Reason::RestoreFailed, &message, now).await;
     };
     if reference.uid.as_deref() != Some(prime.uid.as_str()) {
-        let message = format!("Volume {volume} belongs to another claim by now; nothing was handed over.");
+        let message = format!("The restored PersistentVolume {volume} is now bound to an unrelated PVC.");
         return end(ctx, facts, Reason::PopulateHijacked, &message, now).await;
     }
-    ctx.leadership.guard()?;
     let patch = json!({ "spec": { "claimRef": {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
         "namespace": namespace,
-        "name": claim.name,
-        "uid": claim.uid,
-        "resourceVersion": claim.object.metadata.resource_version,
+        "name": pvc.name,
+        "uid": pvc.uid,
+        "resourceVersion": pvc.object.metadata.resource_version,
     } } });
     let version = found.metadata.resource_version.unwrap_or_default();
-    write::patch(&api, volume, &version, patch).await?;
+    ctx.writer.patch(&api, volume, &version, patch).await?;
     Ok(Next::After(Duration::from_secs(1)))
 }
 
-/// The end: recorded, told, counted.
+/// Records the final phase and cleans up the Jobs.
 pub async fn end(
     ctx: &Context,
     facts: &Facts,
@@ -171,44 +163,40 @@ pub async fn end(
     now: Timestamp,
 ) -> Result<Next, Error> {
     let failed = reason.means() == Means::Failed;
-    copies::withdraw_recorded(ctx, facts).await?;
-    ctx.results.progress().forget(&job::run(&facts.view));
+    cleanup(ctx, facts).await?;
     let written = report::write(ctx, facts, |status| {
         status.failure = failed.then(|| RunFailure {
             class: reason.as_str().to_owned(),
             message: message.to_owned(),
         });
         status.next_attempt_at = None;
-        remember_claim(status, facts);
+        mark_attempted(status, facts);
         if !failed
-            && populates(facts)
+            && facts.populates()
             && let Some(target) = &mut status.target
         {
             target.pvc_prime = None;
         }
-        report::say(status, facts, reason, message, now);
+        report::set_phase(status, facts, reason, message, now);
     })
     .await?;
     if written {
-        told(ctx, facts, reason, message, now).await;
+        publish_result(ctx, facts, reason, message, now).await;
     }
-    let runs = facts.job.as_ref().is_some_and(|job| match job.state {
-        JobState::Waiting | JobState::Active => true,
-        JobState::Succeeded | JobState::Failed => false,
-    });
-    if populates(facts) && !failed {
-        // The claim that was filled goes with its Job: the volume is not its any more.
-        remove_all(ctx, &observe::jobs_of(ctx, &facts.view)).await?;
-    } else if runs {
-        // What has failed must not be tried again by its Job. If this fails, the next pass finds it left over.
-        remove(ctx, facts).await?;
+    let unfinished = facts.job.as_ref().is_some_and(|job| !job.is_finished());
+    if facts.populates() && !failed {
+        // This also garbage-collects the prime PVC.
+        delete_jobs(ctx, &Owner::of(&*facts.view).jobs(ctx)).await?;
+    } else if unfinished {
+        // Stop the Job from retrying. If this fails, the next reconcile deletes it.
+        delete_job(ctx, facts).await?;
     } else if let Some(job) = &facts.job {
-        keep::for_a_while(ctx, &job.job).await?;
+        jobs::set_ttl(ctx, &job.job).await?;
     }
     Ok(Next::Settled)
 }
 
-async fn told(ctx: &Context, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
+async fn publish_result(ctx: &Context, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
     let failed = reason.means() == Means::Failed;
     let (kind, action, result) = if failed {
         (EventType::Warning, "ReadConditions", BackupResult::Failed)
@@ -222,5 +210,7 @@ async fn told(ctx: &Context, facts: &Facts, reason: Reason, message: &str, now: 
         .and_then(|s| s.timing.as_ref()?.start_time);
     let took = start.map_or(0.0, |start| now.duration_since(start).as_secs_f64());
     ctx.metrics.restored(result, took);
-    report::event(ctx, facts, kind, reason.as_str(), message, action).await;
+    ctx.events
+        .publish(&facts.view, kind, reason.as_str(), message, action)
+        .await;
 }

@@ -1,35 +1,24 @@
-//! The Jobs of a Restore: how they are named and built, and what their ends mean.
+//! Names and describes the two Jobs of a Restore: one finds the snapshot in the repository, the other writes
+//! its files.
 
-use super::decide::Written;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
-use crate::cache::views::{JobState, JobView, RepositoryView};
+use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
-use crate::controllers::repository;
-use crate::jobs::build::{BuildError, Mover, Storage};
-use crate::jobs::outcome::{JobFact, Read};
-use crate::jobs::privileged::{self, Task};
-use crate::jobs::{job_name, short_hash};
-use holdfast_api::mover::{MoverDefaults, MoverSpec};
+use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
+use holdfast_api::mover::MoverSpec;
 use holdfast_api::restore::{Resolution, ResolvedRestore, RestoreOptions};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
-use holdfast_core::restore::Reason;
 use holdfast_protocol::RESTORE_DIR;
-use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::{Existing, Found, How, Refused, RestoreAnswer, RestoreItem};
-use holdfast_protocol::work::{Operation, ResultsEndpoint, Source, WorkDocument};
+use holdfast_protocol::restore::{Existing, Found, How, RestoreItem};
+use holdfast_protocol::work::{Operation, Source};
 use jiff::Timestamp;
-use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use std::collections::BTreeMap;
 
-/// Seconds after which a restore is ended when nothing else is said: 48 hours.
 const DEADLINE_SECONDS: i64 = 48 * 3600;
-/// Seconds that looking up a snapshot may take.
-const ASK_SECONDS: i64 = 1_800;
+const RESOLVE_DEADLINE_SECONDS: i64 = 1_800;
 
-/// UID of the claim it fills, if it does.
-fn filling(restore: &Restore) -> Option<&str> {
+/// UID of the PVC being populated.
+fn populating_uid(restore: &Restore) -> Option<&str> {
     let target = restore.status.as_ref()?.target.as_ref()?;
     target.pvc_ref.as_ref()?.uid.as_deref()
 }
@@ -38,7 +27,7 @@ fn attempts(restore: &Restore) -> u32 {
     restore.status.as_ref().and_then(|s| s.attempts).unwrap_or(0)
 }
 
-/// Part of a name: what was begun for a spec does not answer for another.
+/// Name suffix that separates the Jobs and PVCs of different spec generations.
 fn generation(restore: &Restore) -> String {
     match restore.metadata.generation.unwrap_or(1) {
         ..=1 => String::new(),
@@ -46,21 +35,20 @@ fn generation(restore: &Restore) -> String {
     }
 }
 
-/// Whether everything was written, and only the volume has to be handed over.
+/// Whether all files have been written.
 #[must_use]
 pub fn is_written(restore: &Restore) -> bool {
     let timing = restore.status.as_ref().and_then(|s| s.timing.as_ref());
     timing.is_some_and(|t| t.end_time.is_some())
 }
 
-/// Whether its movers read a copy of the credentials.
 #[must_use]
-pub fn projects(restore: &Restore) -> bool {
+pub fn projects_credentials(restore: &Restore) -> bool {
     let asked = restore.spec.credential_projection.as_ref();
     asked.is_some_and(|projection| projection.enabled)
 }
 
-/// Name of the Job that counts: when everything is written the one that did it, whatever the spec is by now.
+/// The name of the current Job. Once the files are written, spec changes no longer affect it.
 #[must_use]
 pub fn current(restore: &Restore) -> String {
     let recorded = restore.status.as_ref().and_then(|s| s.job.as_ref());
@@ -70,28 +58,25 @@ pub fn current(restore: &Restore) -> String {
     }
 }
 
-/// Whether a Job of this Restore runs that is not the one that counts. One that is being deleted may still write, and
-/// nothing else may begin; to a Restore that has ended it is nothing to do.
+/// Whether an unfinished Job is obsolete. A terminating Job may still write, so it counts while another Job
+/// is wanted.
 #[must_use]
 pub fn is_left_over(job: &JobView, wanted: Option<&str>) -> bool {
-    let runs = match job.state() {
-        JobState::Waiting | JobState::Active => true,
-        JobState::Succeeded | JobState::Failed => false,
-    };
-    let going = job.metadata.deletion_timestamp.is_some();
-    runs && match wanted {
-        Some(wanted) => job.key().name != wanted,
-        None => !going,
-    }
+    let terminating = job.metadata.deletion_timestamp.is_some();
+    !job.is_terminal()
+        && match wanted {
+            Some(wanted) => job.key().name != wanted,
+            None => !terminating,
+        }
 }
 
-/// Name of the Job of the stage it is in: one for each generation of the spec, claim, stage and attempt.
+/// The Job name, unique per generation, PVC, stage and attempt.
 #[must_use]
 pub fn name(restore: &Restore) -> String {
     let resolved = restore.status.as_ref().and_then(|s| s.resolved.as_ref());
     let resolved = resolved.is_some_and(|r| r.resolution == Resolution::Snapshot);
     let mut name = format!("{}-restore", ObjectKey::of(restore).name);
-    if let (Some(uid), true) = (filling(restore), restore.spec.target.populator.is_some()) {
+    if let (Some(uid), true) = (populating_uid(restore), restore.spec.target.populator.is_some()) {
         name.push_str(&format!("-{}", short_hash(uid)));
     }
     if !resolved {
@@ -105,10 +90,10 @@ pub fn name(restore: &Restore) -> String {
     job_name(&name)
 }
 
-/// Name of the claim that is filled in the place of another.
+/// The name of the temporary ("prime") PVC that a volume populator restores into.
 #[must_use]
 pub fn prime(restore: &Restore) -> String {
-    let uid = filling(restore).unwrap_or_default();
+    let uid = populating_uid(restore).unwrap_or_default();
     let name = format!("{}{uid}{}", names::PRIME_PREFIX, generation(restore));
     match attempts(restore) {
         0 => name,
@@ -116,99 +101,45 @@ pub fn prime(restore: &Restore) -> String {
     }
 }
 
-/// Name of the claim that the mover writes to.
+/// The name of the PVC that the Job writes to.
 #[must_use]
 pub fn target(restore: &Restore) -> String {
     let target = &restore.spec.target;
     match (&target.pvc, &target.pvc_ref) {
         (Some(new), _) => new.name.clone(),
-        (None, Some(there)) => there.name.clone(),
+        (None, Some(existing)) => existing.name.clone(),
         (None, None) => prime(restore),
     }
 }
 
-/// Under which name its progress is told.
+/// The ID under which the mover reports progress.
 #[must_use]
-pub fn run(restore: &Restore) -> String {
+pub fn progress_id(restore: &Restore) -> String {
     let uid = restore.metadata.uid.clone().unwrap_or_default();
     format!("{uid}-{}", short_hash(&name(restore)))
 }
 
-/// The mover of the stage it is in.
-#[must_use]
-pub fn mover(ctx: &Context, restore: &Restore, repository: &RepositoryView, operation: Operation) -> Mover {
-    let key = ObjectKey::of(restore);
-    let failure = restore.spec.failure_policy.clone().unwrap_or_default();
-    let (op, deadline) = match &operation {
-        Operation::Resolve { .. } => (names::OP_RESOLVE, ASK_SECONDS),
-        Operation::Restore { .. }
-        | Operation::Backup { .. }
-        | Operation::Bootstrap { .. }
-        | Operation::DeleteBatch { .. }
-        | Operation::Pin { .. }
-        | Operation::Maintain { .. }
-        | Operation::List {} => (
-            names::OP_RESTORE,
-            failure.active_deadline_seconds.unwrap_or(DEADLINE_SECONDS),
-        ),
-    };
-    let uid = restore.metadata.uid.clone().unwrap_or_default();
-    let endpoint = ctx
-        .endpoint
-        .read()
-        .unwrap_or_else(std::sync::PoisonError::into_inner)
-        .clone();
-    let password = &repository.spec.encryption.password_secret_ref;
-    Mover {
-        name: name(restore),
-        namespace: key.namespace.clone(),
-        op,
-        owner_uid: uid.clone(),
-        works_for: key.name.clone(),
-        owner: Some(OwnerReference {
-            api_version: names::API_VERSION.to_owned(),
-            kind: "Restore".to_owned(),
-            name: key.name,
-            uid,
-            controller: Some(true),
-            block_owner_deletion: Some(false),
-        }),
-        document: WorkDocument {
-            version: holdfast_protocol::VERSION,
-            cluster: ctx.cluster.clone(),
-            repository: repository::access(repository),
-            operation,
-            results: endpoint.map(|endpoint| ResultsEndpoint {
-                address: endpoint.address,
-                server_name: endpoint.server_name,
-                ca: endpoint.ca,
-                scan: run(restore),
-            }),
-        },
-        image: ctx.settings.mover_image.clone(),
-        pull_policy: ctx.settings.mover_pull_policy.clone(),
-        settings: settings(restore, repository),
-        storage: Storage::of(repository),
-        secret: password.name.clone(),
-        secret_key: password.key.clone(),
-        sources: Vec::new(),
-        backoff_limit: failure.backoff_limit.unwrap_or(2),
-        active_deadline_seconds: deadline,
-        labels: BTreeMap::new(),
-        annotations: BTreeMap::new(),
+/// Describes the Job of the current stage. Only the Job that writes to `target` can be privileged.
+pub fn mover(
+    ctx: &Context,
+    restore: &Restore,
+    repository: &RepositoryView,
+    operation: Operation,
+    target: Option<String>,
+) -> Mover {
+    let mut mover = Mover::new(ctx, repository, Owner::of(restore), name(restore), operation);
+    let failure_policy = restore.spec.failure_policy.as_ref();
+    mover.configure(restore.spec.mover.as_ref(), failure_policy, DEADLINE_SECONDS);
+    if target.is_none() {
+        mover.active_deadline_seconds = RESOLVE_DEADLINE_SECONDS;
     }
+    mover.privileged = target.is_some() && is_privileged(restore);
+    mover.target = target;
+    mover.project_credentials = projects_credentials(restore);
+    mover.report_to_operator(ctx, &progress_id(restore));
+    mover
 }
 
-/// How the pods are: what the Restore says over what the repository says.
-fn settings(restore: &Restore, repository: &RepositoryView) -> MoverDefaults {
-    let defaults = repository.mover_defaults();
-    match &restore.spec.mover {
-        None => defaults,
-        Some(recipe) => recipe.over(&defaults),
-    }
-}
-
-/// Whether the mover that writes is to be a privileged one.
 #[must_use]
 pub fn is_privileged(restore: &Restore) -> bool {
     restore
@@ -218,18 +149,7 @@ pub fn is_privileged(restore: &Restore) -> bool {
         .is_some_and(MoverSpec::asks_for_privileges)
 }
 
-/// The Job of a mover: one that writes is what the Restore asks for, one that looks up a snapshot is never privileged.
-///
-/// # Errors
-/// [`BuildError`].
-pub fn built(restore: &Restore, mover: &Mover, target: Option<&str>) -> Result<Job, BuildError> {
-    match target {
-        Some(claim) if is_privileged(restore) => privileged::job(mover, Task::Set(claim)),
-        Some(_) | None => mover.reading_job(target),
-    }
-}
-
-/// What the mover that writes is told.
+/// The input of the restore Job.
 #[must_use]
 pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
     let identity = resolved.identity.clone().unwrap_or(Identity {
@@ -239,10 +159,10 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
     });
     let uid = restore.metadata.uid.clone().unwrap_or_default();
     let snapshot_id = resolved.kopia_snapshot_id.clone().unwrap_or_default();
-    // What was begun of one snapshot is not gone on with from another.
-    let of = format!("{} {snapshot_id}", filling(restore).unwrap_or_default());
+    // A partial restore can only be resumed from the same snapshot.
+    let resume_key = format!("{} {snapshot_id}", populating_uid(restore).unwrap_or_default());
     RestoreItem {
-        uid: format!("{uid}-{}", short_hash(&of)),
+        uid: format!("{uid}-{}", short_hash(&resume_key)),
         snapshot_id,
         source: Source {
             username: identity.username,
@@ -251,13 +171,13 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
         },
         start_time: resolved.start_time,
         to: RESTORE_DIR.to_owned(),
-        how: how(restore.spec.options.as_ref()),
+        how: write_options(restore.spec.options.as_ref()),
     }
 }
 
-/// How files are written; without options nothing is overwritten.
+/// Converts `spec.options`. By default nothing is overwritten.
 #[must_use]
-pub fn how(options: Option<&RestoreOptions>) -> How {
+pub fn write_options(options: Option<&RestoreOptions>) -> How {
     let Some(options) = options else {
         return How {
             existing: Existing::Refuse,
@@ -283,145 +203,26 @@ pub fn how(options: Option<&RestoreOptions>) -> How {
     }
 }
 
-/// What the end of a Job means.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
-    /// It is this snapshot.
-    Resolved(Found),
-    /// None fits.
-    Nothing {
-        /// Snapshots of the identity.
-        of_identity: u64,
-        /// Names that have snapshots of the path where the identity has none.
-        others: Vec<String>,
-    },
-    /// Snapshots of these paths.
-    Ambiguous(Vec<String>),
-    /// Everything is written.
-    Written(Written),
-    /// The snapshot is not there any more.
-    Gone,
-    /// The repository could not be used, for this reason; another try may.
-    Later(Reason, String),
-    /// Anything else.
-    Failed(Reason, String),
-}
-
-/// Reads the end of a Job.
+/// Converts the snapshot that a Job found into `status.resolved`.
 #[must_use]
-pub fn answer(job: &JobFact) -> Answer {
-    let outcome = match &job.read {
-        Read::Unreadable(why) | Read::Silent(why) => {
-            let message = format!("The mover left no result: {why}. The target may hold part of the files.");
-            return Answer::Failed(Reason::RestoreFailed, message);
-        }
-        Read::Outcome { outcome, .. } => outcome,
-    };
-    let OperationResult::Restore(answer) = &outcome.result else {
-        return match &outcome.error {
-            Some(failure) => match failure.class {
-                FailureClass::BackendUnreachable => {
-                    Answer::Later(Reason::BackendUnreachable, failure.message.clone())
-                }
-                FailureClass::CredentialsRefused => {
-                    Answer::Later(Reason::CredentialsRefused, failure.message.clone())
-                }
-                FailureClass::RepositoryReplaced => {
-                    Answer::Failed(Reason::RepositoryReplaced, failure.message.clone())
-                }
-                FailureClass::InvalidPassword
-                | FailureClass::RepositoryNotInitialized
-                | FailureClass::SourceUnreadable
-                | FailureClass::InvalidWork
-                | FailureClass::OperationFailed
-                | FailureClass::Unknown => Answer::Failed(Reason::RestoreFailed, failure.message.clone()),
-            },
-            None => Answer::Failed(
-                Reason::RestoreFailed,
-                "The mover answered something else than was asked; are operator and mover of one release?"
-                    .into(),
-            ),
-        };
-    };
-    match answer {
-        RestoreAnswer::Resolved {
-            found: Some(found), ..
-        } => Answer::Resolved(found.clone()),
-        RestoreAnswer::Resolved {
-            found: None,
-            of_identity,
-            paths,
-            others,
-        } if paths.is_empty() => Answer::Nothing {
-            of_identity: *of_identity,
-            others: others.clone(),
-        },
-        RestoreAnswer::Resolved {
-            found: None, paths, ..
-        } => Answer::Ambiguous(paths.clone()),
-        RestoreAnswer::Restored {
-            files,
-            bytes,
-            not_set,
-            ..
-        } => Answer::Written(Written {
-            files: *files,
-            bytes: *bytes,
-            not_set: not_set.clone(),
-            failed: outcome.error.as_ref().map(|f| f.message.clone()),
-        }),
-        RestoreAnswer::Refused { why } => {
-            let message = outcome
-                .error
-                .as_ref()
-                .map(|f| f.message.clone())
-                .unwrap_or_default();
-            match why {
-                Refused::SnapshotNotFound => Answer::Gone,
-                Refused::TargetNotEmpty => Answer::Failed(Reason::TargetNotEmpty, message),
-                Refused::TargetIsRepository => Answer::Failed(Reason::TargetIsRepository, message),
-                Refused::Unknown => Answer::Failed(Reason::RestoreFailed, message),
-            }
-        }
-    }
-}
-
-/// Whether the newest pod refused: another try of the same Job would find the same.
-#[must_use]
-pub fn refused(job: &JobFact) -> bool {
-    match &job.read {
-        Read::Outcome { outcome, .. } => matches!(
-            outcome.result,
-            OperationResult::Restore(RestoreAnswer::Refused { .. })
-        ),
-        Read::Unreadable(_) | Read::Silent(_) => false,
-    }
-}
-
-/// What is recorded of a snapshot that was found.
-#[must_use]
-pub fn pin(
+pub fn resolved(
     found: &Found,
     repository: Option<&RepositoryKey>,
-    job: &JobFact,
+    job: &MoverJob,
     now: Timestamp,
 ) -> ResolvedRestore {
-    let unique_id = match &job.read {
-        Read::Outcome { outcome, .. } => outcome.unique_id.clone(),
-        Read::Unreadable(_) | Read::Silent(_) => None,
-    };
+    let unique_id = job.output.outcome().ok().and_then(|o| o.unique_id.clone());
     ResolvedRestore {
         resolution: Resolution::Snapshot,
         kopia_snapshot_id: Some(found.snapshot_id.clone()),
         snapshot_ref: None,
-        repository: repository.map(keys::pin_to),
+        repository: repository.map(keys::reference_to),
         unique_id,
         identity: Some(Identity {
             username: found.source.username.clone(),
             hostname: found.source.hostname.clone(),
             source_path: found.source.path.clone(),
         }),
-        // As the API server would keep it.
         start_time: Some(found.start_time),
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
         pinned_at: now,

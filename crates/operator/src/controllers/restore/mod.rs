@@ -1,21 +1,19 @@
-//! Restores: which snapshot is looked up once and recorded, then a mover writes it into a claim.
+//! Reconciles Restores: selects a snapshot, then runs a Job that writes its files to a PVC.
 //!
-//! **Promises.** Which snapshot it is stands in the status before anything is written, and a retry restores the same.
-//! What a restore needs is named in a condition when it is missing, and looked for again. A restore never waits for a
-//! wave, a lane, paused deletions or a quota, and runs beside them: its movers only read the repository. A Restore that
-//! has ended never runs again, but for one that fills claims: once for each claim. A claim that was made belongs to
-//! nobody. What could not be set is in the status.
+//! - The snapshot is recorded in the status before any data is written, so a retry restores the same one.
+//! - Restore Jobs only read the repository and never wait for deletions or backup quota.
+//! - A finished Restore never runs again, except as a volume populator, where it runs once per PVC.
+//! - A PVC created for `spec.target.pvc` has no owner and outlives the Restore.
 //!
-//! **Assumes.** Nobody else writes to the target meanwhile.
+//! No other pod is expected to write to the target during the restore.
 
-mod access;
 mod act;
-mod claims;
-mod copies;
+mod credentials;
 mod decide;
 mod finish;
 mod job;
 mod observe;
+mod pvcs;
 mod report;
 mod source;
 #[cfg(test)]
@@ -25,10 +23,7 @@ use crate::cache::keys::ObjectKey;
 use crate::context::{Context, Error};
 use crate::runtime::queue::Next;
 
-/// One pass over one Restore.
-///
-/// # Errors
-/// [`Error`].
+/// Reconciles one Restore.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let Some(view) = ctx.cache.restore(key) else {
         return Ok(Next::Settled);

@@ -1,14 +1,13 @@
-//! What the decision on a Restore rests on. Reads live only what the stage it is in needs.
+//! Gathers the source, target PVCs and Jobs of a Restore, reading only what its current stage needs.
 
-use super::access::{self, Why};
-use super::claims::{self, Claim};
 use super::job;
+use super::pvcs::{self, Pvc};
 use super::source::{self, Source};
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::outcome::{self, JobFact};
-use crate::jobs::privileged;
+use crate::jobs::{self, Blocked, MoverJob, Owner, StartError, blocked, privileged};
+use crate::repository::access;
 use holdfast_api::Restore;
 use holdfast_api::restore::{ResolvedRestore, RestorePhase};
 use holdfast_core::identity::Named;
@@ -16,102 +15,102 @@ use holdfast_core::restore::Reason;
 use jiff::Timestamp;
 use std::sync::Arc;
 
-/// Facts about one Restore.
 #[derive(Debug, Clone)]
 pub struct Facts {
-    /// The object.
     pub view: Arc<Restore>,
-    /// Why its spec is refused; empty when it is not.
-    pub refusals: Vec<String>,
-    /// Where it goes.
+    /// Validation errors.
+    pub spec_errors: Vec<String>,
     pub target: Target,
-    /// Where it comes from; only while no snapshot is recorded.
+    /// Set until a snapshot is recorded.
     pub source: Option<Source>,
-    /// The repository, for the Job that comes next; only when one does.
-    pub repository: Option<Result<Arc<RepositoryView>, Why>>,
-    /// Whether the operator itself recorded the name of the snapshot in that repository; asked when `repository` is.
-    pub recorded_name: bool,
-    /// The Job of the stage it is in, if there is one.
-    pub job: Option<JobFact>,
-    /// Jobs of this Restore that run and should not: those of a spec that was edited since, or of a Restore that has
-    /// ended.
+    /// The usable repository. Set only when the next step can need it.
+    pub repository: Option<Result<Arc<RepositoryView>, Blocked<Reason>>>,
+    /// Whether the snapshot's identity was recorded by the operator rather than supplied by a user.
+    pub identity_recorded: bool,
+    /// The Job of the current stage.
+    pub job: Option<MoverJob>,
+    /// Unfinished Jobs from an earlier generation or of a finished Restore.
     pub leftovers: Vec<Arc<JobView>>,
-    /// The repository that is kept on the claim it goes to.
-    pub keeps: Option<RepositoryKey>,
+    /// The repository stored on the target PVC, if any.
+    pub stored_repository: Option<RepositoryKey>,
 }
 
-/// Where a restore goes.
 #[derive(Debug, Clone)]
 pub enum Target {
-    /// A claim to be made.
-    New(Option<Claim>),
-    /// A claim that is to be there.
-    Existing(Option<Claim>),
-    /// Claims that ask for it.
+    /// `spec.target.pvc`: the Restore creates the PVC.
+    New(Option<Pvc>),
+    /// `spec.target.pvcRef`.
+    Existing(Option<Pvc>),
+    /// `spec.target.populator`.
     Populate(Populate),
-    /// Not looked at: the Restore has ended, or is refused.
+    /// Not read, because the Restore is finished or invalid.
     Unread,
 }
 
-/// Claims that ask to be filled.
+/// The PVCs whose `dataSourceRef` names the Restore.
 #[derive(Debug, Clone, Default)]
 pub struct Populate {
-    /// Those that are bound to nothing, oldest first.
-    pub unbound: Vec<Claim>,
-    /// Those that are bound.
-    pub bound: Vec<Claim>,
-    /// The one that stands in for the recorded claim.
-    pub prime: Option<Claim>,
+    /// Oldest first.
+    pub unbound: Vec<Pvc>,
+    pub bound: Vec<Pvc>,
+    /// The temporary PVC that receives the data.
+    pub prime: Option<Pvc>,
 }
 
 impl Populate {
-    /// The claim with this UID.
     #[must_use]
-    pub fn find(&self, uid: &str) -> Option<&Claim> {
+    pub fn find(&self, uid: &str) -> Option<&Pvc> {
         self.unbound.iter().chain(&self.bound).find(|c| c.uid == uid)
     }
 }
 
 impl Facts {
-    /// Whether it fills claims.
+    /// The repository of the selected snapshot, or else the repository to search.
+    pub fn repository_key(&self) -> Option<RepositoryKey> {
+        let namespace = ObjectKey::of(&*self.view).namespace;
+        match (self.resolved(), &self.source) {
+            (Some(resolved), _) => keys::resolve(resolved.repository.as_ref()?, &namespace),
+            (None, Some(Source::Query(query))) => query.repository.clone(),
+            _ => None,
+        }
+    }
+
+    /// Whether the Restore is a volume populator.
     #[must_use]
     pub fn populates(&self) -> bool {
         self.view.spec.target.populator.is_some()
     }
 
-    /// What is recorded to be restored.
     #[must_use]
     pub fn resolved(&self) -> Option<&ResolvedRestore> {
         self.view.status.as_ref()?.resolved.as_ref()
     }
 
-    /// Phase; none is that of a new object.
     #[must_use]
     pub fn phase(&self) -> Option<RestorePhase> {
         self.view.status.as_ref()?.phase
     }
 
-    /// The claim that is recorded as the one to fill.
+    /// UID of the PVC being populated.
     #[must_use]
-    pub fn filling(&self) -> Option<&str> {
+    pub fn populating_uid(&self) -> Option<&str> {
         let target = self.view.status.as_ref()?.target.as_ref()?;
         target.pvc_ref.as_ref()?.uid.as_deref()
     }
 
-    /// The volume that is recorded as the filled one.
+    /// The recorded PersistentVolume that holds the restored data.
     #[must_use]
     pub fn volume(&self) -> Option<&str> {
         self.view.status.as_ref()?.target.as_ref()?.volume.as_deref()
     }
 
-    /// Whether the spec is another one than the status speaks of.
+    /// Whether the spec changed since the status was written.
     #[must_use]
     pub fn is_edited(&self) -> bool {
         let observed = self.view.status.as_ref().and_then(|s| s.observed_generation);
         observed.is_some() && observed != self.view.metadata.generation
     }
 
-    /// Whether it has ended.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         match self.phase() {
@@ -120,91 +119,101 @@ impl Facts {
         }
     }
 
-    /// Whether everything was written, and only the volume has to be handed over.
+    /// Whether all files have been written.
     #[must_use]
     pub fn is_written(&self) -> bool {
         job::is_written(&self.view)
     }
 }
 
-/// Gathers the facts.
 pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
-    let refusals: Vec<String> =
+    let spec_errors: Vec<String> =
         holdfast_api::validate::restore(&view.spec, view.metadata.namespace.as_deref())
             .iter()
             .map(ToString::to_string)
             .collect();
     let mut facts = Facts {
         view,
-        refusals,
+        spec_errors,
         target: Target::Unread,
         source: None,
         repository: None,
-        recorded_name: false,
+        identity_recorded: false,
         job: None,
         leftovers: Vec::new(),
-        keeps: None,
+        stored_repository: None,
     };
     facts.leftovers = leftovers(ctx, &facts);
-    if !facts.refusals.is_empty() || (facts.has_ended() && !facts.populates()) {
+    if !facts.spec_errors.is_empty() || (facts.has_ended() && !facts.populates()) {
         return Ok(facts);
     }
     facts.target = target(ctx, &facts).await?;
-    if facts.has_ended() || (facts.populates() && facts.filling().is_none()) {
+    if facts.has_ended() || (facts.populates() && facts.populating_uid().is_none()) {
         return Ok(facts);
     }
     let now = ctx.clock.now();
     let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
-    let goes_to = goes_to(&facts.view);
-    let keeps = |view: &RepositoryView| goes_to.iter().any(|name| claims::keeps(view, &namespace, name));
-    facts.keeps = ctx
+    let target_names = target_names(&facts.view);
+    let stored_repository = |view: &RepositoryView| {
+        target_names
+            .iter()
+            .any(|name| pvcs::stores_repository(view, &namespace, name))
+    };
+    facts.stored_repository = ctx
         .cache
-        .repositories_that(keeps)
+        .repositories_matching(stored_repository)
         .first()
         .map(|view| view.key.clone());
-    facts.job = current_job(ctx, &facts).await?;
-    let needs_job = facts.job.is_none() && !facts.is_written();
-    match facts.resolved().cloned() {
-        None => {
-            let source = source::source(ctx, &facts.view, now).await?;
-            if let (Source::Asks(asks), true) = (&source, needs_job) {
-                facts.repository = Some(access(ctx, &facts.view, asks.repository.as_ref()).await?);
-            }
-            facts.source = Some(source);
-        }
-        Some(resolved) if resolved.kopia_snapshot_id.is_some() && needs_job => {
-            let key = resolved
-                .repository
-                .as_ref()
-                .and_then(|r| keys::resolve(r, &namespace));
-            let found = access(ctx, &facts.view, key.as_ref()).await?;
-            if let (Ok(view), Some(identity)) = (&found, &resolved.identity) {
-                let named = Named {
-                    username: identity.username.clone(),
-                    hostname: identity.hostname.clone(),
-                };
-                facts.recorded_name = source::is_recorded(&ctx.cache, &facts.view, view, &named);
-            }
-            facts.repository = Some(found);
-        }
-        Some(_) => {}
+    let (owner, name) = (Owner::of(&*facts.view), job::current(&facts.view));
+    facts.job = owner.find(ctx, None, Some(&name)).await?;
+    if facts.resolved().is_none() {
+        facts.source = Some(source::source(ctx, &facts.view, now).await?);
     }
+    observe_repository(ctx, &mut facts).await?;
     Ok(facts)
 }
 
-/// The repository, if the movers of this Restore can reach it, and may be as it asks.
-async fn access(
-    ctx: &Context,
-    restore: &Restore,
-    key: Option<&RepositoryKey>,
-) -> Result<Result<Arc<RepositoryView>, Why>, Error> {
-    let of = ObjectKey::of(restore);
-    let found = access::repository(ctx, &of.namespace, key, job::projects(restore)).await?;
-    if found.is_ok() && job::is_privileged(restore) && !privileged::is_agreed(ctx, &of.namespace).await? {
-        let message = privileged::not_agreed(&format!("Restore {of}"), &of.namespace);
-        return Ok(Err((Reason::PrivilegedMoverNotPermitted, message)));
+async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Error> {
+    let needed = match (facts.resolved(), &facts.source) {
+        (Some(resolved), _) => resolved.kopia_snapshot_id.is_some() && facts.job.is_none(),
+        // After the search, a repository annotation can allow a snapshot from another cluster.
+        (None, Some(Source::Query(_))) => facts.job.as_ref().is_none_or(MoverJob::is_finished),
+        _ => false,
+    };
+    if !needed || facts.is_written() {
+        return Ok(());
     }
-    Ok(found)
+    let repository = StartError::split(usable_repository(ctx, facts).await)?;
+    if let (Ok(view), Some(identity)) = (&repository, facts.resolved().and_then(|r| r.identity.clone())) {
+        let named = Named {
+            username: identity.username,
+            hostname: identity.hostname,
+        };
+        facts.identity_recorded = source::is_recorded(&ctx.cache, &facts.view, view, &named);
+    }
+    facts.repository = Some(repository);
+    Ok(())
+}
+
+/// A degraded or suspended repository can still be restored from.
+async fn usable_repository(ctx: &Context, facts: &Facts) -> Result<Arc<RepositoryView>, StartError<Reason>> {
+    let key = ObjectKey::of(&*facts.view);
+    let view = access::find(&ctx.cache, facts.repository_key().as_ref())
+        .map_err(|message| blocked(Reason::RepositoryNotFound, message))?;
+    access::check_namespace(&ctx.cache, &view, &key.namespace)
+        .map_err(|message| blocked(Reason::NamespaceNotAllowed, message))?;
+    if !access::is_initialized(&view) {
+        let message = format!(
+            "{} has never connected or has failed. Check its conditions.",
+            view.key
+        );
+        return Err(blocked(Reason::RepositoryNotReady, message));
+    }
+    jobs::check_prerequisites(ctx, &view, &key.namespace, job::projects_credentials(&facts.view)).await??;
+    if job::is_privileged(&facts.view) {
+        privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
+    }
+    Ok(view)
 }
 
 async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
@@ -212,20 +221,20 @@ async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
     let namespace = ObjectKey::of(restore.as_ref()).namespace;
     let spec = &restore.spec.target;
     if let Some(new) = &spec.pvc {
-        return Ok(Target::New(claims::claim(ctx, &namespace, &new.name).await?));
+        return Ok(Target::New(pvcs::get(ctx, &namespace, &new.name).await?));
     }
-    if let Some(there) = &spec.pvc_ref {
+    if let Some(existing) = &spec.pvc_ref {
         return Ok(Target::Existing(
-            claims::claim(ctx, &namespace, &there.name).await?,
+            pvcs::get(ctx, &namespace, &existing.name).await?,
         ));
     }
     let mut populate = Populate::default();
-    for mut claim in claims::asking(ctx, restore).await? {
-        if claim.volume.is_some() {
-            populate.bound.push(claim);
+    for mut pvc in pvcs::requesting(ctx, restore).await? {
+        if pvc.volume.is_some() {
+            populate.bound.push(pvc);
         } else {
-            claim.waits_for_consumer = claims::waits_for_consumer(ctx, &claim).await?;
-            populate.unbound.push(claim);
+            pvc.waits_for_consumer = pvcs::waits_for_consumer(ctx, &pvc).await?;
+            populate.unbound.push(pvc);
         }
     }
     let status = restore.status.as_ref();
@@ -233,60 +242,35 @@ async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
         .and_then(|s| s.target.as_ref())
         .and_then(|t| t.pvc_prime.as_deref());
     if let (Some(prime), false) = (recorded, facts.has_ended()) {
-        populate.prime = claims::claim(ctx, &namespace, prime).await?;
+        populate.prime = pvcs::get(ctx, &namespace, prime).await?;
     }
     Ok(Target::Populate(populate))
 }
 
-/// Names of the claims that get its files.
-fn goes_to(restore: &Restore) -> Vec<String> {
+/// The names of the PVCs that receive the data.
+fn target_names(restore: &Restore) -> Vec<String> {
     let target = restore.status.as_ref().and_then(|s| s.target.as_ref());
-    let filled = target.and_then(|t| t.pvc_ref.as_ref()).map(|c| c.name.clone());
-    let filled = filled.filter(|_| restore.spec.target.populator.is_some());
-    filled.into_iter().chain([job::target(restore)]).collect()
-}
-
-/// Every Job that the Restore controls: a label alone makes none of them.
-pub(super) fn jobs_of(ctx: &Context, restore: &Restore) -> Vec<Arc<JobView>> {
-    let uid = restore.metadata.uid.as_deref().unwrap_or_default();
-    let mut jobs = ctx.cache.jobs_of(uid);
-    jobs.retain(|job| job.is_of("Restore", &ObjectKey::of(restore), uid));
-    jobs
+    let populated = target.and_then(|t| t.pvc_ref.as_ref()).map(|c| c.name.clone());
+    let populated = populated.filter(|_| restore.spec.target.populator.is_some());
+    populated.into_iter().chain([job::target(restore)]).collect()
 }
 
 fn leftovers(ctx: &Context, facts: &Facts) -> Vec<Arc<JobView>> {
     let wanted = (!facts.has_ended()).then(|| job::current(&facts.view));
-    let mut all = jobs_of(ctx, &facts.view);
+    let mut all = Owner::of(&*facts.view).jobs(ctx);
     all.retain(|job| job::is_left_over(job, wanted.as_deref()));
     all
 }
 
-/// The Job of the stage, with its outcome read live.
-async fn current_job(ctx: &Context, facts: &Facts) -> Result<Option<JobFact>, Error> {
-    let wanted = job::current(&facts.view);
-    let Some(job) = jobs_of(ctx, &facts.view)
-        .into_iter()
-        .find(|j| j.key().name == wanted)
-    else {
-        return Ok(None);
-    };
-    let read = outcome::read(&ctx.client, &job).await?;
-    Ok(Some(JobFact {
-        state: job.state(),
-        job,
-        read,
-    }))
-}
-
-/// Since when a snapshot is looked for: the Restore's creation, or that of the claim it fills.
+/// The start of `waitTimeout`: the creation of the Restore or of the populated PVC, whichever is later.
 #[must_use]
-pub fn since(facts: &Facts) -> Timestamp {
+pub fn wait_start(facts: &Facts) -> Timestamp {
     let created = facts.view.metadata.creation_timestamp.as_ref();
     let created = created.map_or(Timestamp::UNIX_EPOCH, |t| t.0);
-    match (&facts.target, facts.filling()) {
-        (Target::Populate(populate), Some(uid)) => populate
-            .find(uid)
-            .map_or(created, |claim| claim.created.max(created)),
+    match (&facts.target, facts.populating_uid()) {
+        (Target::Populate(populate), Some(uid)) => {
+            populate.find(uid).map_or(created, |pvc| pvc.created.max(created))
+        }
         (Target::Populate(_) | Target::New(_) | Target::Existing(_) | Target::Unread, _) => created,
     }
 }

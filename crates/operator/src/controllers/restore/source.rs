@@ -1,12 +1,13 @@
-//! What a Restore names as its source, as far as objects say it.
+//! Resolves a Restore's `spec.source` to a specific snapshot or to a repository query, and checks that the
+//! snapshot belongs to the Restore's namespace.
 
-use super::access::Why;
+use crate::cache::identity;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
 use crate::context::{Context, Error};
-use crate::controllers::policy;
-use holdfast_api::restore::{Resolution, ResolvedRestore};
+use crate::runtime::read::find;
+use holdfast_api::restore::{FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{Restore, names};
@@ -16,31 +17,25 @@ use holdfast_protocol::restore::{Others, Wanted};
 use jiff::Timestamp;
 use kube::api::Api;
 
-/// What the source is.
 #[derive(Debug, Clone)]
 pub enum Source {
-    /// Something that is named does not exist, or is not done: it goes on by itself.
-    Waits(Why),
-    /// Nothing will come of it.
-    Ends(Why),
-    /// There is no snapshot.
+    /// A referenced object is missing or not ready.
+    Pending(Reason, String),
+    /// The source can never be restored.
+    Rejected(Reason, String),
     Missing(String),
-    /// It is known which snapshot it is.
     Known(Box<ResolvedRestore>),
-    /// The repository has to be asked.
-    Asks(Box<Asks>),
+    /// A Job has to search the repository.
+    Query(Box<Query>),
 }
 
-/// What the repository is asked.
 #[derive(Debug, Clone)]
-pub struct Asks {
-    /// Which.
+pub struct Query {
     pub repository: Option<RepositoryKey>,
-    /// For what.
     pub wanted: Wanted,
 }
 
-/// Which key of `spec.source` is set, for the column.
+/// The field of `spec.source` that is set, for `status.sourceKind`.
 #[must_use]
 pub fn kind(restore: &Restore) -> &'static str {
     let source = &restore.spec.source;
@@ -53,100 +48,91 @@ pub fn kind(restore: &Restore) -> &'static str {
     }
 }
 
-/// Reads the source; a Snapshot that is named live.
 pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<Source, Error> {
-    let namespace = ObjectKey::of(restore).namespace;
-    let source = &restore.spec.source;
-    if let Some(named) = &source.snapshot_ref {
-        return snapshot(ctx, &ObjectKey::new(&namespace, &named.name), now).await;
+    let (namespace, source) = (ObjectKey::of(restore).namespace, &restore.spec.source);
+    if let Some(reference) = &source.snapshot_ref {
+        return snapshot(ctx, &ObjectKey::new(&namespace, &reference.name), now).await;
     }
-    let given = restore
+    if let Some(spec) = &source.from_policy {
+        return Ok(from_policy(ctx, restore, &namespace, spec));
+    }
+    let Some(spec) = source.identity.clone() else {
+        let message = "spec.source needs exactly one of snapshotRef, fromPolicy, identity";
+        return Ok(Source::Rejected(Reason::InvalidSpec, message.into()));
+    };
+    let wanted = Wanted {
+        username: spec.username,
+        hostname: spec.hostname,
+        path: spec.source_path,
+        snapshot_id: spec.snapshot_id,
+        offset: spec.offset,
+        as_of: spec.as_of,
+        others: None,
+    };
+    let reference = restore.spec.repository.as_ref();
+    let repository = reference.and_then(|r| keys::resolve(r, &namespace));
+    Ok(authorize(ctx, restore, &namespace, Query { repository, wanted }))
+}
+
+fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPolicy) -> Source {
+    let key = ObjectKey::new(namespace, &spec.name);
+    let Some(policy) = ctx.cache.policy(&key) else {
+        let message = format!("SnapshotPolicy {key} does not exist. Create it.");
+        return Source::Pending(Reason::PolicyNotFound, message);
+    };
+    let invalid = |cause| Source::Pending(Reason::PolicyInvalid, format!("SnapshotPolicy {key}: {cause}"));
+    let errors = holdfast_api::validate::policy(&policy.spec);
+    let pvc = policy.spec.sources.first().and_then(|s| s.pvc.as_ref());
+    let Some(pvc) = pvc.filter(|_| errors.is_empty()) else {
+        return invalid(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "));
+    };
+    let Named { username, hostname } = match identity::for_restore(&ctx.cache, &key, &policy) {
+        Ok(identity) => identity,
+        Err(error) => return invalid(error.message()),
+    };
+    let reference = restore
         .spec
         .repository
         .as_ref()
-        .map(|r| keys::resolve(r, &namespace));
-    let asks = if let Some(named) = &source.from_policy {
-        let key = ObjectKey::new(&namespace, &named.name);
-        let Some(policy) = ctx.cache.policy(&key) else {
-            let message =
-                format!("SnapshotPolicy {key} does not exist. Create it; the restore goes on then.");
-            return Ok(Source::Waits((Reason::PolicyNotFound, message)));
-        };
-        let refusals = holdfast_api::validate::policy(&policy.spec);
-        let claim = policy.spec.sources.first().and_then(|s| s.pvc.as_ref());
-        let (Some(claim), true) = (claim, refusals.is_empty()) else {
-            let text: Vec<String> = refusals.iter().map(ToString::to_string).collect();
-            let message = format!("SnapshotPolicy {key} is refused: {}", text.join("; "));
-            return Ok(Source::Waits((Reason::PolicyInvalid, message)));
-        };
-        let own = policy
-            .spec
-            .repository
-            .as_ref()
-            .map(|r| keys::resolve(r, &namespace));
-        let identity = match policy::identity::for_restore(&ctx.cache, &key, &policy) {
-            Ok(identity) => identity,
-            Err(refused) => {
-                let message = format!("SnapshotPolicy {key}: {}", refused.message());
-                return Ok(Source::Waits((Reason::PolicyInvalid, message)));
-            }
-        };
-        let repository = given.or(own).flatten();
-        Asks {
-            wanted: Wanted {
-                username: identity.username,
-                hostname: identity.hostname,
-                path: Some(policy::identity::path_of(&claim.name)),
-                snapshot_id: None,
-                offset: named.offset,
-                as_of: named.as_of,
-                // The policy's name may have been another one: an empty volume is no answer where that has snapshots.
-                others: Some(others(ctx, repository.as_ref(), &namespace)),
-            },
-            repository,
-        }
-    } else if let Some(named) = &source.identity {
-        Asks {
-            repository: given.flatten(),
-            wanted: Wanted {
-                username: named.username.clone(),
-                hostname: named.hostname.clone(),
-                path: named.source_path.clone(),
-                snapshot_id: named.snapshot_id.clone(),
-                offset: named.offset,
-                as_of: named.as_of,
-                others: None,
-            },
-        }
-    } else {
-        let message = "spec.source needs exactly one of snapshotRef, fromPolicy, identity".to_owned();
-        return Ok(Source::Ends((Reason::InvalidSpec, message)));
+        .or(policy.spec.repository.as_ref());
+    let repository = reference.and_then(|r| keys::resolve(r, namespace));
+    let wanted = Wanted {
+        username,
+        hostname,
+        path: Some(identity::path_of(&pvc.name)),
+        snapshot_id: None,
+        offset: spec.offset,
+        as_of: spec.as_of,
+        // If the policy was renamed, its old snapshots must prevent an empty volume.
+        others: Some(others(ctx, repository.as_ref(), namespace)),
     };
-    let view = asks.repository.as_ref().and_then(|key| ctx.cache.repository(key));
-    let view = match (&asks.repository, view) {
-        // Whose a host name is, is read with what the repository says: without that nothing is refused for good.
-        (Some(key @ RepositoryKey::ClusterRepository { .. }), None) => {
-            let message = format!("The {key} does not exist. Create it; the restore goes on then.");
-            return Ok(Source::Waits((Reason::RepositoryNotFound, message)));
-        }
-        (_, view) => view,
-    };
-    let named = Named {
-        username: asks.wanted.username.clone(),
-        hostname: asks.wanted.hostname.clone(),
-    };
-    let refused = view.and_then(|view| {
-        let recorded = is_recorded(&ctx.cache, restore, &view, &named);
-        foreign(&view, &named.hostname, &namespace, recorded)
-    });
-    Ok(match refused {
-        Some(why) => Source::Ends(why),
-        None => Source::Asks(Box::new(asks)),
-    })
+    authorize(ctx, restore, namespace, Query { repository, wanted })
 }
 
-/// Whether the operator itself recorded this name in that repository; else somebody typed it, on the Restore or, by its
-/// specs, on the policy.
+/// Rejects a query for another namespace's snapshots.
+fn authorize(ctx: &Context, restore: &Restore, namespace: &str, query: Query) -> Source {
+    if let Some(view) = query
+        .repository
+        .as_ref()
+        .and_then(|key| ctx.cache.repository(key))
+    {
+        let named = Named {
+            username: query.wanted.username.clone(),
+            hostname: query.wanted.hostname.clone(),
+        };
+        let recorded = is_recorded(&ctx.cache, restore, &view, &named);
+        if let Some(rejected) = ownership_error(&view, &named.hostname, namespace, recorded) {
+            return rejected;
+        }
+    } else if let Some(key @ RepositoryKey::ClusterRepository { .. }) = &query.repository {
+        // Ownership depends on the repository's spec and cannot be decided yet.
+        let message = format!("{key} does not exist. Create it.");
+        return Source::Pending(Reason::RepositoryNotFound, message);
+    }
+    Source::Query(Box::new(query))
+}
+
+/// Whether the operator recorded this identity in the repository, as opposed to a user supplying it.
 #[must_use]
 pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, named: &Named) -> bool {
     let source = &restore.spec.source;
@@ -154,50 +140,53 @@ pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, name
         (Some(_), _) => true,
         (None, Some(policy)) => {
             let key = ObjectKey::new(ObjectKey::of(restore).namespace, &policy.name);
-            policy::identity::is_borne(cache, &key, view, named)
+            identity::is_in_use(cache, &key, view, named)
         }
         (None, None) => false,
     }
 }
 
-/// Whose snapshots of a path may be a policy's under another name: this namespace's, whatever repository object it has over
-/// the bucket. Another namespace's claim of the same name is none.
+/// Limits the search for a policy's former identities to its own namespace.
 fn others(ctx: &Context, repository: Option<&RepositoryKey>, namespace: &str) -> Others {
     let view = repository.and_then(|key| ctx.cache.repository(key));
-    let said = view
+    let defaults = view
         .as_ref()
         .and_then(|view| view.spec.identity_defaults.as_ref());
     Others {
         namespace: Some(namespace.to_owned()),
-        cluster: said.and_then(|said| said.cluster.clone()),
+        cluster: defaults.and_then(|defaults| defaults.cluster.clone()),
     }
 }
 
-/// The namespace that a host name names in a repository: one that we recorded there, or one that was typed.
+/// The namespace that owns the snapshots with this hostname.
 #[must_use]
-pub fn whose<'a>(view: &'a RepositoryView, hostname: &'a str, recorded: bool) -> &'a str {
+pub fn owning_namespace<'a>(view: &'a RepositoryView, hostname: &'a str, recorded: bool) -> &'a str {
     if recorded {
-        policy::identity::recorded_namespace_of(view, hostname)
+        identity::recorded_namespace_of(view, hostname)
     } else {
-        policy::identity::namespace_of(view, hostname)
+        identity::namespace_of(view, hostname)
     }
 }
 
-fn foreign(view: &RepositoryView, hostname: &str, namespace: &str, recorded: bool) -> Option<Why> {
-    let of_cluster = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let whose = whose(view, hostname, recorded);
-    (!may_restore(of_cluster, whose, namespace)).then(|| {
-        // A namespace has no dot: nobody can make a Restore there.
-        let message = if whose.contains('.') {
+fn ownership_error(view: &RepositoryView, hostname: &str, namespace: &str, recorded: bool) -> Option<Source> {
+    let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
+    let owning_namespace = owning_namespace(view, hostname, recorded);
+    (!may_restore(cluster_scoped, owning_namespace, namespace)).then(|| {
+        // Namespace names cannot contain a dot.
+        let message = if owning_namespace.contains('.') {
             format!(
-                "In a ClusterRepository the host name says whose a snapshot is, and {hostname} names no namespace: what is after the dot is not spec.identityDefaults.cluster of the repository, by now. For a snapshot that this cluster took, name its Snapshot (source.snapshotRef) or its policy (source.fromPolicy) in a new Restore; for another, set spec.identityDefaults.cluster to what it was."
+                "In a ClusterRepository the hostname determines which namespace owns a snapshot, but \
+             the suffix of {hostname} does not match the repository's spec.identityDefaults.cluster. If \
+             this cluster took the snapshot, create a new Restore with source.snapshotRef or \
+             source.fromPolicy. Otherwise set spec.identityDefaults.cluster to its former value."
             )
         } else {
             format!(
-            "In a ClusterRepository snapshots of the host name {hostname} belong to the namespace {whose}, and this is {namespace}. Make the Restore there."
+                "Snapshots with hostname {hostname} in a ClusterRepository belong to namespace \
+             {owning_namespace}, not {namespace}. Create the Restore in that namespace."
             )
         };
-        (Reason::IdentityNotAllowed, message)
+        Source::Rejected(Reason::IdentityNotAllowed, message)
     })
 }
 
@@ -207,35 +196,27 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
     };
     let Some(id) = view.snapshot_id() else {
         return Ok(match view.phase() {
-            Some(SnapshotPhase::Pending | SnapshotPhase::Running) | None => Source::Waits((
+            Some(SnapshotPhase::Pending | SnapshotPhase::Running) | None => Source::Pending(
                 Reason::SnapshotNotReady,
-                format!("Snapshot {key} is not taken yet. The restore goes on when it is."),
-            )),
-            Some(
-                SnapshotPhase::Succeeded
-                | SnapshotPhase::Failed
-                | SnapshotPhase::Deleting
-                | SnapshotPhase::Discovered
-                | SnapshotPhase::Unchanged
-                | SnapshotPhase::Unknown,
-            ) => Source::Missing(format!("Snapshot {key} records no snapshot in a repository")),
+                format!("Waiting for Snapshot {key} to complete."),
+            ),
+            Some(_) => Source::Missing(format!("Snapshot {key} has no data in a repository")),
         });
     };
     let ResolvedTo::Repository(repository) = ctx.cache.resolve(&view) else {
-        let message =
-            format!("The repository of Snapshot {key} does not exist. Create it; the restore goes on then.");
-        return Ok(Source::Waits((Reason::RepositoryNotFound, message)));
+        let message = format!("The repository of Snapshot {key} does not exist. Create it.");
+        return Ok(Source::Pending(Reason::RepositoryNotFound, message));
     };
     let identity = identity(&view);
-    let there = ctx.cache.repository(&repository);
-    if let (Some(identity), Some(there)) = (&identity, &there)
-        && let Some(why) = foreign(there, &identity.hostname, &key.namespace, true)
+    let repository_view = ctx.cache.repository(&repository);
+    if let (Some(identity), Some(repository_view)) = (&identity, &repository_view)
+        && let Some(rejected) = ownership_error(repository_view, &identity.hostname, &key.namespace, true)
     {
-        return Ok(Source::Ends(why));
+        return Ok(rejected);
     }
-    // How large it is is not kept from the watch.
+    // The cache does not hold the size.
     let api: Api<Snapshot> = Api::namespaced(ctx.client.clone(), &key.namespace);
-    let whole = api.get_opt(&key.name).await?;
+    let full_object = find(&api, &key.name).await?;
     let status = view.status.as_ref();
     Ok(Source::Known(Box::new(ResolvedRestore {
         resolution: Resolution::Snapshot,
@@ -243,19 +224,21 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
         snapshot_ref: Some(LocalRef {
             name: key.name.clone(),
         }),
-        repository: Some(keys::pin_to(&repository)),
+        repository: Some(keys::reference_to(&repository)),
         unique_id: status
             .and_then(|s| s.resolved.as_ref())
             .and_then(|r| r.unique_id.clone())
-            .or_else(|| there?.unique_id().map(str::to_owned)),
+            .or_else(|| repository_view?.unique_id().map(str::to_owned)),
         identity,
         start_time: status.and_then(|s| s.timing.as_ref()).and_then(|t| t.start_time),
-        size_bytes: whole.and_then(|s| s.status?.stats).map(|stats| stats.size_bytes),
+        size_bytes: full_object
+            .and_then(|s| s.status?.stats)
+            .map(|stats| stats.size_bytes),
         pinned_at: now,
     })))
 }
 
-/// What the Snapshot recorded, else what it would have recorded.
+/// The Snapshot's recorded identity, or the default that older releases used.
 fn identity(view: &SnapshotView) -> Option<Identity> {
     let status = view.status.as_ref()?;
     let recorded = status.snapshot.as_ref().and_then(|s| s.identity.clone());

@@ -1,11 +1,11 @@
-//! The decisions on a Restore.
+//! Tests the choice of the next step for a Restore.
 
-use super::claims::{self, Claim};
 use super::decide::{Step, decide, done_message};
 use super::job;
 use super::observe::{Facts, Populate, Target};
-use super::source::{Asks, Source};
-use crate::jobs::outcome::{JobFact, Read};
+use super::pvcs::{self, Pvc};
+use super::source::{Query, Source};
+use crate::jobs::{MoverJob, Output};
 
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::{JobState, JobView, RepositoryView};
@@ -40,13 +40,13 @@ fn view(spec: Value, status: Value) -> Arc<Restore> {
     Arc::new(serde_json::from_value(whole).unwrap())
 }
 
-fn claim(name: &str, uid: &str, volume: Option<&str>) -> Claim {
+fn pvc(name: &str, uid: &str, volume: Option<&str>) -> Pvc {
     let object = json!({
         "metadata": { "name": name, "namespace": "a", "uid": uid, "creationTimestamp": at(5).to_string() },
         "spec": { "volumeName": volume },
         "status": { "phase": if volume.is_some() { "Bound" } else { "Pending" } },
     });
-    Claim::from(serde_json::from_value::<k8s_openapi::api::core::v1::PersistentVolumeClaim>(object).unwrap())
+    Pvc::from(serde_json::from_value::<k8s_openapi::api::core::v1::PersistentVolumeClaim>(object).unwrap())
 }
 
 fn repository(unique_id: &str) -> Arc<RepositoryView> {
@@ -64,8 +64,8 @@ fn repository(unique_id: &str) -> Arc<RepositoryView> {
     ))
 }
 
-fn asks() -> Source {
-    Source::Asks(Box::new(Asks {
+fn query() -> Source {
+    Source::Query(Box::new(Query {
         repository: Some(RepositoryKey::Repository {
             namespace: "a".into(),
             name: "r".into(),
@@ -85,18 +85,18 @@ fn asks() -> Source {
 fn facts(spec: Value, status: Value) -> Facts {
     Facts {
         view: view(spec, status),
-        refusals: Vec::new(),
-        target: Target::Existing(Some(claim("c", "cu", Some("pv")))),
-        source: Some(asks()),
+        spec_errors: Vec::new(),
+        target: Target::Existing(Some(pvc("c", "cu", Some("pv")))),
+        source: Some(query()),
         repository: Some(Ok(repository("id"))),
-        recorded_name: true,
+        identity_recorded: true,
         job: None,
         leftovers: Vec::new(),
-        keeps: None,
+        stored_repository: None,
     }
 }
 
-fn ended(result: OperationResult, error: Option<FailureClass>) -> JobFact {
+fn ended(result: OperationResult, error: Option<FailureClass>) -> MoverJob {
     let outcome = Outcome {
         version: holdfast_protocol::VERSION,
         unique_id: Some("id".into()),
@@ -106,25 +106,25 @@ fn ended(result: OperationResult, error: Option<FailureClass>) -> JobFact {
         }),
         result,
     };
-    let exited_well = outcome.error.is_none();
+    let exit_ok = outcome.error.is_none();
     let job: JobView =
         serde_json::from_value(json!({ "metadata": { "name": "j", "namespace": "a", "uid": "ju" } }))
             .unwrap();
-    JobFact {
+    MoverJob {
         job: Arc::new(job),
-        state: if exited_well {
+        state: if exit_ok {
             JobState::Succeeded
         } else {
             JobState::Failed
         },
-        read: Read::Outcome {
+        output: Output::Reported {
             outcome: Box::new(outcome),
-            exited_well,
+            exit_ok,
         },
     }
 }
 
-fn pinned() -> Value {
+fn resolved_status() -> Value {
     json!({
         "phase": "Restoring",
         "resolved": {
@@ -142,17 +142,17 @@ fn failed(step: Step) -> Reason {
 }
 
 #[test]
-fn what_has_ended_never_runs_again() {
+fn finished_restore_never_runs_again() {
     for phase in ["Completed", "Failed", "ofANewerRelease"] {
         let facts = facts(json!({}), json!({ "phase": phase }));
-        assert!(matches!(decide(&facts, at(9)), Step::Rest(None)), "{phase}");
+        assert!(matches!(decide(&facts, at(9)), Step::Idle(None)), "{phase}");
     }
 }
 
 #[test]
-fn which_snapshot_it_is_is_recorded_before_anything_is_written() {
+fn snapshot_is_recorded_before_data_is_written() {
     let fresh = facts(json!({}), json!(null));
-    assert!(matches!(decide(&fresh, at(1)), Step::Ask(..)));
+    assert!(matches!(decide(&fresh, at(1)), Step::StartQuery(..)));
     let mut found = fresh.clone();
     found.job = Some(ended(
         OperationResult::Restore(RestoreAnswer::Resolved {
@@ -173,8 +173,8 @@ fn which_snapshot_it_is_is_recorded_before_anything_is_written() {
         }),
         None,
     ));
-    let Step::Pin(resolved) = decide(&found, at(2)) else {
-        panic!("no pin");
+    let Step::Select(resolved) = decide(&found, at(2)) else {
+        panic!("expected a resolved snapshot");
     };
     assert_eq!(
         (
@@ -184,20 +184,20 @@ fn which_snapshot_it_is_is_recorded_before_anything_is_written() {
         ),
         (Some("s"), Some("id"), Some(7))
     );
-    let pinned = facts(json!({}), pinned());
-    let Step::Write(_, target) = decide(&pinned, at(3)) else {
-        panic!("no write");
+    let resolved_status = facts(json!({}), resolved_status());
+    let Step::StartRestore(_, target) = decide(&resolved_status, at(3)) else {
+        panic!("expected a restore Job");
     };
     assert_eq!(target, "c");
     assert_ne!(
         job::name(&fresh.view),
-        job::name(&pinned.view),
+        job::name(&resolved_status.view),
         "a Job for each stage"
     );
 }
 
 #[test]
-fn what_another_cluster_put_into_a_shared_repository_is_restored_only_when_asked_for() {
+fn snapshot_from_another_cluster_requires_an_opt_in() {
     let answer = |other: Option<&str>| {
         ended(
             OperationResult::Restore(RestoreAnswer::Resolved {
@@ -220,66 +220,67 @@ fn what_another_cluster_put_into_a_shared_repository_is_restored_only_when_asked
         )
     };
     let shared = || RepositoryKey::ClusterRepository { name: "lake".into() };
-    let asking = |key: RepositoryKey, id: Option<&str>, other: Option<&str>| {
+    let requesting = |key: RepositoryKey, id: Option<&str>, other: Option<&str>| {
         let mut facts = facts(json!({}), json!(null));
-        let Some(Source::Asks(asks)) = &mut facts.source else {
+        let Some(Source::Query(query)) = &mut facts.source else {
             panic!("asks");
         };
-        asks.repository = Some(key);
-        asks.wanted.snapshot_id = id.map(str::to_owned);
+        query.repository = Some(key);
+        query.wanted.snapshot_id = id.map(str::to_owned);
         facts.job = Some(answer(other));
         facts
     };
-    let Step::Say(Reason::OtherCluster, message, _) = decide(&asking(shared(), None, Some("theirs")), at(2))
+    let Step::Wait(Reason::OtherCluster, message, _) =
+        decide(&requesting(shared(), None, Some("theirs")), at(2))
     else {
-        panic!("not held");
+        panic!("expected the Restore to wait");
     };
     assert!(
         message.contains("kopiur.home-operations.com/restore-from-clusters=theirs"),
         "{message}"
     );
-    let pins = |facts: &Facts| matches!(decide(facts, at(2)), Step::Pin(_));
+    let resolves = |facts: &Facts| matches!(decide(facts, at(2)), Step::Select(_));
     assert!(
-        pins(&asking(shared(), None, None)),
-        "of this cluster, or of nobody's"
+        resolves(&requesting(shared(), None, None)),
+        "taken by this cluster or by no cluster"
     );
     assert!(
-        pins(&asking(shared(), Some("s"), Some("theirs"))),
-        "asked for by its id"
+        resolves(&requesting(shared(), Some("s"), Some("theirs"))),
+        "requested by ID"
     );
     let own = RepositoryKey::Repository {
         namespace: "a".into(),
         name: "r".into(),
     };
     assert!(
-        pins(&asking(own, None, Some("theirs"))),
-        "a Repository is its namespace's own"
+        resolves(&requesting(own, None, Some("theirs"))),
+        "a Repository belongs to one namespace"
     );
-    for (value, goes) in [("theirs", true), ("x, theirs", true), ("x", false)] {
+    for (value, allowed) in [("theirs", true), ("x, theirs", true), ("x", false)] {
         let annotations = || {
             let key = "kopiur.home-operations.com/restore-from-clusters".to_owned();
             Some(std::collections::BTreeMap::from([(key, value.to_owned())]))
         };
-        let mut on_restore = asking(shared(), None, Some("theirs"));
+        let mut on_restore = requesting(shared(), None, Some("theirs"));
         Arc::make_mut(&mut on_restore.view).metadata.annotations = annotations();
-        assert_eq!(pins(&on_restore), goes, "{value}");
-        let mut on_repository = asking(shared(), None, Some("theirs"));
+        assert_eq!(resolves(&on_restore), allowed, "{value}");
+        let mut on_repository = requesting(shared(), None, Some("theirs"));
         let mut view = repository("id");
         Arc::make_mut(&mut view).metadata.annotations = annotations();
         on_repository.repository = Some(Ok(view));
-        assert_eq!(pins(&on_repository), goes, "{value}");
+        assert_eq!(resolves(&on_repository), allowed, "{value}");
     }
 }
 
 #[test]
-fn another_repository_than_the_recorded_one_is_not_restored_from() {
-    let mut facts = facts(json!({}), pinned());
+fn replaced_repository_fails_the_restore() {
+    let mut facts = facts(json!({}), resolved_status());
     facts.repository = Some(Ok(repository("another")));
     assert_eq!(failed(decide(&facts, at(3))), Reason::RepositoryReplaced);
 }
 
 #[test]
-fn without_a_snapshot_the_policy_decides_when_the_wait_is_over() {
+fn missing_snapshot_policy_applies_after_the_wait_timeout() {
     let nothing = OperationResult::Restore(RestoreAnswer::Resolved {
         found: None,
         of_identity: 3,
@@ -291,8 +292,8 @@ fn without_a_snapshot_the_policy_decides_when_the_wait_is_over() {
         facts.job = Some(ended(nothing.clone(), None));
         decide(&facts, at(now))
     };
-    let Step::Pin(resolved) = with(json!({}), 0) else {
-        panic!("a policy goes on without");
+    let Step::Select(resolved) = with(json!({}), 0) else {
+        panic!("fromPolicy continues by default");
     };
     assert_eq!(resolved.resolution, Resolution::NoSnapshot);
     assert_eq!(
@@ -301,9 +302,9 @@ fn without_a_snapshot_the_policy_decides_when_the_wait_is_over() {
     );
     let waits = json!({ "onMissingSnapshot": "Fail", "waitTimeout": "1m" });
     let Step::Retry(Reason::SnapshotNotFound, _, Some(next)) = with(waits.clone(), 59) else {
-        panic!("it still waits");
+        panic!("expected a retry");
     };
-    assert_eq!(next, at(60), "and looks once more at the end");
+    assert_eq!(next, at(60), "the last retry is at the timeout");
     assert_eq!(failed(with(waits, 60)), Reason::SnapshotMissing);
     let mut named = facts(
         json!({ "source": { "snapshotRef": { "name": "s" } } }),
@@ -313,12 +314,12 @@ fn without_a_snapshot_the_policy_decides_when_the_wait_is_over() {
     assert_eq!(
         failed(decide(&named, at(0))),
         Reason::SnapshotMissing,
-        "a named one fails"
+        "snapshotRef fails by default"
     );
 }
 
 #[test]
-fn data_of_the_same_path_under_another_name_is_no_reason_for_an_empty_volume() {
+fn snapshots_under_another_identity_prevent_an_empty_volume() {
     let with = |others: &[&str], policy: Value, now: i64| {
         let mut facts = facts(json!({ "policy": policy }), json!({ "phase": "Resolving" }));
         let nothing = OperationResult::Restore(RestoreAnswer::Resolved {
@@ -332,23 +333,23 @@ fn data_of_the_same_path_under_another_name_is_no_reason_for_an_empty_volume() {
     };
     for policy in [json!({}), json!({ "onMissingSnapshot": "Continue" })] {
         let Step::Retry(Reason::OtherIdentity, message, None) = with(&["q@a", "p@b"], policy, 0) else {
-            panic!("an empty volume");
+            panic!("must not continue with an empty volume");
         };
         assert!(message.contains("q@a, p@b"), "{message}");
         assert!(message.contains("spec.source.identity"), "{message}");
     }
-    assert!(matches!(with(&[], json!({}), 0), Step::Pin(_)));
+    assert!(matches!(with(&[], json!({}), 0), Step::Select(_)));
     let fails = json!({ "onMissingSnapshot": "Fail" });
     let Step::Fail(Reason::SnapshotMissing, message) = with(&["q@a"], fails, 0) else {
-        panic!("it was to fail");
+        panic!("expected a failure");
     };
     assert!(message.contains("q@a"), "{message}");
 }
 
 #[test]
-fn the_ends_of_a_writing_mover_are_told_apart() {
+fn restore_job_results_map_to_steps() {
     let end = |result: OperationResult, class: Option<FailureClass>| {
-        let mut facts = facts(json!({}), pinned());
+        let mut facts = facts(json!({}), resolved_status());
         facts.job = Some(ended(result, class));
         decide(&facts, at(5))
     };
@@ -379,16 +380,16 @@ fn the_ends_of_a_writing_mover_are_told_apart() {
     assert_eq!(
         failed(end(refused(Refused::SnapshotNotFound), class)),
         Reason::SnapshotMissing,
-        "a policy goes on without one that never was, not without one that was recorded"
+        "Continue does not apply to a snapshot that was deleted after it was selected"
     );
-    let mut trying = facts(json!({}), pinned());
+    let mut trying = facts(json!({}), resolved_status());
     let mut job = ended(refused(Refused::TargetNotEmpty), class);
     job.state = JobState::Active;
     trying.job = Some(job);
     assert_eq!(
         failed(decide(&trying, at(5))),
         Reason::TargetNotEmpty,
-        "without the Job's other tries"
+        "must not wait for the Job's retries"
     );
     assert!(matches!(
         end(OperationResult::None, Some(FailureClass::BackendUnreachable)),
@@ -404,43 +405,46 @@ fn the_ends_of_a_writing_mover_are_told_apart() {
 }
 
 #[test]
-fn what_could_not_be_set_is_told_from_what_is_not_known() {
-    let said = |not_restored: Value| {
-        let mut status = pinned();
+fn message_distinguishes_unrestored_from_unverified_metadata() {
+    let message_for = |not_restored: Value| {
+        let mut status = resolved_status();
         status["notRestored"] = not_restored;
         done_message(&facts(json!({}), status))
     };
     let none = json!({ "owners": 0, "modes": 0, "times": 0, "xattrs": 0, "specialFiles": 0 });
-    assert!(said(none.clone()).ends_with(" are restored."));
+    assert!(message_for(none.clone()).ends_with(" bytes)."));
     let mut some = none;
     some["owners"] = json!(3);
-    assert!(said(some).contains("3 things could not be set"));
-    assert!(said(Value::Null).contains("is not known"));
+    assert!(message_for(some).contains("3 file attributes or special files were not restored"));
+    assert!(message_for(Value::Null).contains("were not verified"));
 }
 
 #[test]
-fn a_repository_that_was_away_is_tried_again_at_its_time() {
-    let mut status = pinned();
+fn retry_waits_for_the_next_attempt_time() {
+    let mut status = resolved_status();
     status["attempts"] = json!(2);
     status["nextAttemptAt"] = json!(at(100).to_string());
     let facts = facts(json!({}), status);
-    assert!(matches!(decide(&facts, at(50)), Step::Rest(Some(_))));
-    assert!(matches!(decide(&facts, at(100)), Step::Write(..)));
-    assert!(job::name(&facts.view).ends_with("-2"), "by a Job of its own");
+    assert!(matches!(decide(&facts, at(50)), Step::Idle(Some(_))));
+    assert!(matches!(decide(&facts, at(100)), Step::StartRestore(..)));
+    assert!(
+        job::name(&facts.view).ends_with("-2"),
+        "each attempt has its own Job"
+    );
 }
 
 #[test]
-fn a_claim_of_somebody_elses_is_not_taken_for_one_that_was_made() {
+fn existing_pvc_is_not_mistaken_for_a_created_one() {
     let spec = json!({ "target": { "pvc": { "name": "c" } } });
-    let mut facts = facts(spec, pinned());
+    let mut facts = facts(spec, resolved_status());
     facts.target = Target::New(None);
-    assert!(matches!(decide(&facts, at(3)), Step::MakeClaim));
-    facts.target = Target::New(Some(claim("c", "cu", None)));
+    assert!(matches!(decide(&facts, at(3)), Step::CreatePvc));
+    facts.target = Target::New(Some(pvc("c", "cu", None)));
     assert_eq!(failed(decide(&facts, at(3))), Reason::TargetExists);
-    let mut own = claim("c", "cu", None);
-    own.made_by = Some("u".into());
+    let mut own = pvc("c", "cu", None);
+    own.created_by = Some("u".into());
     facts.target = Target::New(Some(own));
-    assert!(matches!(decide(&facts, at(3)), Step::Write(..)));
+    assert!(matches!(decide(&facts, at(3)), Step::StartRestore(..)));
 }
 
 fn populating(status: Value, populate: Populate) -> Facts {
@@ -450,14 +454,14 @@ fn populating(status: Value, populate: Populate) -> Facts {
 }
 
 #[test]
-fn a_claim_that_asks_is_filled_once() {
+fn each_pvc_is_populated_once() {
     let none = populating(json!(null), Populate::default());
     assert!(matches!(
         decide(&none, at(1)),
-        Step::Say(Reason::WaitingForClaim, ..)
+        Step::Wait(Reason::WaitingForClaim, ..)
     ));
     let bound = Populate {
-        bound: vec![claim("app", "1", Some("pv"))],
+        bound: vec![pvc("app", "1", Some("pv"))],
         ..Populate::default()
     };
     let before = populating(json!(null), bound.clone());
@@ -465,67 +469,68 @@ fn a_claim_that_asks_is_filled_once() {
         decide(&before, at(1)),
         Step::Finish(Reason::TargetAlreadyBound, _)
     ));
-    let asking = Populate {
-        unbound: vec![claim("app", "1", None)],
+    let requesting = Populate {
+        unbound: vec![pvc("app", "1", None)],
         ..Populate::default()
     };
-    let first = populating(json!(null), asking.clone());
-    assert!(matches!(decide(&first, at(1)), Step::Begin(claim) if claim.uid == "1"));
+    let first = populating(json!(null), requesting.clone());
+    assert!(matches!(decide(&first, at(1)), Step::Begin(pvc) if pvc.uid == "1"));
     let done = json!({ "phase": "Completed", "observedGeneration": 1, "target": { "pvcRef": { "name": "app", "uid": "1" } } });
     assert!(matches!(
         decide(&populating(done.clone(), bound), at(9)),
-        Step::Rest(Some(_))
+        Step::Idle(Some(_))
     ));
     assert!(matches!(
-        decide(&populating(done.clone(), asking), at(9)),
-        Step::Rest(Some(_))
+        decide(&populating(done.clone(), requesting), at(9)),
+        Step::Idle(Some(_))
     ));
     let again = Populate {
-        unbound: vec![claim("app", "2", None)],
+        unbound: vec![pvc("app", "2", None)],
         ..Populate::default()
     };
-    assert!(matches!(decide(&populating(done, again), at(9)), Step::Begin(claim) if claim.uid == "2"));
+    assert!(matches!(decide(&populating(done, again), at(9)), Step::Begin(pvc) if pvc.uid == "2"));
 }
 
 #[test]
-fn a_filled_volume_is_handed_over_and_a_hijacked_claim_is_not_touched() {
-    let mut status = pinned();
+fn volume_is_rebound_unless_the_pvc_was_bound_elsewhere() {
+    let mut status = resolved_status();
     status["target"] = json!({ "pvcRef": { "name": "app", "uid": "1" }, "pvcPrime": "holdfast-prime-1" });
-    let with = |claim: Claim, prime: Option<Claim>, written: bool| {
+    let with = |pvc: Pvc, prime: Option<Pvc>, written: bool| {
         let mut status = status.clone();
         if written {
             status["timing"] = json!({ "startTime": at(1).to_string(), "endTime": at(2).to_string() });
         }
-        let bound = claim.volume.is_some();
+        let bound = pvc.volume.is_some();
         let populate = Populate {
-            unbound: if bound { vec![] } else { vec![claim.clone()] },
-            bound: if bound { vec![claim] } else { vec![] },
+            unbound: if bound { vec![] } else { vec![pvc.clone()] },
+            bound: if bound { vec![pvc] } else { vec![] },
             prime,
         };
         decide(&populating(status, populate), at(9))
     };
-    let mut prime = claim("holdfast-prime-1", "p", Some("pv-1"));
-    prime.made_by = Some("u".into());
+    let mut prime = pvc("holdfast-prime-1", "p", Some("pv-1"));
+    prime.created_by = Some("u".into());
     assert!(matches!(
-        with(claim("app", "1", None), Some(prime.clone()), true),
-        Step::HandOver(volume, _) if volume == "pv-1"
+        with(pvc("app", "1", None), Some(prime.clone()), true),
+        Step::Rebind(volume, _) if volume == "pv-1"
     ));
     assert!(matches!(
-        with(claim("app", "1", Some("pv-1")), Some(prime.clone()), true),
+        with(pvc("app", "1", Some("pv-1")), Some(prime.clone()), true),
         Step::Finish(Reason::RestoreSucceeded, _)
     ));
     for written in [false, true] {
-        let step = with(claim("app", "1", Some("pv-9")), Some(prime.clone()), written);
+        let step = with(pvc("app", "1", Some("pv-9")), Some(prime.clone()), written);
         assert_eq!(failed(step), Reason::PopulateHijacked);
     }
-    let gone = with(claim("other", "2", None), Some(prime), true);
-    assert!(matches!(gone, Step::Forget), "{gone:?}");
+    let gone = with(pvc("other", "2", None), Some(prime), true);
+    assert!(matches!(gone, Step::AbandonPvc), "{gone:?}");
 }
 
 #[test]
-fn nothing_is_overwritten_or_deleted_unless_it_is_asked_for() {
-    let options = |value: Value| job::how(Some(&serde_json::from_value::<RestoreOptions>(value).unwrap()));
-    for how in [job::how(None), options(json!({}))] {
+fn overwriting_and_deleting_are_opt_in() {
+    let options =
+        |value: Value| job::write_options(Some(&serde_json::from_value::<RestoreOptions>(value).unwrap()));
+    for how in [job::write_options(None), options(json!({}))] {
         assert_eq!((how.existing, how.delete_others), (Existing::Refuse, false));
         assert!(how.owners && how.sparse && !how.all_or_fail);
     }
@@ -541,7 +546,7 @@ fn nothing_is_overwritten_or_deleted_unless_it_is_asked_for() {
 }
 
 #[test]
-fn a_claim_that_keeps_a_repository_is_no_target() {
+fn repository_pvc_is_rejected_as_target() {
     let named = RepositoryKey::Repository {
         namespace: "a".into(),
         name: "r".into(),
@@ -550,23 +555,23 @@ fn a_claim_that_keeps_a_repository_is_no_target() {
         json!({ "pvcRef": { "name": "v" } }),
         json!({ "pvc": { "name": "v" } }),
     ] {
-        for status in [json!(null), pinned()] {
+        for status in [json!(null), resolved_status()] {
             let mut facts = facts(json!({ "target": target }), status);
-            facts.keeps = Some(named.clone());
+            facts.stored_repository = Some(named.clone());
             let Step::Fail(Reason::TargetIsRepository, message) = decide(&facts, at(1)) else {
-                panic!("a mover would write there");
+                panic!("must not write to the repository PVC");
             };
             assert!(message.contains("a/r"), "{message}");
         }
     }
     let view = repository("id");
-    assert!(claims::keeps(&view, "a", "v"));
-    assert!(!claims::keeps(&view, "a", "c") && !claims::keeps(&view, "b", "v"));
+    assert!(pvcs::stores_repository(&view, "a", "v"));
+    assert!(!pvcs::stores_repository(&view, "a", "c") && !pvcs::stores_repository(&view, "b", "v"));
     let mut everywhere = RepositoryView::clone(&view);
     everywhere.key = RepositoryKey::ClusterRepository { name: "r".into() };
     assert!(
-        claims::keeps(&everywhere, "b", "v"),
-        "its claim is one of the name in any namespace"
+        pvcs::stores_repository(&everywhere, "b", "v"),
+        "a ClusterRepository uses that PVC name in every namespace"
     );
 }
 
@@ -576,11 +581,11 @@ fn running_job(name: &str, state: Value) -> Arc<JobView> {
 }
 
 #[test]
-fn what_was_begun_for_another_spec_answers_nothing() {
-    let mut status = pinned();
+fn spec_change_discards_progress() {
+    let mut status = resolved_status();
     status["observedGeneration"] = json!(1);
     let same = facts(json!({}), status.clone());
-    assert!(matches!(decide(&same, at(3)), Step::Write(..)));
+    assert!(matches!(decide(&same, at(3)), Step::StartRestore(..)));
     let edit = |facts: &Facts| {
         let mut view = Restore::clone(&facts.view);
         view.metadata.generation = Some(2);
@@ -596,9 +601,9 @@ fn what_was_begun_for_another_spec_answers_nothing() {
     assert!(!job::is_left_over(&active, Some(&job::current(&same.view))));
     assert!(job::is_left_over(&active, Some(&job::current(&edited.view))));
     edited.leftovers = vec![active];
-    assert!(matches!(decide(&edited, at(3)), Step::Remove(jobs) if jobs.len() == 1));
+    assert!(matches!(decide(&edited, at(3)), Step::DeleteJobs(jobs) if jobs.len() == 1));
     edited.leftovers.clear();
-    assert!(matches!(decide(&edited, at(3)), Step::StartOver));
+    assert!(matches!(decide(&edited, at(3)), Step::Restart));
     status["timing"] = json!({ "endTime": at(2).to_string() });
     status["job"] = json!({ "name": "did-it" });
     let written = edit(&facts(json!({}), status));
@@ -610,19 +615,19 @@ fn what_was_begun_for_another_spec_answers_nothing() {
 }
 
 #[test]
-fn what_is_half_written_of_one_snapshot_is_not_gone_on_with_from_another() {
-    let of = |id: &str| {
-        let mut status = pinned();
+fn partial_restore_is_not_resumed_from_another_snapshot() {
+    let resume_id = |id: &str| {
+        let mut status = resolved_status();
         status["resolved"]["kopiaSnapshotID"] = json!(id);
         let facts = facts(json!({}), status);
         job::item(&facts.view, facts.resolved().unwrap()).uid
     };
-    assert_eq!(of("s"), of("s"));
-    assert_ne!(of("s"), of("t"));
+    assert_eq!(resume_id("s"), resume_id("s"));
+    assert_ne!(resume_id("s"), resume_id("t"));
 }
 
 #[test]
-fn a_job_that_outlived_its_restore_is_removed() {
+fn running_job_of_a_finished_restore_is_deleted() {
     let mut ended = facts(json!({}), json!({ "phase": "Failed" }));
     let job = running_job("j", json!({ "active": 1 }));
     assert!(job::is_left_over(&job, None));
@@ -632,72 +637,64 @@ fn a_job_that_outlived_its_restore_is_removed() {
         "its log is kept"
     );
     ended.leftovers = vec![job];
-    assert!(matches!(decide(&ended, at(9)), Step::Remove(_)));
+    assert!(matches!(decide(&ended, at(9)), Step::DeleteJobs(_)));
 }
 
 #[test]
-fn each_claim_is_tried_once_for_each_generation() {
+fn each_pvc_is_attempted_once_per_generation() {
     let both = Populate {
-        unbound: vec![claim("one", "1", None), claim("two", "2", None)],
+        unbound: vec![pvc("one", "1", None), pvc("two", "2", None)],
         ..Populate::default()
     };
-    let status = |phase: &str, filling: &str, ended: &[&str]| {
+    let status = |phase: &str, populating_uid: &str, ended: &[&str]| {
         json!({
             "phase": phase, "observedGeneration": 1, "endedClaims": ended,
-            "target": { "pvcRef": { "name": "c", "uid": filling } },
+            "target": { "pvcRef": { "name": "c", "uid": populating_uid } },
         })
     };
     let first = populating(status("Restoring", "1", &[]), both.clone());
     let mut after = holdfast_api::restore::RestoreStatus::default();
-    super::finish::remember_claim(&mut after, &first);
+    super::finish::mark_attempted(&mut after, &first);
     assert_eq!(after.ended_claims, ["1"]);
     let failed = populating(status("Failed", "1", &["1"]), both.clone());
-    assert!(matches!(decide(&failed, at(9)), Step::Begin(claim) if claim.uid == "2"));
-    super::act::begin_anew(&mut after, &failed);
-    assert_eq!(
-        after.ended_claims,
-        ["1"],
-        "it is remembered while the other is filled"
-    );
+    assert!(matches!(decide(&failed, at(9)), Step::Begin(pvc) if pvc.uid == "2"));
+    super::act::reset_status(&mut after, &failed);
+    assert_eq!(after.ended_claims, ["1"], "the first PVC stays recorded");
     let second = populating(status("Restoring", "2", &["1"]), both.clone());
-    super::finish::remember_claim(&mut after, &second);
+    super::finish::mark_attempted(&mut after, &second);
     assert_eq!(after.ended_claims, ["1", "2"]);
     let mut all = populating(status("Failed", "2", &["1", "2"]), both.clone());
     assert!(
-        matches!(decide(&all, at(9)), Step::Rest(Some(_))),
-        "no claim is left to try"
+        matches!(decide(&all, at(9)), Step::Idle(Some(_))),
+        "all PVCs were attempted"
     );
     let mut view = Restore::clone(&all.view);
     view.metadata.generation = Some(2);
     all.view = Arc::new(view);
-    assert!(matches!(decide(&all, at(9)), Step::Begin(claim) if claim.uid == "1"));
-    super::act::begin_anew(&mut after, &all);
-    assert!(after.ended_claims.is_empty(), "an edit tries all of them again");
+    assert!(matches!(decide(&all, at(9)), Step::Begin(pvc) if pvc.uid == "1"));
+    super::act::reset_status(&mut after, &all);
+    assert!(after.ended_claims.is_empty(), "a spec change retries all PVCs");
     after.ended_claims = vec!["gone".into(), "1".into()];
-    super::finish::remember_claim(&mut after, &second);
-    assert_eq!(
-        after.ended_claims,
-        ["1", "2"],
-        "those that are gone are forgotten"
-    );
+    super::finish::mark_attempted(&mut after, &second);
+    assert_eq!(after.ended_claims, ["1", "2"], "deleted PVCs are dropped");
 }
 
 #[test]
-fn only_the_volume_that_was_filled_is_a_success() {
-    let with = |resolved: Value, volume: Value, bound: Option<&str>, prime: Option<Claim>| {
-        let mut status = pinned();
+fn success_requires_the_restored_volume() {
+    let with = |resolved: Value, volume: Value, bound: Option<&str>, prime: Option<Pvc>| {
+        let mut status = resolved_status();
         status["resolved"]["resolution"] = resolved;
         status["timing"] = json!({ "endTime": at(2).to_string() });
         status["target"] =
             json!({ "pvcRef": { "name": "app", "uid": "1" }, "pvcPrime": "p", "volume": volume });
-        let claim = claim("app", "1", bound);
+        let pvc = pvc("app", "1", bound);
         let mut populate = Populate {
             prime,
             ..Populate::default()
         };
         match bound {
-            Some(_) => populate.bound.push(claim),
-            None => populate.unbound.push(claim),
+            Some(_) => populate.bound.push(pvc),
+            None => populate.unbound.push(pvc),
         }
         decide(&populating(status, populate), at(9))
     };
@@ -705,33 +702,33 @@ fn only_the_volume_that_was_filled_is_a_success() {
     assert_eq!(
         failed(with(snapshot(), json!(null), None, None)),
         Reason::RestoreFailed,
-        "what was filled is gone"
+        "the prime PVC is gone"
     );
     assert_eq!(
         failed(with(snapshot(), json!(null), Some("pv-9"), None)),
         Reason::PopulateHijacked,
-        "nothing says that it is the filled one"
+        "the bound volume is not known to be the restored one"
     );
     for resolved in ["Snapshot", "NoSnapshot"] {
         let end = |bound| with(json!(resolved), json!("pv-1"), bound, None);
         assert!(matches!(end(Some("pv-1")), Step::Finish(..)), "{resolved}");
         assert_eq!(failed(end(Some("pv-9"))), Reason::PopulateHijacked, "{resolved}");
         assert!(
-            matches!(end(None), Step::HandOver(volume, _) if volume == "pv-1"),
+            matches!(end(None), Step::Rebind(volume, _) if volume == "pv-1"),
             "{resolved}"
         );
     }
-    let foreign = claim("p", "pu", Some("pv-2"));
+    let foreign = pvc("p", "pu", Some("pv-2"));
     for resolved in ["Snapshot", "NoSnapshot"] {
         let step = with(json!(resolved), json!(null), None, Some(foreign.clone()));
-        assert_eq!(failed(step), Reason::RestoreFailed, "of somebody else's claim");
+        assert_eq!(failed(step), Reason::RestoreFailed, "unrelated prime PVC");
     }
 }
 
 #[test]
-fn whose_data_it_is_is_asked_again_before_anything_is_written() {
+fn snapshot_ownership_is_checked_again_before_writing() {
     for (hostname, allowed) in [("a", true), ("another", false)] {
-        let mut status = pinned();
+        let mut status = resolved_status();
         status["resolved"]["identity"] =
             json!({ "username": "p", "hostname": hostname, "sourcePath": "/pvc/c" });
         let mut facts = facts(json!({}), status);
@@ -740,7 +737,7 @@ fn whose_data_it_is_is_asked_again_before_anything_is_written() {
         facts.repository = Some(Ok(Arc::new(view)));
         let step = decide(&facts, at(3));
         if allowed {
-            assert!(matches!(step, Step::Write(..)), "{step:?}");
+            assert!(matches!(step, Step::StartRestore(..)), "{step:?}");
         } else {
             assert_eq!(failed(step), Reason::IdentityNotAllowed);
         }

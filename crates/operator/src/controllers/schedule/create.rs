@@ -1,28 +1,24 @@
-//! Creating the Snapshot of a recorded slot.
+//! Creates the Snapshot object for one scheduled run.
 //!
-//! **Promises.** The same slot meets the same name: one that exists is completed if it is ours and has no status yet, and
-//! else left as it is.
-//!
-//! **Assumes.** The schedule was read live and is what was judged.
+//! The name is derived from the scheduled time, so a retry finds the existing object instead of creating a
+//! duplicate.
 
 use super::act;
 use super::observe::Observed;
 use crate::cache::keys::ObjectKey;
+use crate::cache::naming::job_name as label_value;
 use crate::context::{Context, Error};
-use crate::runtime::write::{self, WriteError};
+use crate::runtime::read;
+use crate::runtime::write::WriteError;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase, SnapshotSpec};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::Resource;
-use kube::api::{Api, PostParams};
+use kube::{Resource, ResourceExt};
 use serde_json::json;
 use std::collections::BTreeMap;
 
-/// Creates the Snapshot of the recorded slot and writes its first status; completes it when it exists already.
-///
-/// # Errors
-/// [`Error`].
+/// Creates the Snapshot and writes its initial status, skipping any step that is already done.
 pub async fn snapshot(
     ctx: &Context,
     key: &ObjectKey,
@@ -62,40 +58,18 @@ pub async fn snapshot(
         controller: Some(true),
         block_owner_deletion: Some(false),
     }]);
-    let api: Api<Snapshot> = Api::namespaced(ctx.client.clone(), &key.namespace);
-    let params = PostParams {
-        field_manager: Some(names::FIELD_MANAGER.to_owned()),
-        ..PostParams::default()
-    };
-    ctx.leadership.guard()?;
-    let made = match api.create(&params, &snapshot).await.map_err(WriteError::from) {
-        Ok(made) => made,
-        Err(WriteError::Conflict) => match api.get_opt(name).await? {
-            Some(known) => known,
-            None => return Err(Error::Conflict),
-        },
+    let api = ctx.api(&key.namespace);
+    let created = match ctx.writer.create(&api, &snapshot).await {
+        Ok(created) => created,
+        Err(WriteError::Conflict) => read::find(&api, name).await?.ok_or(Error::Conflict)?,
         Err(error) => return Err(error.into()),
     };
-    let ours = made
-        .metadata
-        .owner_references
-        .as_deref()
-        .unwrap_or_default()
-        .iter()
-        .any(|o| o.uid == uid);
-    let begun = made.status.as_ref().is_some_and(|s| s.phase.is_some());
-    if !ours || begun || made.metadata.deletion_timestamp.is_some() {
+    let owned = created.owner_references().iter().any(|o| o.uid == uid);
+    let has_status = created.status.as_ref().is_some_and(|s| s.phase.is_some());
+    if !owned || has_status || created.metadata.deletion_timestamp.is_some() {
         return Ok(());
     }
-    let version = made.metadata.resource_version.as_deref().unwrap_or_default();
     let status = json!({ "origin": Origin::Scheduled, "phase": SnapshotPhase::Pending });
-    ctx.leadership.guard()?;
-    match write::patch_status(&api, name, version, status).await {
-        Ok(_) => Ok(()),
-        Err(error) => Err(error.into()),
-    }
-}
-
-fn label_value(name: &str) -> String {
-    crate::jobs::job_name(name)
+    ctx.writer.update_status(&created, status).await?;
+    Ok(())
 }

@@ -1,10 +1,8 @@
-//! What a schedule inherits of the repositories of its policies: time zone and jitter (`spec.scheduleDefaults`).
+//! Resolves a SnapshotSchedule's time zone and jitter, which default to `spec.scheduleDefaults` of its
+//! policies' repositories.
 //!
-//! **Promises.** What the schedule says itself counts. Repositories that disagree give nothing, and the schedule says so.
-//! While none of them can be read, what the pinned slot was computed with stays: a repository that is made anew must not
-//! move the slots.
-//!
-//! **Assumes.** A policy that is suspended has its repository all the same.
+//! Conflicting defaults are ignored and reported. While no repository exists, the previous values stay, so
+//! that re-creating a repository does not move the next run.
 
 use crate::cache::keys;
 use crate::context::Context;
@@ -13,21 +11,21 @@ use holdfast_api::schedule::{ScheduleTimes, Slot};
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use std::sync::Arc;
 
-/// The time zone and the jitter in force.
+/// The effective time zone and jitter.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct InForce {
-    /// IANA time zone; none is UTC.
+pub struct Effective {
+    /// IANA time zone. `None` means UTC.
     pub timezone: Option<String>,
-    /// Jitter; none is none.
+    /// Maximum delay, as a duration string.
     pub jitter: Option<String>,
-    /// One of them comes from a repository.
+    /// Whether either value comes from a repository.
     pub inherited: bool,
-    /// The repositories disagree about these fields, which the schedule leaves to them.
-    pub disagreed: Vec<&'static str>,
+    /// Unset fields whose repository defaults conflict.
+    pub conflicting: Vec<&'static str>,
 }
 
-/// What is in force for a schedule with these policies.
-pub fn in_force(ctx: &Context, schedule: &SnapshotSchedule, policies: &[Arc<SnapshotPolicy>]) -> InForce {
+/// Resolves the effective values.
+pub fn effective(ctx: &Context, schedule: &SnapshotSchedule, policies: &[Arc<SnapshotPolicy>]) -> Effective {
     let known = policies.iter().filter_map(|policy| {
         let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
         let key = keys::resolve(policy.spec.repository.as_ref()?, namespace)?;
@@ -35,35 +33,35 @@ pub fn in_force(ctx: &Context, schedule: &SnapshotSchedule, policies: &[Arc<Snap
         Some(view.spec.schedule_defaults.clone().unwrap_or_default())
     });
     let known: Vec<ScheduleDefaults> = known.collect();
-    let pinned = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
-    merged(&schedule.spec.schedule, &known, pinned)
+    let recorded = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
+    merged(&schedule.spec.schedule, &known, recorded)
 }
 
-fn merged(times: &ScheduleTimes, known: &[ScheduleDefaults], pinned: Option<&Slot>) -> InForce {
-    let mut in_force = InForce::default();
+fn merged(times: &ScheduleTimes, known: &[ScheduleDefaults], recorded: Option<&Slot>) -> Effective {
+    let mut effective = Effective::default();
     let mut field = |own: &Option<String>,
-                     of: fn(&ScheduleDefaults) -> &Option<String>,
-                     was: fn(&Slot) -> &Option<String>,
+                     get: fn(&ScheduleDefaults) -> &Option<String>,
+                     previous: fn(&Slot) -> &Option<String>,
                      name: &'static str| {
         if own.is_some() {
             return own.clone();
         }
         let Some(first) = known.first() else {
-            return pinned.and_then(|slot| was(slot).clone());
+            return recorded.and_then(|slot| previous(slot).clone());
         };
-        if known.iter().any(|other| of(other) != of(first)) {
-            in_force.disagreed.push(name);
+        if known.iter().any(|other| get(other) != get(first)) {
+            effective.conflicting.push(name);
             return None;
         }
-        in_force.inherited |= of(first).is_some();
-        of(first).clone()
+        effective.inherited |= get(first).is_some();
+        get(first).clone()
     };
     let timezone = field(&times.timezone, |d| &d.timezone, |s| &s.timezone, "timezone");
     let jitter = field(&times.jitter, |d| &d.jitter, |s| &s.jitter, "jitter");
-    InForce {
+    Effective {
         timezone,
         jitter,
-        ..in_force
+        ..effective
     }
 }
 
@@ -72,7 +70,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn of(own: Value, known: &[Value], pinned: Option<Value>) -> (Option<String>, Option<String>, usize) {
+    fn get(own: Value, known: &[Value], recorded: Option<Value>) -> (Option<String>, Option<String>, usize) {
         let mut times = json!({ "cron": "0 3 * * *" });
         for (key, value) in own.as_object().unwrap() {
             times[key] = value.clone();
@@ -82,46 +80,46 @@ mod tests {
             .iter()
             .map(|d| serde_json::from_value(d.clone()).unwrap())
             .collect();
-        let pinned: Option<Slot> = pinned.map(|slot| serde_json::from_value(slot).unwrap());
-        let found = merged(&times, &known, pinned.as_ref());
-        (found.timezone, found.jitter, found.disagreed.len())
+        let recorded: Option<Slot> = recorded.map(|slot| serde_json::from_value(slot).unwrap());
+        let found = merged(&times, &known, recorded.as_ref());
+        (found.timezone, found.jitter, found.conflicting.len())
     }
 
     #[test]
-    fn what_the_schedule_says_counts_and_what_it_leaves_out_comes_from_the_repositories() {
+    fn schedule_overrides_repository_defaults() {
         let berlin = json!({ "timezone": "Europe/Berlin", "jitter": "5m" });
         let text = |t: &str| Some(t.to_owned());
         assert_eq!(
-            of(json!({}), std::slice::from_ref(&berlin), None),
+            get(json!({}), std::slice::from_ref(&berlin), None),
             (text("Europe/Berlin"), text("5m"), 0)
         );
         assert_eq!(
-            of(json!({ "timezone": "UTC" }), std::slice::from_ref(&berlin), None),
+            get(json!({ "timezone": "UTC" }), std::slice::from_ref(&berlin), None),
             (text("UTC"), text("5m"), 0)
         );
-        assert_eq!(of(json!({}), &[json!({})], None), (None, None, 0));
+        assert_eq!(get(json!({}), &[json!({})], None), (None, None, 0));
         assert_eq!(
-            of(json!({}), &[berlin.clone(), json!({ "jitter": "5m" })], None),
+            get(json!({}), &[berlin.clone(), json!({ "jitter": "5m" })], None),
             (None, text("5m"), 1),
             "they disagree about the time zone: UTC"
         );
         assert_eq!(
-            of(
+            get(
                 json!({ "timezone": "UTC" }),
                 &[berlin, json!({ "jitter": "5m" })],
                 None
             )
             .2,
             0,
-            "about what the schedule says nobody is asked"
+            "an overridden default cannot conflict"
         );
     }
 
     #[test]
-    fn while_no_repository_can_be_read_the_pinned_slot_stays() {
+    fn previous_values_stay_while_no_repository_exists() {
         let slot = json!({ "at": "2026-01-01T02:00:00Z", "timezone": "Europe/Berlin" });
         assert_eq!(
-            of(json!({}), &[], Some(slot)),
+            get(json!({}), &[], Some(slot)),
             (Some("Europe/Berlin".to_owned()), None, 0)
         );
     }

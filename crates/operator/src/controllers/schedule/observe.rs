@@ -1,13 +1,15 @@
-//! What the decision on a schedule rests on.
+//! Collects a SnapshotSchedule's policies and Snapshots from the cache, as input for deciding whether a
+//! backup is due.
 
-use super::defaults::{self, InForce};
+use super::defaults::{self, Effective};
 use crate::cache::keys::ObjectKey;
+use crate::cache::naming::child_name;
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
 use holdfast_api::schedule::{ConcurrencyPolicy, ScheduleTimes, Slot};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
-use holdfast_core::schedule::{Concurrency, Runs, ScheduleFacts, Timetable, selected_name, snapshot_name};
+use holdfast_core::schedule::{Concurrency, Runs, ScheduleFacts, Timetable};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
@@ -15,42 +17,32 @@ use std::sync::Arc;
 pub struct Observed {
     /// The object.
     pub schedule: Arc<SnapshotSchedule>,
-    /// Its policies that are ready, in the order of the facts, each with its children.
-    pub ready: Vec<Member>,
-    /// Its Snapshots.
+    /// The ready policies, in the same order as `facts.policies`.
+    pub ready: Vec<ScheduledPolicy>,
+    /// The Snapshots that the schedule owns.
     pub children: Vec<Arc<SnapshotView>>,
-    /// The time zone and the jitter in force.
-    pub in_force: InForce,
-    /// When it runs, or why that cannot be said.
+    /// The effective time zone and jitter.
+    pub effective: Effective,
+    /// The run times, or a validation message.
     pub timetable: Result<Timetable, String>,
-    /// The facts.
+    /// The input of the decision.
     pub facts: ScheduleFacts,
 }
 
 /// One policy of a schedule.
-pub struct Member {
-    /// It.
+pub struct ScheduledPolicy {
+    /// The policy.
     pub policy: Arc<SnapshotPolicy>,
-    /// The schedule's Snapshots of it.
+    /// The schedule's Snapshots for this policy.
     pub children: Vec<Arc<SnapshotView>>,
 }
 
-/// Name of the Snapshot of a slot. Whoever selects its policies has one for each.
-#[must_use]
-pub fn child_name(schedule: &SnapshotSchedule, policy: &str, slot: Timestamp) -> String {
-    let name = schedule.metadata.name.as_deref().unwrap_or_default();
-    match schedule.spec.policy_selector {
-        None => snapshot_name(name, slot),
-        Some(_) => selected_name(name, policy, slot),
-    }
-}
-
-/// Gathers the facts from the world.
+/// Reads the cache.
 pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) -> Observed {
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
     let children = ctx.cache.snapshots_of_schedule(&uid);
     let policies = policies(ctx, key, &schedule);
-    let in_force = defaults::in_force(ctx, &schedule, &policies);
+    let effective = defaults::effective(ctx, &schedule, &policies);
     let created_at = schedule
         .metadata
         .creation_timestamp
@@ -60,15 +52,15 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let status = schedule.status.clone().unwrap_or_default();
     let next = status.next_schedule.as_ref();
     let slot = next.map_or(created_at, |s| s.at);
-    let ready: Vec<Member> = policies
+    let ready: Vec<ScheduledPolicy> = policies
         .into_iter()
         .filter(|p| is_ready(p))
-        .map(|policy| Member {
+        .map(|policy| ScheduledPolicy {
             children: children_of(&schedule, &policy, &children),
             policy,
         })
         .collect();
-    let runs = |member: &Member| {
+    let runs = |member: &ScheduledPolicy| {
         let policy = member.policy.metadata.name.as_deref().unwrap_or_default();
         count(&member.children, &child_name(&schedule, policy, slot))
     };
@@ -86,14 +78,14 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         policies: ready.iter().map(runs).collect(),
         pinned: next.map(|s| s.at),
         last: status.last_schedule.as_ref().map(|s| s.at),
-        timetable_changed: next.is_some_and(|s| !same_timetable(s, times, &in_force)),
+        timetable_changed: next.is_some_and(|s| !same_timetable(s, times, &effective)),
     };
-    let timetable = timetable(&schedule, &in_force, &uid);
+    let timetable = timetable(&schedule, &effective, &uid);
     Observed {
         schedule,
         ready,
         children,
-        in_force,
+        effective,
         timetable,
         facts,
     }
@@ -103,14 +95,14 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
 fn policies(ctx: &Context, key: &ObjectKey, schedule: &SnapshotSchedule) -> Vec<Arc<SnapshotPolicy>> {
     let spec = &schedule.spec;
     let mut policies = match (&spec.policy_ref, &spec.policy_selector) {
-        // Refused.
+        // Invalid: cross-namespace reference.
         (Some(named), None) if named.namespace.as_ref().is_some_and(|n| *n != key.namespace) => Vec::new(),
         (Some(named), None) => {
             let named = ctx.cache.policy(&ObjectKey::new(&key.namespace, &named.name));
             named.into_iter().collect()
         }
         (None, Some(selector)) => ctx.cache.policies_selected(&key.namespace, selector),
-        // Refused.
+        // Invalid: exactly one must be set.
         (Some(_), Some(_)) | (None, None) => Vec::new(),
     };
     policies.retain(|p| p.metadata.deletion_timestamp.is_none());
@@ -121,7 +113,7 @@ fn is_ready(policy: &SnapshotPolicy) -> bool {
     !policy.spec.suspend && holdfast_api::validate::policy(&policy.spec).is_empty()
 }
 
-/// Of a schedule that names its policy, every child: one of the policy that it named before is under way too.
+/// With `policyRef`, all Snapshots count, including those of a previously referenced policy.
 fn children_of(
     schedule: &SnapshotSchedule,
     policy: &SnapshotPolicy,
@@ -135,42 +127,40 @@ fn children_of(
     children.iter().filter(is_of).cloned().collect()
 }
 
-fn timetable(schedule: &SnapshotSchedule, in_force: &InForce, uid: &str) -> Result<Timetable, String> {
-    let refusals = holdfast_api::validate::schedule(&schedule.spec, schedule.metadata.namespace.as_deref());
-    if !refusals.is_empty() {
-        return Err(refusals
+fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> Result<Timetable, String> {
+    let errors = holdfast_api::validate::schedule(&schedule.spec, schedule.metadata.namespace.as_deref());
+    if !errors.is_empty() {
+        return Err(errors
             .iter()
             .map(ToString::to_string)
             .collect::<Vec<_>>()
             .join("; "));
     }
     let times = &schedule.spec.schedule;
-    let jitter = match in_force.jitter.as_deref() {
+    let jitter = match effective.jitter.as_deref() {
         Some(text) => holdfast_api::shared::duration(text).ok_or_else(|| {
             format!("spec.schedule.jitter {text:?} is not a duration: write it as 90s, 5m or 1h30m")
         })?,
         None => SignedDuration::ZERO,
     };
-    let timezone = in_force.timezone.as_deref();
+    let timezone = effective.timezone.as_deref();
     Timetable::new(&times.cron, timezone, jitter, uid).map_err(|error| {
-        if in_force.inherited {
-            format!(
-                "{error}. What the schedule leaves out comes from spec.scheduleDefaults of the repository"
-            )
+        if effective.inherited {
+            format!("{error}. Unset fields are inherited from the repository's spec.scheduleDefaults")
         } else {
             error.to_string()
         }
     })
 }
 
-fn same_timetable(slot: &Slot, times: &ScheduleTimes, in_force: &InForce) -> bool {
+fn same_timetable(slot: &Slot, times: &ScheduleTimes, effective: &Effective) -> bool {
     slot.cron.as_deref() == Some(times.cron.as_str())
-        && slot.timezone == in_force.timezone
-        && slot.jitter == in_force.jitter
+        && slot.timezone == effective.timezone
+        && slot.jitter == effective.jitter
 }
 
-/// Children that have begun, that wait before they begin, and those with a phase of a newer version; the due slot's own
-/// not among them. One that lost its status is none of them: it will never run by itself.
+/// Counts unfinished Snapshots other than `own`. A Snapshot that lost its status never runs and does not
+/// count.
 fn count(children: &[Arc<SnapshotView>], own: &str) -> Runs {
     let mut runs = Runs::default();
     let others = children

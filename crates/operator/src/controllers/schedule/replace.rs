@@ -1,23 +1,19 @@
-//! Ending the runs that a new one replaces (`concurrencyPolicy: Replace`; `docs/design.md` 3.3 rule 5).
+//! Implements `concurrencyPolicy: Replace` by deleting a schedule's running Snapshots once the new one
+//! exists.
 //!
-//! **Promises.** The new Snapshot exists before. Each old one is stamped `replaced-run` with the resourceVersion that was
-//! judged, so one that has ended meanwhile is not touched; its mover is stopped and its result read by the lane, which
-//! deletes nothing of what it left.
-//!
-//! **Assumes.** One that waits for its repository is never among them.
+//! The deletion controller stops their Jobs and keeps any data that they wrote (`docs/design.md` 3.3 rule 5).
 
-use super::history::{self, Stamped};
 use super::observe::Observed;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
-use holdfast_api::SnapshotSchedule;
+use crate::repository::prune;
+use crate::runtime::write::WriteError;
 use holdfast_api::snapshot::SnapshotPhase;
-use kube::Resource;
 use kube::runtime::events::EventType;
 use std::sync::Arc;
 
-/// The children among these that have begun, but for the new one.
-pub fn begun<'a>(runs: &'a [Arc<SnapshotView>], new: &str) -> impl Iterator<Item = &'a Arc<SnapshotView>> {
+/// The running Snapshots other than `new`.
+pub fn running<'a>(runs: &'a [Arc<SnapshotView>], new: &str) -> impl Iterator<Item = &'a Arc<SnapshotView>> {
     runs.iter().filter(move |run| {
         run.metadata.deletion_timestamp.is_none()
             && run.phase() == Some(SnapshotPhase::Running)
@@ -25,28 +21,31 @@ pub fn begun<'a>(runs: &'a [Arc<SnapshotView>], new: &str) -> impl Iterator<Item
     })
 }
 
-/// Ends the runs among these that have begun.
-///
-/// # Errors
-/// [`Error`]; after a conflict the slot is applied once more.
+/// Deletes the running Snapshots. Fails with a conflict if one has changed, for example by finishing.
 pub async fn apply(
     ctx: &Context,
     observed: &Observed,
     runs: &[Arc<SnapshotView>],
     new: &str,
 ) -> Result<(), Error> {
-    for run in begun(runs, new) {
-        if history::stamp_and_delete(ctx, run, "replaced-run").await? == Stamped::Gone {
-            continue;
+    for run in running(runs, new) {
+        match prune::delete(ctx, run, "replaced-run", None).await {
+            Err(WriteError::Gone) => continue,
+            result => result?,
         }
         let note = format!(
-            "Snapshot {} was under way and is replaced by {new} (concurrencyPolicy: Replace). What it has put into the repository stays there.",
+            "The running Snapshot {} was replaced by {new} (concurrencyPolicy: Replace). Any data \
+             that it wrote stays in the repository.",
             run.metadata.name.as_deref().unwrap_or_default()
         );
-        let about = SnapshotSchedule::object_ref(&*observed.schedule, &());
-        let _ = ctx
-            .events
-            .publish(&about, EventType::Normal, "ReplacedActiveRun", &note, "Replace")
+        ctx.events
+            .publish(
+                &observed.schedule,
+                EventType::Normal,
+                "ReplacedActiveRun",
+                &note,
+                "Replace",
+            )
             .await;
     }
     Ok(())

@@ -1,34 +1,24 @@
-//! What a schedule says in its status.
+//! Updates a SnapshotSchedule's status: next and last run, consecutive failures and conditions.
 
-use super::observe::{Observed, child_name};
-use crate::cache::keys::ObjectKey;
+use super::observe::Observed;
+use crate::cache::naming::child_name;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
+use crate::runtime::diff;
 use crate::runtime::queue::Next;
-use crate::runtime::{diff, write};
+use holdfast_api::conditions;
 use holdfast_api::schedule::{Slot, SnapshotScheduleStatus};
 use holdfast_api::shared::LocalRef;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{SnapshotSchedule, conditions};
 use holdfast_core::reasons::ScheduleState;
-use holdfast_core::schedule::{MAX_POLICIES, SchedulePlan, ScheduleWait};
+use holdfast_core::schedule::{SchedulePlan, ScheduleWait, status::ready_condition};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::Api;
 
-/// Says why the schedule cannot be used.
-///
-/// # Errors
-/// [`Error`].
-pub async fn refuse(
-    ctx: &Context,
-    key: &ObjectKey,
-    observed: &Observed,
-    why: &str,
-    now: Timestamp,
-) -> Result<Next, Error> {
+/// Marks the schedule as stalled by an invalid spec.
+pub async fn invalid(ctx: &Context, observed: &Observed, why: &str, now: Timestamp) -> Result<Next, Error> {
     let generation = observed.schedule.metadata.generation;
-    write_status(ctx, key, observed, |status| {
+    write_status(ctx, observed, |status| {
         status.observed_generation = generation;
         let (list, word) = (&mut status.conditions, ScheduleState::InvalidSchedule.as_str());
         conditions::Kstatus {
@@ -42,28 +32,25 @@ pub async fn refuse(
     Ok(Next::Settled)
 }
 
-/// A slot with its Snapshot; one that several policies share names none.
+/// The status entry for a run. With a policy selector there are several Snapshots, so it names none.
 pub fn slot_of(observed: &Observed, at: Timestamp) -> Slot {
     let schedule = &observed.schedule;
     let selects = schedule.spec.policy_selector.is_some();
     Slot {
         at,
         cron: Some(schedule.spec.schedule.cron.clone()),
-        timezone: observed.in_force.timezone.clone(),
-        jitter: observed.in_force.jitter.clone(),
+        timezone: observed.effective.timezone.clone(),
+        jitter: observed.effective.jitter.clone(),
         snapshot_ref: (!selects).then(|| LocalRef {
             name: child_name(schedule, "", at),
         }),
     }
 }
 
-/// Writes a status if it changes, against the judged resourceVersion.
-///
-/// # Errors
-/// [`Error`].
+/// Patches the status if `change` modifies it.
 pub async fn write_status(
     ctx: &Context,
-    key: &ObjectKey,
+
     observed: &Observed,
     change: impl FnOnce(&mut SnapshotScheduleStatus),
 ) -> Result<(), Error> {
@@ -73,25 +60,14 @@ pub async fn write_status(
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(());
     };
-    ctx.leadership.guard()?;
-    let api: Api<SnapshotSchedule> = Api::namespaced(ctx.client.clone(), &key.namespace);
-    let version = observed
-        .schedule
-        .metadata
-        .resource_version
-        .as_deref()
-        .unwrap_or_default();
-    write::patch_status(&api, &key.name, version, patch).await?;
+    ctx.writer.update_status(&*observed.schedule, patch).await?;
     Ok(())
 }
 
-/// Writes what was decided.
-///
-/// # Errors
-/// [`Error`].
+/// Records the plan in the status.
 pub async fn report(
     ctx: &Context,
-    key: &ObjectKey,
+
     observed: &Observed,
     plan: &SchedulePlan,
     now: Timestamp,
@@ -99,7 +75,7 @@ pub async fn report(
     let generation = observed.schedule.metadata.generation;
     let pin = slot_of(observed, plan.pin);
     let (failures, succeeded) = history(&observed.children);
-    write_status(ctx, key, observed, |status| {
+    write_status(ctx, observed, |status| {
         if let Some(slot) = plan.run {
             status.last_schedule = Some(slot_of(observed, slot));
         }
@@ -120,7 +96,7 @@ pub async fn report(
             }
         }
         status.observed_generation = generation;
-        let (ready, reason, message) = words(plan.wait, plan.missed);
+        let (ready, reason, message) = ready_condition(plan.wait, plan.missed);
         let list = &mut status.conditions;
         report_flags(list, observed, plan.wait, generation, now);
         let reconciling = !ready && plan.wait != Some(ScheduleWait::Suspended);
@@ -134,7 +110,7 @@ pub async fn report(
     .await
 }
 
-/// The conditions of their own that are there while something is so, and say False once it is not any more.
+/// Sets the conditions that appear only once their problem has occurred.
 fn report_flags(
     list: &mut Vec<Condition>,
     observed: &Observed,
@@ -142,14 +118,16 @@ fn report_flags(
     generation: Option<i64>,
     now: Timestamp,
 ) {
-    let disagreed = observed.in_force.disagreed.join(" and ");
+    let conflicting = observed.effective.conflicting.join(" and ");
     let ambiguous = format!(
-        "The repositories of the selected policies disagree about scheduleDefaults.{disagreed}: UTC without them counts. Set it in spec.schedule."
+        "The repositories of the selected policies have different values for \
+         scheduleDefaults.{conflicting}, so the built-in default applies (UTC, no jitter). Set the \
+         value in spec.schedule."
     );
     let flags = [
         (
             conditions::TIMEZONE_DEFAULT_AMBIGUOUS,
-            !observed.in_force.disagreed.is_empty(),
+            !observed.effective.conflicting.is_empty(),
             "RepositoryDefaultsDisagree",
             ambiguous.as_str(),
         ),
@@ -157,79 +135,28 @@ fn report_flags(
             conditions::FANOUT_CAPPED,
             wait == Some(ScheduleWait::FanoutTooLarge),
             "FanoutTooLarge",
-            "More policies are selected than one schedule runs.",
+            "spec.policySelector matches too many policies for one schedule.",
         ),
     ];
-    for (kind, is, reason, message) in flags {
+    for (kind, active, reason, message) in flags {
         let was = conditions::is_true(list, kind);
-        if is {
+        if active {
             conditions::set(list, kind, true, reason, message, generation, now);
         } else if was {
-            conditions::set(list, kind, false, "Resolved", "This is over.", generation, now);
+            conditions::set(
+                list,
+                kind,
+                false,
+                "Resolved",
+                "The problem is resolved.",
+                generation,
+                now,
+            );
         }
     }
 }
 
-fn words(wait: Option<ScheduleWait>, missed: Option<Timestamp>) -> (bool, &'static str, String) {
-    match wait {
-        None => match missed {
-            Some(at) => (
-                true,
-                ScheduleState::Scheduled.as_str(),
-                format!("The slot {at} was passed over: it is older than startingDeadlineSeconds."),
-            ),
-            None => (
-                true,
-                ScheduleState::Scheduled.as_str(),
-                "The next slot is in status.nextSchedule.".into(),
-            ),
-        },
-        Some(wait) => {
-            let message = match wait {
-                ScheduleWait::Suspended => {
-                    "spec.schedule.suspend is set: no new runs. Set it to false to go on."
-                }
-                ScheduleWait::PolicyNotReady => {
-                    "The policy is missing, refused, suspended or being deleted, or none that is selected is ready; the conditions of the policies say why. The slot runs when one is ready."
-                }
-                ScheduleWait::FanoutTooLarge => {
-                    return (
-                        false,
-                        wait.as_str(),
-                        format!(
-                            "spec.policySelector selects more than {MAX_POLICIES} policies: the slot was passed over, and nothing runs. Make the selector narrower, or use several schedules."
-                        ),
-                    );
-                }
-                // What waits has the same work to do as what would be made beside it.
-                ScheduleWait::RunParked | ScheduleWait::ReplacementHeld => {
-                    return (
-                        true,
-                        wait.as_str(),
-                        "The run before has not begun; its Snapshot says what it waits for. It stands for the slot that was due, which was passed over.".into(),
-                    );
-                }
-                // A run under way is what the schedule is for.
-                ScheduleWait::RunActive => {
-                    return (
-                        true,
-                        wait.as_str(),
-                        "The due slot waits for the run under way (concurrencyPolicy: Forbid).".into(),
-                    );
-                }
-                ScheduleWait::BlockedOnUnreadableRun => {
-                    "A Snapshot of this schedule has a phase of a newer release. Update Holdfast."
-                }
-                ScheduleWait::ConcurrencyUnreadable => {
-                    "spec.schedule.concurrencyPolicy has a value of a newer release. Update Holdfast."
-                }
-            };
-            (false, wait.as_str(), message.into())
-        }
-    }
-}
-
-/// Failed runs since the newest success, and that success.
+/// The number of failures since the last success, and that successful Snapshot.
 fn history(children: &[std::sync::Arc<SnapshotView>]) -> (u32, Option<&SnapshotView>) {
     let mut ended: Vec<&SnapshotView> = children
         .iter()

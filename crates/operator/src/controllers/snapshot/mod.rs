@@ -1,44 +1,23 @@
-//! Snapshots that are not being deleted: each is run once by a mover Job, and its result recorded.
+//! Reconciles Snapshots that are not being deleted: runs one backup Job for each and records the result.
 //!
-//! **Promises.** The finalizer is on the object before any work starts. What a run is pinned to is recorded
-//! before its Job is created. A terminal Snapshot never creates another Job. A Snapshot that lost its status is
-//! not run (`StatusLost`). What is missing is named in a condition and looked for again.
-//!
-//! **Assumes.** Deleting Snapshots belong to the wave controller; it calls [`result::record`] and
-//! [`result::stop`] for a mover that still runs.
+//! The finalizer is added first, and the repository and source are recorded before the Job is created. A finished
+//! Snapshot never runs again, and neither does a Snapshot whose status was lost.
 
 mod act;
-mod allowed;
-mod copies;
 mod decide;
 mod observe;
-pub mod pins;
-pub mod result;
 #[cfg(test)]
 mod tests;
-mod vanished;
 
-pub use act::write_status;
-pub use allowed::allows;
-pub use vanished::mark as mark_vanished;
-
-use crate::cache::keys::ObjectKey;
+use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::runtime::queue::Next;
+use std::sync::Arc;
 
-/// One pass over one Snapshot.
-///
-/// # Errors
-/// [`Error`].
-pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
-    let Some(view) = ctx.cache.snapshot(key) else {
-        return Ok(Next::Settled);
-    };
-    if view.metadata.deletion_timestamp.is_some() || !ctx.cache.is_synced() {
-        return Ok(Next::Settled);
-    }
+/// Reconciles the backup of one Snapshot. Returns `None` if there is nothing left to do.
+pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<Next>, Error> {
     let now = ctx.clock.now();
     let facts = observe::facts(ctx, view).await?;
     let step = decide::decide(&facts, now);
-    act::apply(ctx, &facts, step, now).await
+    act::apply(ctx, &facts.view, step, now).await
 }

@@ -1,13 +1,13 @@
-//! The decisions on a Snapshot that is not being deleted.
+//! Tests the choice of the next backup step for a Snapshot.
 
-use super::allows;
 use super::decide::{Step, decide};
-use super::observe::{Blocked, Facts, Run};
+use super::observe::Facts;
 use crate::cache::views::{JobState, JobView, SnapshotView};
-use crate::jobs::outcome::JobFact;
-use crate::jobs::outcome::Read;
+use crate::jobs::{Blocked, MoverJob, NoResult, Output};
+use crate::repository::access::allows;
 use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::shared::{LabelSelector, Origin};
+use holdfast_core::reasons::BackupReason;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -36,24 +36,24 @@ fn facts(origin: Origin, finalizer: bool, status: Value) -> Facts {
         view: Arc::new(view),
         origin,
         schedule_will_complete: false,
-        made_again: None,
+        pruned_at: None,
         run: None,
         job: None,
     }
 }
 
-fn job(state: JobState) -> JobFact {
+fn job(state: JobState) -> MoverJob {
     let view: JobView =
         serde_json::from_value(json!({ "metadata": { "name": "s", "namespace": "a" } })).unwrap();
-    JobFact {
+    MoverJob {
         job: Arc::new(view),
         state,
-        read: Read::Unreadable("no".into()),
+        output: Output::Missing(NoResult::NoPod),
     }
 }
 
 #[test]
-fn the_finalizer_comes_before_everything() {
+fn finalizer_is_added_first() {
     for status in [
         json!(null),
         json!({ "phase": "Pending" }),
@@ -67,11 +67,11 @@ fn the_finalizer_comes_before_everything() {
 }
 
 #[test]
-fn a_persons_snapshot_begins_and_one_without_its_status_is_lost() {
+fn missing_status_is_initialized_only_for_manual_snapshots() {
     let manual = facts(Origin::Manual, true, json!(null));
     assert!(matches!(
         decide(&manual, at(CREATED)),
-        Step::Begin(Origin::Manual)
+        Step::Initialize(Origin::Manual)
     ));
     for origin in [
         Origin::Scheduled,
@@ -82,7 +82,7 @@ fn a_persons_snapshot_begins_and_one_without_its_status_is_lost() {
         let lost = facts(origin, true, json!(null));
         assert!(
             matches!(decide(&lost, at(CREATED + 5)), Step::Wait(_)),
-            "its maker may be about to write it"
+            "the creator may still write the status"
         );
         assert!(
             matches!(decide(&lost, at(CREATED + 60)), Step::StatusLost),
@@ -92,42 +92,50 @@ fn a_persons_snapshot_begins_and_one_without_its_status_is_lost() {
 }
 
 #[test]
-fn what_retention_pruned_and_a_tool_makes_again_is_not_run() {
-    let mut again = facts(Origin::Manual, true, json!(null));
-    again.made_again = Some(at(CREATED - 60));
-    let step = decide(&again, at(CREATED));
+fn snapshot_recreated_after_a_prune_does_not_run() {
+    let mut recreated = facts(Origin::Manual, true, json!(null));
+    recreated.pruned_at = Some(at(CREATED - 60));
+    let step = decide(&recreated, at(CREATED));
     assert!(
-        matches!(step, Step::MadeAgain(when) if when == at(CREATED - 60)),
+        matches!(step, Step::RejectRecreated(when) if when == at(CREATED - 60)),
         "{step:?}"
     );
-    let mut under_way = facts(Origin::Manual, true, json!({ "phase": "Pending" }));
-    under_way.made_again = again.made_again;
+    let mut started = facts(Origin::Manual, true, json!({ "phase": "Pending" }));
+    started.pruned_at = recreated.pruned_at;
     assert!(
-        !matches!(decide(&under_way, at(CREATED)), Step::MadeAgain(_)),
-        "what has begun goes on"
+        !matches!(decide(&started, at(CREATED)), Step::RejectRecreated(_)),
+        "a started backup continues"
     );
 }
 
 #[test]
-fn a_discovered_row_without_a_status_is_left_to_the_next_scan() {
+fn discovered_snapshot_without_status_waits_for_a_scan() {
     for finalizer in [false, true] {
-        let row = facts(Origin::Discovered, finalizer, json!(null));
+        let discovered = facts(Origin::Discovered, finalizer, json!(null));
         for age in [5, 3600] {
-            let step = decide(&row, at(CREATED + age));
-            assert!(matches!(step, Step::Done { found_again: false }), "{step:?}");
+            let step = decide(&discovered, at(CREATED + age));
+            assert!(
+                matches!(
+                    step,
+                    Step::Done {
+                        status_restored: false
+                    }
+                ),
+                "{step:?}"
+            );
         }
     }
 }
 
 #[test]
-fn a_snapshot_of_the_recorded_slot_is_not_lost() {
+fn snapshot_of_the_recorded_schedule_slot_is_not_lost() {
     let mut young = facts(Origin::Scheduled, true, json!(null));
     young.schedule_will_complete = true;
     assert!(matches!(decide(&young, at(CREATED + 3600)), Step::Wait(_)));
 }
 
 #[test]
-fn a_terminal_snapshot_never_starts_again() {
+fn finished_snapshot_never_runs_again() {
     for phase in [
         "Succeeded",
         "Failed",
@@ -138,16 +146,21 @@ fn a_terminal_snapshot_never_starts_again() {
     ] {
         let mut f = facts(Origin::Scheduled, true, json!({ "phase": phase }));
         f.job = Some(job(JobState::Succeeded));
-        f.run = Some(Run::Blocked(Blocked::NoPolicy));
+        f.run = Some(Err(Blocked::new(BackupReason::NoPolicy, "")));
         assert!(
-            matches!(decide(&f, at(CREATED)), Step::Done { found_again: false }),
+            matches!(
+                decide(&f, at(CREATED)),
+                Step::Done {
+                    status_restored: false
+                }
+            ),
             "{phase}"
         );
     }
 }
 
 #[test]
-fn a_status_that_came_back_takes_the_condition_back() {
+fn restored_status_clears_status_lost() {
     let status = json!({ "phase": "Succeeded", "conditions": [{
         "type": "StatusLost", "status": "True", "reason": "StatusLost", "message": "m",
         "lastTransitionTime": "2026-01-01T00:00:00Z",
@@ -155,18 +168,20 @@ fn a_status_that_came_back_takes_the_condition_back() {
     let f = facts(Origin::Scheduled, true, status);
     assert!(matches!(
         decide(&f, at(CREATED)),
-        Step::Done { found_again: true }
+        Step::Done {
+            status_restored: true
+        }
     ));
 }
 
 #[test]
-fn the_job_decides_before_anything_that_may_be_missing() {
+fn existing_job_takes_precedence_over_missing_prerequisites() {
     for phase in ["Pending", "Running"] {
         let mut f = facts(Origin::Manual, true, json!({ "phase": phase }));
-        f.run = Some(Run::Blocked(Blocked::NoPolicy));
+        f.run = Some(Err(Blocked::new(BackupReason::NoPolicy, "")));
         assert!(matches!(
             decide(&f, at(CREATED)),
-            Step::Blocked(Blocked::NoPolicy)
+            Step::Blocked(blocked) if blocked.reason == BackupReason::NoPolicy
         ));
         f.job = Some(job(JobState::Active));
         assert!(matches!(decide(&f, at(CREATED)), Step::Running(_)));
@@ -176,10 +191,10 @@ fn the_job_decides_before_anything_that_may_be_missing() {
 }
 
 #[test]
-fn a_cluster_repository_serves_whom_it_names() {
+fn allowed_namespaces_match_by_list_selector_or_all() {
     let labels = BTreeMap::from([("team".to_owned(), "a".to_owned())]);
     let none = AllowedNamespaces::default();
-    assert!(!allows(&none, "x", &labels), "nothing said allows nothing");
+    assert!(!allows(&none, "x", &labels), "an empty spec allows nothing");
     let list = AllowedNamespaces {
         list: Some(vec!["x".into()]),
         ..none.clone()
@@ -203,5 +218,5 @@ fn a_cluster_repository_serves_whom_it_names() {
         all: Some(true),
         ..list
     };
-    assert!(!allows(&both, "x", &labels), "a contradiction allows nothing");
+    assert!(!allows(&both, "x", &labels), "conflicting fields allow nothing");
 }

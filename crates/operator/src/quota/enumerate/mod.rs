@@ -15,12 +15,11 @@ mod task;
 pub mod walk;
 
 use super::Account;
+use crate::runtime::decode::Decoded;
 use futures::StreamExt as _;
 use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_core::quota::unaccounted::{Told, Unaccounted};
-use kube::Api;
-use kube::core::DeserializeGuard;
-use kube::runtime::{WatchStreamExt as _, watcher};
+use kube::runtime::watcher;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
@@ -82,8 +81,8 @@ struct Task {
 /// Follows every BackupStore until told to end.
 pub async fn run(account: Arc<Account>, end: CancellationToken) {
     let stores = Arc::new(Stores::default());
-    let api: Api<DeserializeGuard<BackupStore>> = Api::all(account.client.clone());
-    let mut events = std::pin::pin!(watcher(api, watcher::Config::default()).default_backoff());
+    let mut events =
+        super::watch::stream::<BackupStore>(&account, account.client.clone(), (), watcher::Config::default());
     let mut tasks: HashMap<String, Task> = HashMap::new();
     let mut set = JoinSet::new();
     let mut listed = HashSet::new();
@@ -133,12 +132,8 @@ pub async fn run(account: Arc<Account>, end: CancellationToken) {
             continue;
         };
         listed.insert(name.clone());
-        let object = match object.0 {
-            Ok(object) => object,
-            Err(error) => {
-                tracing::warn!(store = name, %error, "a BackupStore cannot be read; correct it or update Holdfast");
-                continue;
-            }
+        let Ok(object) = object.0 else {
+            continue;
         };
         if let Some(task) = tasks.get(&name) {
             task.object.send_replace(object);
@@ -167,7 +162,7 @@ pub async fn run(account: Arc<Account>, end: CancellationToken) {
     while set.join_next().await.is_some() {}
 }
 
-fn name_of(guard: &DeserializeGuard<BackupStore>) -> Option<String> {
+fn name_of(guard: &Decoded<BackupStore>) -> Option<String> {
     match &guard.0 {
         Ok(object) => object.metadata.name.clone(),
         Err(error) => error.metadata.name.clone(),

@@ -4,10 +4,10 @@
 //! failed changes nothing of what the last complete one found.
 
 use super::reason::{StoreReason, Trouble};
-use crate::context::Error;
 use crate::quota::Account;
+use crate::runtime::Error;
+use crate::runtime::diff;
 use crate::runtime::write::WriteError;
-use crate::runtime::{diff, write};
 use holdfast_api::conditions::{self, Kstatus};
 use holdfast_api::ledger::{
     ApprovedRelease, BackupStore, BackupStoreStatus, CompleteListing, ListingProgress, PendingRelease,
@@ -43,12 +43,11 @@ pub async fn tell(
         let Some(patch) = diff::merge_patch(&before, &after) else {
             return Ok(object);
         };
-        account.leadership.guard()?;
         let version = object.metadata.resource_version.as_deref().unwrap_or_default();
-        match write::patch_status(&api, name, version, patch).await {
+        match account.writer.patch_status(&api, name, version, patch).await {
             Ok(written) => return Ok(written),
             Err(WriteError::Conflict) => {}
-            Err(error @ (WriteError::Gone | WriteError::Api(_))) => return Err(error.into()),
+            Err(error) => return Err(error.into()),
         }
     }
     Err(Error::Conflict)

@@ -5,9 +5,10 @@
 
 use crate::runtime::certs::Certs;
 use crate::runtime::leader::Leadership;
+use crate::runtime::write::Writer;
 use holdfast_api::names;
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::{Api, Client};
 use serde_json::json;
 use std::time::Duration;
@@ -18,11 +19,12 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 /// Keeps the bundle published until `end`.
 pub async fn publish(client: Client, certs: Certs, leadership: Leadership, end: CancellationToken) {
+    let writer = Writer::new(client.clone(), leadership.clone());
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
     let mut said = String::new();
     loop {
         if let (Some(bundle), true) = (certs.bundle(), leadership.is_leader()) {
-            let outcome = once(&configurations, bundle.as_bytes(), &leadership).await;
+            let outcome = once(&configurations, bundle.as_bytes(), &writer).await;
             let now = outcome.err().unwrap_or_default();
             if !now.is_empty() && now != said {
                 tracing::warn!(
@@ -42,7 +44,7 @@ pub async fn publish(client: Client, certs: Certs, leadership: Leadership, end: 
 async fn once(
     configurations: &Api<ValidatingWebhookConfiguration>,
     bundle: &[u8],
-    leadership: &Leadership,
+    writer: &Writer,
 ) -> Result<(), String> {
     let Some(configuration) = configurations
         .get_opt(names::GATE_CONFIGURATION)
@@ -70,14 +72,9 @@ async fn once(
     if patch.is_empty() {
         return Ok(());
     }
-    leadership.guard().map_err(|error| error.to_string())?;
     let patch: json_patch::Patch = serde_json::from_value(patch.into()).map_err(|error| error.to_string())?;
-    configurations
-        .patch(
-            names::GATE_CONFIGURATION,
-            &PatchParams::default(),
-            &Patch::<()>::Json(patch),
-        )
+    writer
+        .patch_unversioned(configurations, names::GATE_CONFIGURATION, &Patch::Json(patch))
         .await
         .map_err(|error| error.to_string())?;
     tracing::info!("the gate's certificate authority is published");

@@ -22,7 +22,6 @@ pub use takeover::{Listed, run as take_over};
 
 use super::DIMENSIONS;
 use crate::runtime::leader::Leadership;
-use crate::runtime::metrics::Metrics;
 use holdfast_core::quota::gate::{
     Decision, InFlight, Knowledge, NameExists, Operation, Quota, Request, decide,
 };
@@ -78,7 +77,7 @@ pub trait Count: Send + Sync + 'static {
     fn reserved(&self, reservations: usize);
 }
 
-impl Count for Metrics {
+impl Count for super::Exporter {
     fn answered(&self, reason: &'static str, took: Duration) {
         self.quota.answered(reason, took);
     }

@@ -10,12 +10,13 @@
 
 use super::Gate;
 use crate::runtime::events::{Events, Published};
+use crate::runtime::write::{WriteError, Writer};
 use holdfast_api::backups::Plan;
 use holdfast_api::names;
 use holdfast_core::quota::gate::Request;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -95,6 +96,7 @@ pub async fn run(
         events,
         touch,
     };
+    let writer = Writer::new(client.clone(), gate.leadership.clone());
     let mut look = tokio::time::interval(PAUSE);
     look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -110,7 +112,7 @@ pub async fn run(
                 if touch && gate.is_open() {
                     for tick in desk.ticks.values_mut().filter(|tick| wants_touch(tick, now)) {
                         if gate.has_room(&tick.refused.request) {
-                            tick.touched = touch_plan(&client, &tick.refused, now).await;
+                            tick.touched = touch_plan(&client, &writer, &tick.refused, now).await;
                         }
                     }
                 }
@@ -202,7 +204,7 @@ fn event_name(plan: &str, uid: &str, job: &str) -> String {
 async fn tell(client: &Client, events: &Events, refused: &Refused, touched: bool) -> bool {
     let namespace = &refused.request.namespace;
     let plans: Api<Plan> = Api::namespaced(client.clone(), namespace);
-    let plan = match plans.get_opt(&refused.plan).await {
+    let plan = match crate::runtime::read::find(&plans, &refused.plan).await {
         Ok(Some(plan)) => plan,
         Ok(None) => return false,
         Err(error) => {
@@ -241,11 +243,11 @@ fn note(job: &str, message: &str, touched: bool) -> String {
 }
 
 /// Writes one annotation of ours, so that the Plan's controller looks again.
-async fn touch_plan(client: &Client, refused: &Refused, now: Timestamp) -> bool {
+async fn touch_plan(client: &Client, writer: &Writer, refused: &Refused, now: Timestamp) -> bool {
     let plans: Api<Plan> = Api::namespaced(client.clone(), &refused.request.namespace);
     let patch = json!({ "metadata": { "annotations": { names::ROOM_APPEARED_AT: now.to_string() } } });
-    let touched = plans
-        .patch_metadata(&refused.plan, &PatchParams::default(), &Patch::Merge(patch))
+    let touched = writer
+        .patch_unversioned(&plans, &refused.plan, &Patch::Merge(patch))
         .await;
     match touched {
         Ok(_) => {
@@ -258,7 +260,12 @@ async fn touch_plan(client: &Client, refused: &Refused, now: Timestamp) -> bool 
             true
         }
         // Gone, or not ours to write: nothing to try again.
-        Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 429 => true,
+        Err(WriteError::Conflict | WriteError::Gone) => true,
+        Err(WriteError::Api(kube::Error::Api(status)))
+            if (400..500).contains(&status.code) && status.code != 429 =>
+        {
+            true
+        }
         Err(error) => {
             tracing::warn!(%error, plan = refused.plan, "a Plan could not be touched; trying again");
             false

@@ -124,12 +124,12 @@ pub async fn run(gate: Arc<Gate>, client: Client, end: CancellationToken) {
 }
 
 async fn list(client: &Client) -> kube::Result<Vec<Listed>> {
-    let jobs: Api<BackupJob> = Api::all(client.clone());
+    let jobs: Api<crate::runtime::decode::Decoded<BackupJob>> = Api::all(client.clone());
     let mut params = ListParams::default().limit(PAGE);
     let mut all = Vec::new();
     loop {
         let page = jobs.list(&params).await?;
-        all.extend(page.items.into_iter().filter_map(listed));
+        all.extend(page.items.into_iter().filter_map(|job| listed(job.0.ok()?)));
         match page.metadata.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params.continue_token = Some(token),
             None => return Ok(all),

@@ -4,10 +4,10 @@
 //! until then its reservation is all that may count it.
 
 use super::{LISTS_AGAIN, PLATFORM, write};
-use crate::context::Error;
 use crate::quota::Account;
 use crate::quota::cache::Kind;
 use crate::quota::cache::views::{JobView, StrategyRef};
+use crate::runtime::Error;
 use crate::runtime::queue::Next;
 use holdfast_api::Backup;
 use holdfast_core::quota::driver::RunState;
@@ -173,7 +173,7 @@ async fn result_exists(
     job_created_at: Option<Timestamp>,
 ) -> Result<bool, Error> {
     let api: Api<PartialObjectMeta<Backup>> = Api::namespaced(account.client.clone(), namespace);
-    let found = match api.get_opt(name).await {
+    let found = match crate::runtime::read::find(&api, name).await {
         Ok(found) => found,
         // Without the kind there is no Backup.
         Err(kube::Error::Api(status)) if status.code == 404 => None,

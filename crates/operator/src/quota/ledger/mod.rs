@@ -14,7 +14,7 @@ mod write;
 use super::Account;
 use super::cache::Kind;
 use super::cache::views::{BackupView, StrategyRef};
-use crate::context::Error;
+use crate::runtime::Error;
 use crate::runtime::queue::Next;
 pub use first_look::{first_look, gone_backups};
 use holdfast_api::names;

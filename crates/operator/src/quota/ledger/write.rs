@@ -5,16 +5,15 @@
 //! again. What is written counts at once.
 
 use super::is_transition;
-use crate::context::Error;
 use crate::quota::Account;
 use crate::quota::book::{Step, Version};
-use crate::runtime::write::WriteError;
-use crate::runtime::{diff, write};
+use crate::runtime::Error;
+use crate::runtime::diff;
 use holdfast_api::ledger::{ArtifactStatus, convert};
 use holdfast_api::{Artifact, names};
 use holdfast_core::quota::{Change, Record, RemoveReason};
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::{Api, PostParams, PropagationPolicy};
+use kube::api::{Api, PropagationPolicy};
 
 /// Carries out what was decided, in this order.
 ///
@@ -100,16 +99,8 @@ async fn create(account: &Account, record: &Record) -> Result<Version, Error> {
         status: None,
         ..convert::artifact(record)
     };
-    let params = PostParams {
-        field_manager: Some(names::FIELD_MANAGER.to_owned()),
-        ..PostParams::default()
-    };
-    account.leadership.guard()?;
     // One that exists already is a conflict: its event is on its way, and what it says counts.
-    let created = api(account)
-        .create(&params, &object)
-        .await
-        .map_err(WriteError::from)?;
+    let created = account.writer.create(&api(account), &object).await?;
     let (name, version) = (&record.name, Version::of(&created));
     let written = change(
         account,
@@ -132,8 +123,10 @@ async fn change(
     let Some(patch) = diff::merge_patch(before, after) else {
         return Ok(None);
     };
-    account.leadership.guard()?;
-    let written = write::patch_status(&api(account), name, &version.resource_version, patch).await?;
+    let written = account
+        .writer
+        .patch_status(&api(account), name, &version.resource_version, patch)
+        .await?;
     Ok(Some(Version::of(&written)))
 }
 
@@ -141,17 +134,18 @@ async fn remove(account: &Account, name: &str, version: Option<&Version>) -> Res
     let Some(version) = version else {
         return Ok(());
     };
-    account.leadership.guard()?;
     // Before the request: the event may come before the answer.
     account.book.removing(&version.uid);
-    let removed = write::delete(
-        &api(account),
-        name,
-        &version.uid,
-        Some(&version.resource_version),
-        PropagationPolicy::Background,
-    )
-    .await;
+    let removed = account
+        .writer
+        .delete(
+            &api(account),
+            name,
+            &version.uid,
+            Some(&version.resource_version),
+            PropagationPolicy::Background,
+        )
+        .await;
     if let Err(error) = removed {
         account.book.not_removed(&version.uid);
         return Err(error.into());

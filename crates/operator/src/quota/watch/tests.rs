@@ -1,4 +1,4 @@
-//! Watches over an API server that refuses, fails and falls silent: what the gate is told of them, and when.
+//! Tests that quota usage is reported as stale while a watch is denied, failing or hung.
 
 use super::*;
 use crate::quota::ledger::first_look;
@@ -7,7 +7,7 @@ use crate::runtime::clock::Clock;
 use crate::runtime::events::Events;
 use crate::runtime::leader::Leadership;
 use crate::runtime::metrics::Metrics;
-use axum::body::{Body as Sent, Bytes};
+use axum::body::{Body as ResponseBody, Bytes};
 use axum::http::{Request, Response};
 use holdfast_api::backups::{Backup, BackupJob};
 use holdfast_api::names;
@@ -22,73 +22,75 @@ use tokio::time::Instant;
 
 /// What the API server does with requests about one kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mood {
+enum Behavior {
     /// Lists and watches.
-    Well,
-    /// The status code of every answer; watches that are open end.
-    Refuses(u16),
-    /// Its connections are dead: nothing comes, and nothing ends.
-    Dead,
+    Healthy,
+    /// Responds with this status code and closes open watches.
+    Rejects(u16),
+    /// Connections hang.
+    Hangs,
 }
 
-/// An API server with no objects, and kinds that are not well.
+/// A fake API server with no objects and per-kind faults.
 #[derive(Clone, Default)]
-struct Server(Arc<Mutex<Vec<(&'static str, Mood)>>>);
+struct Server(Arc<Mutex<Vec<(&'static str, Behavior)>>>);
 
 impl Server {
-    fn set(&self, plural: &'static str, mood: Mood) {
-        let mut moods = self.0.lock().expect("no panic");
-        moods.retain(|(known, _)| *known != plural);
-        moods.push((plural, mood));
+    fn set(&self, plural: &'static str, behavior: Behavior) {
+        let mut behaviors = self.0.lock().expect("no panic");
+        behaviors.retain(|(known, _)| *known != plural);
+        behaviors.push((plural, behavior));
     }
 
-    fn mood(&self, path: &str) -> Mood {
-        let moods = self.0.lock().expect("no panic");
+    fn behavior(&self, path: &str) -> Behavior {
+        let behaviors = self.0.lock().expect("no panic");
         let plural = path.rsplit('/').next().unwrap_or_default();
-        let of = moods.iter().find(|(known, _)| *known == plural);
-        of.map_or(Mood::Well, |(_, mood)| *mood)
+        let of = behaviors.iter().find(|(known, _)| *known == plural);
+        of.map_or(Behavior::Healthy, |(_, behavior)| *behavior)
     }
 
-    async fn answer(self, request: Request<Body>) -> Result<Response<Sent>, Infallible> {
+    async fn respond(self, request: Request<Body>) -> Result<Response<ResponseBody>, Infallible> {
         let path = request.uri().path().to_owned();
         let query = request.uri().query().unwrap_or_default().to_owned();
-        let told = |code: u16, told: serde_json::Value| {
+        let reply = |code: u16, reply: serde_json::Value| {
             let response = Response::builder()
                 .status(code)
-                .body(Sent::from(told.to_string()));
+                .body(ResponseBody::from(reply.to_string()));
             response.expect("a response")
         };
-        Ok(match self.mood(&path) {
-            Mood::Dead => std::future::pending().await,
-            Mood::Refuses(code) => told(
+        Ok(match self.behavior(&path) {
+            Behavior::Hangs => std::future::pending().await,
+            Behavior::Rejects(code) => reply(
                 code,
                 json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code,
                     "reason": "Refused", "message": "not now" }),
             ),
-            Mood::Well if query.contains("watch=true") => Response::new(self.events(path, length(&query))),
-            Mood::Well => told(
+            Behavior::Healthy if query.contains("watch=true") => {
+                Response::new(self.events(path, length(&query)))
+            }
+            Behavior::Healthy => reply(
                 200,
                 json!({ "kind": "List", "apiVersion": "v1", "metadata": { "resourceVersion": "1" }, "items": [] }),
             ),
         })
     }
 
-    /// A watch in which nothing happens: it ends when it was asked to, unless its connection dies.
-    fn events(self, path: String, length: Duration) -> Sent {
+    /// An idle watch that ends at its timeout unless the connection hangs.
+    fn events(self, path: String, length: Duration) -> ResponseBody {
         let quiet = async move {
             let until = Instant::now() + length;
             while Instant::now() < until {
                 tokio::time::sleep(Duration::from_secs(1)).await;
-                match self.mood(&path) {
-                    Mood::Well => {}
-                    Mood::Refuses(_) => return,
-                    Mood::Dead => std::future::pending().await,
+                match self.behavior(&path) {
+                    Behavior::Healthy => {}
+                    Behavior::Rejects(_) => return,
+                    Behavior::Hangs => std::future::pending().await,
                 }
             }
         };
         let nothing =
             futures::stream::once(quiet).filter_map(|()| async { None::<Result<Bytes, Infallible>> });
-        Sent::from_stream(nothing)
+        ResponseBody::from_stream(nothing)
     }
 }
 
@@ -96,15 +98,15 @@ fn length(query: &str) -> Duration {
     let asked = query
         .split('&')
         .find_map(|part| part.strip_prefix("timeoutSeconds="));
-    Duration::from_secs(asked.expect("a watch with an end").parse().expect("a number"))
+    Duration::from_secs(asked.expect("a watch timeout").parse().expect("a number"))
 }
 
-/// An account whose watches run, and which has looked at everything.
-async fn scene() -> (Server, Arc<Account>) {
+/// Starts the watches and waits for the initial sync.
+async fn setup() -> (Server, Arc<Account>) {
     let server = Server::default();
     let serving = server.clone();
     let client = kube::Client::new(
-        tower::service_fn(move |request| serving.clone().answer(request)),
+        tower::service_fn(move |request| serving.clone().respond(request)),
         "default",
     );
     let settings = AccountSettings {
@@ -151,10 +153,10 @@ async fn after(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
-/// Quiet is not silence: each watch ends by itself, and the answer to the next one tells that nothing was missed.
+/// Each watch times out, and its successful restart shows that no event was missed.
 #[tokio::test(start_paused = true)]
-async fn a_cluster_in_which_nothing_happens_is_current() {
-    let (_, account) = scene().await;
+async fn idle_cluster_stays_current() {
+    let (_, account) = setup().await;
     for minute in 0..30 {
         assert_eq!(
             knowledge(&account),
@@ -166,42 +168,41 @@ async fn a_cluster_in_which_nothing_happens_is_current() {
     }
 }
 
-/// Rights that were taken away, errors on one kind, a connection that is half open.
 #[tokio::test(start_paused = true)]
-async fn a_kind_whose_watch_is_refused_fails_or_dies_makes_the_count_stale_and_again_current() {
-    for mood in [Mood::Refuses(403), Mood::Refuses(500), Mood::Dead] {
+async fn usage_is_stale_until_a_broken_watch_recovers() {
+    for behavior in [Behavior::Rejects(403), Behavior::Rejects(500), Behavior::Hangs] {
         for (plural, kind) in [
             ("backupjobs", Kind::Job),
             ("backups", Kind::Backup),
             ("artifacts", Kind::Artifact),
             ("resourcequotas", Kind::Quota),
         ] {
-            let (server, account) = scene().await;
+            let (server, account) = setup().await;
             after(200).await;
-            server.set(plural, mood);
+            server.set(plural, behavior);
             after(40).await;
             assert!(
                 matches!(knowledge(&account), Knowledge::Current(_)),
-                "{plural} {mood:?}: one watch may take as long"
+                "{plural} {behavior:?}: still within one watch timeout"
             );
             after(55).await;
-            assert_eq!(knowledge(&account), Knowledge::Stale, "{plural} {mood:?}");
+            assert_eq!(knowledge(&account), Knowledge::Stale, "{plural} {behavior:?}");
             assert_eq!(account.silent_kinds(), [kind]);
-            server.set(plural, Mood::Well);
-            // A request that waits on a dead connection, and the longest pause between two.
+            server.set(plural, Behavior::Healthy);
+            // One request timeout plus the maximum backoff.
             after(90).await;
             assert!(
                 matches!(knowledge(&account), Knowledge::Current(_)),
-                "{plural} {mood:?}: it is well again"
+                "{plural} {behavior:?}: recovered"
             );
         }
     }
 }
 
-/// What a list tells is as of its beginning, and a list that never ends tells nothing.
+/// A list is only as fresh as its start time.
 #[tokio::test(start_paused = true)]
-async fn while_a_kind_is_listed_again_only_the_end_of_the_list_counts() {
-    let (_, account) = scene().await;
+async fn relist_counts_only_once_complete() {
+    let (_, account) = setup().await;
     account.pulse.list_begins(&Kind::Backup);
     after(100).await;
     assert_eq!(knowledge(&account), Knowledge::Stale);

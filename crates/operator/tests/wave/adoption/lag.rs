@@ -67,7 +67,7 @@ async fn a_policy_is_judged_as_it_is_after_it_asked_for_a_scan() {
     assert_eq!(story.stamps(), 0);
     let policy = story.adopter_now();
     let (_, _, message) = story.condition(&policy, "Ready");
-    assert!(message.contains("retention waits"), "{message}");
+    assert!(message.contains("Retention is paused"), "{message}");
 }
 
 /// What was made is not seen yet: retention waits for it.

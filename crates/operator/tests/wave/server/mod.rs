@@ -16,6 +16,7 @@ use axum::response::{IntoResponse, Response};
 use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
 use holdfast_operator::cache::{Cache, Change as Seen, Kind, NamespaceView, Observed};
 use holdfast_operator::runtime::clock::Clock;
+use holdfast_operator::runtime::decode::Decoded;
 use jiff::{SignedDuration, Timestamp};
 use lists::Query;
 use objects::{Change, Event, Objects};
@@ -395,7 +396,12 @@ fn observe(path: &str, object: &Value) -> Option<Observed> {
     let parts: Vec<&str> = path.split('/').collect();
     let plural = parts[parts.len() - 2];
     Some(match plural {
-        "snapshots" => Observed::Snapshot(Box::new(serde_json::from_value::<SnapshotView>(object).unwrap())),
+        "snapshots" => Observed::Snapshot(Box::new(
+            serde_json::from_value::<Decoded<SnapshotView>>(object)
+                .unwrap()
+                .0
+                .ok()?,
+        )),
         "repositories" => Observed::Repository(Box::new(RepositoryView::namespaced(
             serde_json::from_value(object).unwrap(),
         ))),

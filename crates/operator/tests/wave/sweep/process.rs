@@ -9,21 +9,15 @@ use crate::server::lists::Query;
 use crate::server::{Fate, Judge, Server};
 use axum::http::{Method, StatusCode};
 use clap::Parser;
-use futures::future::BoxFuture;
 use holdfast_operator::cache::{Cache, Dirty};
-use holdfast_operator::context::{Context, Gates, Queues};
+use holdfast_operator::context::Context;
 use holdfast_operator::controllers;
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::events::Events;
 use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::leader::Leadership;
-use holdfast_operator::runtime::metrics::Metrics;
-use holdfast_operator::runtime::results::Results;
-use holdfast_operator::runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
-use holdfast_operator::runtime::watch;
 use holdfast_operator::settings::Settings;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -101,14 +95,6 @@ fn judge(server: &Server, trace: &Arc<Trace>, fault: Fault) -> Judge {
     })
 }
 
-struct Nobody;
-
-impl Reviewer for Nobody {
-    fn review<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Verdict, Unavailable>> {
-        unreachable!("no mover posts here")
-    }
-}
-
 /// See the module.
 pub struct Process([JoinSet<()>; 2]);
 
@@ -129,27 +115,16 @@ impl Process {
         settings.needs_silence = shape.silence;
         settings.reconcile_concurrency = 2;
         let ctx = Arc::new(Context {
-            client: client.clone(),
-            cache: Arc::clone(&cache),
-            settings,
+            cache,
             clock: clock.clone(),
-            leadership: leadership.clone(),
-            events: Events::new(client.clone(), "test"),
-            metrics: Arc::new(Metrics::new()),
-            results: Results::new(Reviews::new(Arc::new(Nobody)), leadership),
-            endpoint: RwLock::new(None),
-            cluster: "cluster".to_owned(),
             identity: format!("process-{number}"),
-            queues: Queues::new(),
             foreign: Foreign::none(),
-            gates: Gates::default(),
+            ..Context::new(client, settings, leadership, "cluster")
         });
-        let queues = Arc::clone(&ctx);
-        let sink: watch::Sink = Arc::new(move |mut dirty| {
+        let watches = controllers::watch::start(&ctx, |ctx, mut dirty| {
             dirty.retain(|d| matches!(d, Dirty::DeletionQueue(_) | Dirty::Policy(_)));
-            queues.queues.add(dirty);
+            ctx.queues.add(dirty);
         });
-        let watches = watch::start(&client, &cache, &sink, false, clock, &Foreign::none());
         Self([watches, controllers::start(&ctx, &CancellationToken::new())])
     }
 

@@ -1,0 +1,387 @@
+//! Converts Snapshots, repositories and Jobs into the plain inputs from which `holdfast_core::deletion`
+//! decides whether backup data may be deleted.
+//!
+//! An unknown or unreadable value always converts to an explicit "unknown", never to a value that permits
+//! deletion.
+
+use crate::CachedNamespace;
+use crate::foreign_writes::paused_until;
+use crate::keys::QueueKey;
+use crate::views::{JobView, RepositoryView, ScheduleView, SnapshotView};
+use holdfast_api::repository::{AcknowledgementRecord, DeletionProtectionStatus};
+use holdfast_api::shared::{CascadePolicy, DeletionPolicy, NamespaceDeletePolicy, Origin, duration};
+use holdfast_api::{conditions, names};
+use holdfast_core::deletion::guard::{self, effective_cascade, effective_policy};
+use holdfast_core::deletion::messages::Words;
+use holdfast_core::deletion::{
+    AcknowledgementChange, Cascade, HeldCondition, LatchChange, MemberFacts, NamespaceState,
+    OnNamespaceDelete, OwnMover, Owner, Place, Policy, RecordedAcknowledgement, RecordedSnapshot,
+    RepositoryFacts, RepositoryPlan, Resolution, RetainReason, Sharing, SlidingWindow, Stamp,
+};
+use holdfast_protocol::letters::Letter;
+use holdfast_protocol::work::BatchMember;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use std::sync::Arc;
+
+/// The annotation names quoted in deletion messages.
+pub const ANNOTATION_KEYS: Words<'static> = Words {
+    allow_mass_deletion: names::ALLOW_MASS_DELETION,
+    skip_snapshot_cleanup: names::SKIP_SNAPSHOT_CLEANUP,
+};
+
+/// `status.deletion.outcome` when a delete Job for this Snapshot alone ended without a result.
+pub const NO_RESULT: &str = "NoResult";
+
+/// The state of the objects related to a terminating Snapshot.
+#[derive(Debug, Clone)]
+pub struct Related {
+    /// When this process first saw the deletion.
+    pub first_seen: Timestamp,
+    /// The owning schedule.
+    pub owner: Owner,
+    /// The owning schedule's `onScheduleDelete`, if the schedule still exists.
+    pub schedule_cascade: Option<Cascade>,
+    /// The Snapshot's namespace.
+    pub namespace: NamespaceState,
+    /// The Snapshot's repository.
+    pub repository: Resolution,
+    /// Whether another Snapshot references the same data.
+    pub sharing: Sharing,
+    /// The Snapshot's backup Job.
+    pub mover: OwnMover,
+    /// The namespace where the delete Job would run.
+    pub place: Place,
+}
+
+/// Facts about a pending Snapshot.
+#[must_use]
+pub fn member(view: &SnapshotView, related: Related) -> MemberFacts {
+    let key = view.key();
+    let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
+    let pruned_at: Option<Timestamp> = view.annotation(names::PRUNED_AT).and_then(|t| t.parse().ok());
+    let document_bytes = batch_member(view)
+        .and_then(|m| serde_json::to_string(&m).ok())
+        .map_or(0, |text| text.len() + 1);
+    MemberFacts {
+        uid: view.uid().to_owned(),
+        namespace: key.namespace,
+        name: key.name,
+        deleted_at: view
+            .metadata
+            .deletion_timestamp
+            .as_ref()
+            // Unreachable for a terminating Snapshot. No acknowledgement covers the maximum time.
+            .map_or(Timestamp::MAX, |t| t.0),
+        first_seen: related.first_seen,
+        skip: view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_some(),
+        stamp: stamp(view),
+        pruned_at,
+        restamped: pruned_at.is_some() && deletion.and_then(|d| d.restamped_at) == pruned_at,
+        policy: policy(view),
+        cascade: effective_cascade(
+            view.spec.on_schedule_delete.map(cascade),
+            related.schedule_cascade,
+        ),
+        owner: related.owner,
+        namespace_state: related.namespace,
+        pin: view.recorded_repository(),
+        repository: related.repository,
+        snapshot: recorded_snapshot(view),
+        sharing: related.sharing,
+        mover: related.mover,
+        held: held(view),
+        place: related.place,
+        attempts: deletion.map_or(0, |d| d.attempts),
+        next_attempt_at: deletion
+            .and_then(|d| d.next_attempt_at)
+            .max(paused_until(&view.metadata)),
+        rides_alone: deletion.is_some_and(|d| d.outcome.as_deref() == Some(NO_RESULT)),
+        document_bytes,
+    }
+}
+
+fn cascade(policy: CascadePolicy) -> Cascade {
+    match policy {
+        CascadePolicy::Retain => Cascade::Retain,
+        CascadePolicy::Delete => Cascade::Delete,
+        CascadePolicy::Unknown => Cascade::Unknown,
+    }
+}
+
+fn stamp(view: &SnapshotView) -> Stamp {
+    match Stamp::parse(view.annotation(names::PRUNED_BY)) {
+        Stamp::Retention if is_prune_cancelled(view) => Stamp::Unjustified,
+        stamp @ (Stamp::None
+        | Stamp::Retention
+        | Stamp::Unjustified
+        | Stamp::FailedHistory
+        | Stamp::PolicyCascade
+        | Stamp::ReplacedRun
+        | Stamp::Unknown) => stamp,
+    }
+}
+
+fn policy(view: &SnapshotView) -> Policy {
+    let spec = view.spec.deletion_policy.map(|p| match p {
+        DeletionPolicy::Delete => Policy::Delete,
+        DeletionPolicy::Retain => Policy::Retain,
+        DeletionPolicy::Orphan => Policy::Orphan,
+        DeletionPolicy::Unknown => Policy::Unknown,
+    });
+    let status = view.status.as_ref().and_then(|s| s.origin).map(Origin::as_str);
+    effective_policy(
+        spec,
+        guard::Origin::parse(view.label(names::ORIGIN_LABEL)),
+        guard::Origin::parse(status),
+    )
+}
+
+fn recorded_snapshot(view: &SnapshotView) -> Option<RecordedSnapshot> {
+    let status = view.status.as_ref()?;
+    let snapshot = status.snapshot.as_ref()?;
+    Some(RecordedSnapshot {
+        id: snapshot.kopia_snapshot_id.clone(),
+        source: snapshot
+            .identity
+            .as_ref()
+            .map(|i| format!("{}@{}:{}", i.username, i.hostname, i.source_path)),
+        start: status.timing.as_ref().and_then(|t| t.start_time),
+    })
+}
+
+fn held(view: &SnapshotView) -> HeldCondition {
+    let list = view.status.as_ref().map(|s| s.conditions.as_slice());
+    match conditions::get(list.unwrap_or_default(), conditions::DELETION_HELD) {
+        None => HeldCondition::NotHeld,
+        Some(c) => match c.status.as_str() {
+            "False" => HeldCondition::NotHeld,
+            "True" => HeldCondition::Held {
+                since: c.last_transition_time.0,
+            },
+            _ => HeldCondition::Unreadable,
+        },
+    }
+}
+
+/// The Snapshot's entry in a delete Job's spec. `None` if the status lacks the snapshot ID or source.
+#[must_use]
+pub fn batch_member(view: &SnapshotView) -> Option<BatchMember> {
+    let status = view.status.as_ref()?;
+    let snapshot = status.snapshot.as_ref()?;
+    Some(BatchMember {
+        uid: view.uid().to_owned(),
+        snapshot_id: snapshot.kopia_snapshot_id.clone(),
+        source: view.source()?,
+        start_time: status.timing.as_ref().and_then(|t| t.start_time),
+        justified_by: None,
+        seen_here: view.pinned_unique_id().is_some(),
+    })
+}
+
+/// Facts about a repository object.
+#[must_use]
+pub fn repository(view: &RepositoryView) -> RepositoryFacts {
+    let protection = view.protection();
+    RepositoryFacts {
+        key: view.key.clone(),
+        threshold: view.spec.deletion_protection.as_ref().and_then(|p| p.threshold),
+        on_namespace_delete: match view.spec.on_namespace_delete {
+            NamespaceDeletePolicy::Orphan => OnNamespaceDelete::Orphan,
+            NamespaceDeletePolicy::Delete => OnNamespaceDelete::Delete,
+            NamespaceDeletePolicy::Unknown => OnNamespaceDelete::Unknown,
+        },
+        suspend: view.spec.suspend,
+        // Never delete through a repository object whose spec is invalid.
+        connected: view.unique_id().is_some() && view.spec_errors.is_empty(),
+        acknowledgement: view.annotation(names::ALLOW_MASS_DELETION).map(str::to_owned),
+        recorded_acknowledgement: protection.acknowledgement.map(|a| RecordedAcknowledgement {
+            value: a.value,
+            effective: a.effective,
+            seen_at: a.seen_at,
+        }),
+        sliding_window: view
+            .spec
+            .deletion_protection
+            .as_ref()
+            .and_then(|p| p.sliding_window.as_ref())
+            // An unparsable duration fails validation, which already blocks deletions.
+            .and_then(|window| {
+                Some(SlidingWindow {
+                    duration: duration(&window.duration)?,
+                    threshold: window.threshold,
+                })
+            }),
+        refused_acknowledgement: protection.invalid_acknowledgement,
+        held_through: protection.held_through,
+        backoff_until: protection
+            .jobs
+            .and_then(|j| j.next_attempt_at)
+            .max(paused_until(&view.metadata)),
+    }
+}
+
+/// The unique ID of the repository that holds the Snapshot's data, if it differs from the queue's.
+#[must_use]
+pub fn elsewhere<'a>(view: &'a SnapshotView, queue: &QueueKey) -> Option<&'a str> {
+    let recorded = view.pinned_unique_id()?;
+    match queue {
+        QueueKey::Physical(id) if id != recorded => Some(recorded),
+        QueueKey::Physical(_) | QueueKey::Unconnected(_) | QueueKey::Unresolved => None,
+    }
+}
+
+/// The state of the owning schedule. `found` is the schedule that currently has the owner's name.
+#[must_use]
+pub fn owner(owner_uid: Option<&str>, found: Option<&ObjectMeta>) -> Owner {
+    match (owner_uid, found) {
+        (None, _) => Owner::None,
+        (Some(_), None) => Owner::Gone,
+        (Some(uid), Some(meta)) if meta.uid.as_deref() != Some(uid) => Owner::Replaced,
+        (Some(_), Some(meta)) if meta.deletion_timestamp.is_some() => Owner::Terminating,
+        (Some(_), Some(_)) => Owner::Alive,
+    }
+}
+
+/// The `onScheduleDelete` of the owning schedule, even a terminating one. Ignores a re-created schedule of
+/// the same name.
+#[must_use]
+pub fn schedule_cascade(owner_uid: Option<&str>, found: Option<&ScheduleView>) -> Option<Cascade> {
+    let uid = owner_uid?;
+    found
+        .filter(|schedule| schedule.metadata.uid.as_deref() == Some(uid))
+        .map(|schedule| cascade(schedule.cascade()))
+}
+
+/// The state of a Snapshot's namespace.
+#[must_use]
+pub fn namespace(known: CachedNamespace) -> NamespaceState {
+    match known {
+        CachedNamespace::Live => NamespaceState::Live,
+        CachedNamespace::Terminating => NamespaceState::Terminating,
+        CachedNamespace::Absent => NamespaceState::Unreadable,
+    }
+}
+
+/// The namespace in which a delete Job would run.
+#[must_use]
+pub fn place(name: &str, known: CachedNamespace) -> Place {
+    match known {
+        _ if name.is_empty() => Place::NotSet,
+        CachedNamespace::Live => Place::Fine,
+        CachedNamespace::Terminating => Place::Terminating,
+        CachedNamespace::Absent => Place::Unknown,
+    }
+}
+
+/// The state of a Snapshot's backup Jobs. `missing` means that the status names a Job that is neither in
+/// `jobs` nor confirmed absent. A finished Job's result counts as recorded once the Snapshot has an ID or the
+/// Job has a TTL.
+#[must_use]
+pub fn own_mover(jobs: &[Arc<JobView>], has_id: bool, missing: bool) -> OwnMover {
+    let mut unread = false;
+    let mut any = false;
+    for job in jobs
+        .iter()
+        .filter(|j| j.label(names::OP_LABEL) == Some(names::OP_BACKUP))
+    {
+        any = true;
+        if job.is_terminal() {
+            unread |= !has_id && job.spec.ttl_seconds_after_finished.is_none();
+        } else if !job.is_stopped() || job.is_suspended_for_batch() {
+            // A Job suspended for a delete Job resumes later.
+            return OwnMover::Running;
+        }
+    }
+    if unread {
+        OwnMover::Unread
+    } else if missing && !any && !has_id {
+        OwnMover::Unknown
+    } else {
+        OwnMover::None
+    }
+}
+
+/// Whether any container of the Job may have started. A pod that the Job counted but that no longer exists
+/// may have run.
+#[must_use]
+pub fn started(job: &JobView, pods: &[Pod]) -> bool {
+    let counted = job
+        .status
+        .as_ref()
+        .is_some_and(|s| s.active > 0 || s.failed > 0 || s.succeeded > 0 || s.terminating > 0);
+    if pods.is_empty() {
+        return counted || job.is_terminal();
+    }
+    job.is_terminal() || pods.iter().any(pod_started)
+}
+
+fn pod_started(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else {
+        return false;
+    };
+    if !matches!(status.phase.as_deref(), None | Some("Pending")) {
+        return true;
+    }
+    status.container_statuses.iter().flatten().any(|c| {
+        let state = c.state.as_ref();
+        c.restart_count > 0
+            || c.started == Some(true)
+            || state.is_some_and(|s| s.running.is_some() || s.terminated.is_some())
+    })
+}
+
+/// Whether a prune was cancelled because the snapshots kept in its place are missing.
+#[must_use]
+pub fn is_prune_cancelled(view: &SnapshotView) -> bool {
+    let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
+    deletion.is_some_and(|d| d.outcome.as_deref() == Some(RetainReason::Unjustified.reason()))
+}
+
+/// Whether a delete Job confirmed that the data is gone.
+#[must_use]
+pub fn is_confirmed(view: &SnapshotView) -> bool {
+    let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
+    deletion.is_some_and(|d| {
+        d.job.is_some()
+            && Letter::ALL
+                .iter()
+                .any(|l| l.confirms() && d.outcome.as_deref() == Some(l.reason()))
+    })
+}
+
+/// Whether a delete Job found that the snapshot was never in the repository that its policy references.
+#[must_use]
+pub fn is_never_seen(view: &SnapshotView) -> bool {
+    let deletion = view.status.as_ref().and_then(|s| s.deletion.as_ref());
+    deletion.is_some_and(|d| d.job.is_none() && d.outcome.as_deref() == Some(Letter::NeverSeen.reason()))
+}
+
+/// Applies the acknowledgement and hold of `plan` to a repository status. Never clears a hold.
+#[must_use]
+pub fn recorded(mut protection: DeletionProtectionStatus, plan: &RepositoryPlan) -> DeletionProtectionStatus {
+    match &plan.acknowledgement {
+        AcknowledgementChange::Keep => {}
+        AcknowledgementChange::Record(record) => {
+            protection.acknowledgement = Some(AcknowledgementRecord {
+                value: record.value.clone(),
+                effective: record.effective,
+                seen_at: record.seen_at,
+            });
+        }
+        AcknowledgementChange::Forget => protection.acknowledgement = None,
+    }
+    match plan.held_through {
+        LatchChange::Raise(through) => protection.held_through = Some(through),
+        LatchChange::Keep | LatchChange::Clear => {}
+    }
+    // A plan without a threshold did not evaluate the annotation.
+    if plan.threshold.is_some() {
+        protection.invalid_acknowledgement = plan.invalid_acknowledgement.clone();
+    }
+    protection
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,97 @@
+//! Keys that identify objects in the cache and in the operator's work queues.
+
+use holdfast_api::shared::{RepositoryKind, RepositoryRef};
+use std::fmt;
+
+/// Namespace and name of an object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ObjectKey {
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    /// `metadata.name`.
+    pub name: String,
+}
+
+impl ObjectKey {
+    /// Builds a key.
+    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
+        Self {
+            namespace: namespace.into(),
+            name: name.into(),
+        }
+    }
+
+    /// Returns the key of an object.
+    pub fn of<K: kube::Resource>(object: &K) -> Self {
+        let meta = object.meta();
+        Self::new(
+            meta.namespace.clone().unwrap_or_default(),
+            meta.name.clone().unwrap_or_default(),
+        )
+    }
+}
+
+impl fmt::Display for ObjectKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+pub use holdfast_core::deletion::RepositoryKey;
+
+/// Resolves a reference made in `namespace`. Returns `None` for an unknown repository kind.
+#[must_use]
+pub fn resolve(reference: &RepositoryRef, namespace: &str) -> Option<RepositoryKey> {
+    match reference.kind {
+        RepositoryKind::Repository => Some(RepositoryKey::Repository {
+            namespace: reference
+                .namespace
+                .clone()
+                .unwrap_or_else(|| namespace.to_owned()),
+            name: reference.name.clone(),
+        }),
+        RepositoryKind::ClusterRepository => Some(RepositoryKey::ClusterRepository {
+            name: reference.name.clone(),
+        }),
+        RepositoryKind::Unknown => None,
+    }
+}
+
+/// Returns a fully qualified reference to a repository object.
+#[must_use]
+pub fn reference_to(key: &RepositoryKey) -> RepositoryRef {
+    match key {
+        RepositoryKey::Repository { namespace, name } => RepositoryRef {
+            kind: RepositoryKind::Repository,
+            name: name.clone(),
+            namespace: Some(namespace.clone()),
+        },
+        RepositoryKey::ClusterRepository { name } => RepositoryRef {
+            kind: RepositoryKind::ClusterRepository,
+            name: name.clone(),
+            namespace: None,
+        },
+    }
+}
+
+/// Identifies a deletion queue: the pending Snapshot deletions of one physical repository, which several
+/// Repository and ClusterRepository objects may point to (`docs/design.md` 3.1).
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum QueueKey {
+    /// A connected repository, identified by `status.uniqueId`.
+    Physical(String),
+    /// A repository object that has not connected yet. No delete Job can start.
+    Unconnected(RepositoryKey),
+    /// Snapshots without a repository. Their finalizers can be removed, but their data cannot be deleted.
+    Unresolved,
+}
+
+impl fmt::Display for QueueKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Physical(id) => write!(f, "repository {id}"),
+            Self::Unconnected(key) => write!(f, "{key} (not connected)"),
+            Self::Unresolved => write!(f, "Snapshots without a repository"),
+        }
+    }
+}

@@ -1,0 +1,400 @@
+//! In-memory, indexed cache of the Kubernetes objects involved in backups, similar to a client-go informer
+//! cache.
+//!
+//! The operator fills the cache from watches and the kubectl plugin fills it from lists. Both derive
+//! retention and deletion decisions from it with the code in this crate, so the plugin's previews match the
+//! operator's behaviour. This crate performs no I/O, and the cache can always be rebuilt from the API server
+//! (`docs/design.md` section 7).
+
+#![cfg_attr(test, allow(clippy::unwrap_used))]
+
+pub mod dry_run;
+pub mod facts;
+pub mod foreign_writes;
+pub mod identity;
+pub mod keys;
+pub mod naming;
+pub mod queue;
+pub mod retention;
+mod state;
+#[cfg(test)]
+mod tests;
+pub mod views;
+
+use holdfast_api::shared::LabelSelector;
+use holdfast_api::{Maintenance, Restore, SnapshotPolicy, SnapshotSchedule};
+use jiff::Timestamp;
+use keys::{ObjectKey, QueueKey, RepositoryKey};
+use state::State;
+pub use state::{Change, Kind, NamespaceView, Observed};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use views::{JobView, RepositoryView, SnapshotView};
+
+/// A key that needs to be reconciled.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Dirty {
+    /// A repository object.
+    Repository(RepositoryKey),
+    /// A SnapshotPolicy.
+    Policy(ObjectKey),
+    /// A SnapshotSchedule.
+    Schedule(ObjectKey),
+    /// A Snapshot that is not being deleted.
+    Snapshot(ObjectKey),
+    /// A Restore.
+    Restore(ObjectKey),
+    /// A Maintenance.
+    Maintenance(ObjectKey),
+    /// The pending Snapshot deletions of one repository.
+    DeletionQueue(QueueKey),
+}
+
+/// The cached objects and their indexes. Readers hold the lock briefly and receive `Arc`s.
+#[derive(Default)]
+pub struct Cache {
+    state: RwLock<State>,
+}
+
+/// The state of a namespace according to the cache.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CachedNamespace {
+    /// Exists.
+    Live,
+    /// Is being deleted.
+    Terminating,
+    /// Does not exist, or has not been listed yet.
+    Absent,
+}
+
+impl Cache {
+    /// Creates an empty cache that is not synced.
+    #[must_use]
+    pub fn new() -> Arc<Self> {
+        Arc::new(Self::default())
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Applies a watch event and returns the keys to reconcile.
+    pub fn apply(&self, change: Change, now: Timestamp) -> BTreeSet<Dirty> {
+        self.state
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .apply(change, now)
+    }
+
+    /// Whether the initial list of every kind has completed.
+    #[must_use]
+    pub fn is_synced(&self) -> bool {
+        Kind::ALL.iter().all(|k| self.read().synced.contains(k))
+    }
+
+    /// Returns every key, for a full resync.
+    #[must_use]
+    pub fn everything(&self) -> BTreeSet<Dirty> {
+        self.read().everything()
+    }
+
+    /// A repository object.
+    #[must_use]
+    pub fn repository(&self, key: &RepositoryKey) -> Option<Arc<RepositoryView>> {
+        self.read().repositories.get(key).cloned()
+    }
+
+    /// The repository objects that match a predicate, sorted by key.
+    #[must_use]
+    pub fn repositories_matching(&self, is: impl Fn(&RepositoryView) -> bool) -> Vec<Arc<RepositoryView>> {
+        let state = self.read();
+        let matching = state.repositories.values().filter(|view| is(view));
+        let mut matching: Vec<_> = matching.cloned().collect();
+        matching.sort_by(|a, b| a.key.cmp(&b.key));
+        matching
+    }
+
+    /// The metadata of the object behind a key. `None` for a deletion queue.
+    #[must_use]
+    pub fn metadata(&self, key: &Dirty) -> Option<kube::core::ObjectMeta> {
+        let state = self.read();
+        let metadata = match key {
+            Dirty::Repository(key) => &state.repositories.get(key)?.metadata,
+            Dirty::Policy(key) => &state.policies.get(key)?.metadata,
+            Dirty::Schedule(key) => &state.schedules.get(key)?.metadata,
+            Dirty::Snapshot(key) => &state.snapshots.get(key)?.metadata,
+            Dirty::Restore(key) => &state.restores.get(key)?.metadata,
+            Dirty::Maintenance(key) => &state.maintenances.get(key)?.metadata,
+            Dirty::DeletionQueue(_) => return None,
+        };
+        Some(metadata.clone())
+    }
+
+    /// A policy.
+    #[must_use]
+    pub fn policy(&self, key: &ObjectKey) -> Option<Arc<SnapshotPolicy>> {
+        self.read().policies.get(key).cloned()
+    }
+
+    /// The policies that back up to this physical repository.
+    #[must_use]
+    pub fn policies_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotPolicy>> {
+        self.read().policies_of(queue)
+    }
+
+    /// The policies in a namespace that match a label selector, sorted by name.
+    #[must_use]
+    pub fn policies_selected(&self, namespace: &str, selector: &LabelSelector) -> Vec<Arc<SnapshotPolicy>> {
+        let state = self.read();
+        let in_namespace = state
+            .policies
+            .iter()
+            .filter(|(key, _)| key.namespace == namespace);
+        let mut selected: Vec<_> = in_namespace
+            .filter(|(_, policy)| {
+                selector.selects(policy.metadata.labels.as_ref().unwrap_or(&BTreeMap::new()))
+            })
+            .collect();
+        selected.sort_by_key(|(key, _)| *key);
+        selected
+            .into_iter()
+            .map(|(_, policy)| Arc::clone(policy))
+            .collect()
+    }
+
+    /// The policies that reference a repository object, sorted by key.
+    #[must_use]
+    pub fn policies_naming(&self, repository: &RepositoryKey) -> Vec<Arc<SnapshotPolicy>> {
+        let state = self.read();
+        let keys = state.policies_by_repository.get(repository).into_iter().flatten();
+        keys.filter_map(|key| state.policies.get(key).cloned()).collect()
+    }
+
+    /// A schedule.
+    #[must_use]
+    pub fn schedule(&self, key: &ObjectKey) -> Option<Arc<SnapshotSchedule>> {
+        self.read().schedules.get(key).cloned()
+    }
+
+    /// A Snapshot.
+    #[must_use]
+    pub fn snapshot(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
+        self.read().snapshots.get(key).cloned()
+    }
+
+    /// A Restore.
+    #[must_use]
+    pub fn restore(&self, key: &ObjectKey) -> Option<Arc<Restore>> {
+        self.read().restores.get(key).cloned()
+    }
+
+    /// A Maintenance.
+    #[must_use]
+    pub fn maintenance(&self, key: &ObjectKey) -> Option<Arc<Maintenance>> {
+        self.read().maintenances.get(key).cloned()
+    }
+
+    /// The Maintenances that satisfy a predicate, in no order.
+    #[must_use]
+    pub fn maintenances(&self, wanted: impl Fn(&ObjectKey, &Maintenance) -> bool) -> Vec<Arc<Maintenance>> {
+        let state = self.read();
+        let matching = state.maintenances.iter().filter(|(key, view)| wanted(key, view));
+        matching.map(|(_, view)| Arc::clone(view)).collect()
+    }
+
+    /// The state of a namespace.
+    #[must_use]
+    pub fn namespace(&self, name: &str) -> CachedNamespace {
+        match self.read().namespaces.get(name) {
+            Some(n) if n.terminating => CachedNamespace::Terminating,
+            Some(_) => CachedNamespace::Live,
+            None => CachedNamespace::Absent,
+        }
+    }
+
+    /// Labels of a namespace, for `allowedNamespaces.selector`.
+    #[must_use]
+    pub fn namespace_view(&self, name: &str) -> Option<NamespaceView> {
+        self.read().namespaces.get(name).cloned()
+    }
+
+    /// How many namespaces satisfy a predicate.
+    #[must_use]
+    pub fn count_namespaces(&self, allowed: impl Fn(&str, &NamespaceView) -> bool) -> usize {
+        self.read()
+            .namespaces
+            .iter()
+            .filter(|(name, view)| allowed(name, view))
+            .count()
+    }
+
+    /// A Job managed by Holdfast.
+    #[must_use]
+    pub fn job(&self, key: &ObjectKey) -> Option<Arc<JobView>> {
+        self.read().jobs.get(key).cloned()
+    }
+
+    /// Jobs that carry the owner label with this UID.
+    #[must_use]
+    pub fn jobs_of(&self, owner_uid: &str) -> Vec<Arc<JobView>> {
+        let state = self.read();
+        lookup(state.jobs_by_owner.get(owner_uid), &state.jobs)
+    }
+
+    /// The Jobs that a Snapshot controls. A matching label is not enough, because any tenant can set labels.
+    #[must_use]
+    pub fn jobs_of_snapshot(&self, view: &SnapshotView) -> Vec<Arc<JobView>> {
+        let mut jobs = self.jobs_of(view.uid());
+        jobs.retain(|job| job.is_of("Snapshot", &view.key(), view.uid()));
+        jobs
+    }
+
+    /// The Jobs that match a predicate. Scans all Jobs, so do not call it for every event.
+    #[must_use]
+    pub fn jobs(&self, wanted: impl Fn(&JobView) -> bool) -> Vec<Arc<JobView>> {
+        self.read()
+            .jobs
+            .values()
+            .filter(|job| wanted(job))
+            .cloned()
+            .collect()
+    }
+
+    /// The pending and running backups to this physical repository, excluding terminating Snapshots.
+    #[must_use]
+    pub fn unfinished_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotView>> {
+        self.read().unfinished_of(queue)
+    }
+
+    /// The number of unfinished delete Jobs in the cluster.
+    #[must_use]
+    pub fn live_batches(&self) -> usize {
+        let state = self.read();
+        state
+            .batch_jobs
+            .iter()
+            .filter(|k| state.jobs.get(k).is_some_and(|j| !j.is_terminal()))
+            .count()
+    }
+
+    /// All delete Jobs in the cluster, including finished ones.
+    #[must_use]
+    pub fn batch_jobs(&self) -> Vec<Arc<JobView>> {
+        let state = self.read();
+        state
+            .batch_jobs
+            .iter()
+            .filter_map(|k| state.jobs.get(k).cloned())
+            .collect()
+    }
+
+    /// Snapshots of a policy.
+    #[must_use]
+    pub fn snapshots_of_policy(&self, policy: &ObjectKey) -> Vec<Arc<SnapshotView>> {
+        let state = self.read();
+        lookup(state.by_policy.get(policy), &state.snapshots)
+    }
+
+    /// Snapshots that a schedule of this UID owns.
+    #[must_use]
+    pub fn snapshots_of_schedule(&self, uid: &str) -> Vec<Arc<SnapshotView>> {
+        let state = self.read();
+        lookup(state.by_schedule.get(uid), &state.snapshots)
+    }
+
+    /// A Snapshot other than `except` that still references this snapshot ID (`docs/design.md` 3.3 rule 8).
+    #[must_use]
+    pub fn other_reference(
+        &self,
+        queue: &QueueKey,
+        snapshot_id: &str,
+        except: &ObjectKey,
+    ) -> Option<ObjectKey> {
+        self.read().other_reference(queue, snapshot_id, except)
+    }
+
+    /// Whether a Snapshot's data may be in this physical repository. True unless it is known to be elsewhere.
+    #[must_use]
+    pub fn could_belong_to(&self, view: &SnapshotView, queue: &QueueKey) -> bool {
+        self.read().could_belong_to(view, queue)
+    }
+
+    /// The Snapshots that reference this snapshot ID, excluding terminating and discovered ones.
+    #[must_use]
+    pub fn references(&self, queue: &QueueKey, snapshot_id: &str) -> Vec<Arc<SnapshotView>> {
+        self.read().references(queue, snapshot_id).cloned().collect()
+    }
+
+    /// The deletion queue of a repository object.
+    #[must_use]
+    pub fn queue_of(&self, repository: &RepositoryKey) -> QueueKey {
+        self.read().queue_of(repository)
+    }
+
+    /// The repository objects that share a deletion queue.
+    #[must_use]
+    pub fn repositories_of(&self, queue: &QueueKey) -> Vec<Arc<RepositoryView>> {
+        self.read().repositories_of(queue)
+    }
+
+    /// The pending deletions in a queue.
+    #[must_use]
+    pub fn pending(&self, queue: &QueueKey) -> Vec<Pending> {
+        self.read().pending(queue)
+    }
+
+    /// Pending deletions in other queues that record no repository and could still resolve to this queue.
+    #[must_use]
+    pub fn unplaced(&self, queue: &QueueKey) -> Vec<Pending> {
+        self.read().unplaced(queue)
+    }
+
+    /// The repository recorded in a Snapshot's status, or else the one that its policy references.
+    #[must_use]
+    pub fn resolve(&self, snapshot: &SnapshotView) -> ResolvedTo {
+        self.read().resolve(snapshot)
+    }
+
+    /// The repository that a policy references.
+    #[must_use]
+    pub fn resolve_through(&self, policy: &SnapshotPolicy) -> ResolvedTo {
+        self.read().resolve_through(policy)
+    }
+
+    /// All Snapshots. Copies the whole index, so do not call it for every event.
+    #[must_use]
+    pub fn all_snapshots(&self) -> Vec<Arc<SnapshotView>> {
+        self.read().snapshots.values().cloned().collect()
+    }
+
+    /// How many Snapshots there are.
+    #[must_use]
+    pub fn snapshot_count(&self) -> usize {
+        self.read().snapshots.len()
+    }
+}
+
+/// A terminating Snapshot that still has Holdfast's finalizer.
+#[derive(Debug, Clone)]
+pub struct Pending {
+    /// The object.
+    pub snapshot: Arc<SnapshotView>,
+    /// When this process first saw the deletion, by the local clock.
+    pub first_seen: Timestamp,
+}
+
+/// The result of resolving a Snapshot's repository.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ResolvedTo {
+    /// An existing repository object.
+    Repository(RepositoryKey),
+    /// The repository object or the policy does not exist.
+    Gone,
+    /// The repository kind is unknown, or the cache is not synced.
+    Unknown,
+}
+
+fn lookup<T>(keys: Option<&BTreeSet<ObjectKey>>, objects: &HashMap<ObjectKey, Arc<T>>) -> Vec<Arc<T>> {
+    let keys = keys.into_iter().flatten();
+    keys.filter_map(|key| objects.get(key).cloned()).collect()
+}

@@ -1,0 +1,493 @@
+//! Decides which Snapshots a SnapshotPolicy prunes and which conditions it reports.
+//!
+//! This module applies the rules in `holdfast_core::retention` to cached objects. The policy controller
+//! carries out the decision, and the kubectl plugin previews it.
+
+use super::identity::{IdentityError, Resolved};
+use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::views::SnapshotView;
+use crate::{Cache, identity};
+use holdfast_api::policy::Retention;
+use holdfast_api::shared::Origin;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{SnapshotPolicy, conditions, names};
+use holdfast_core::deletion::breaker::strictest;
+use holdfast_core::identity::InForce;
+use holdfast_core::reasons::PolicyReason;
+use holdfast_core::retention::{self, Completed, Keep, Retained, ended, justify, mass, stamp};
+use jiff::Timestamp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Facts about one policy.
+#[derive(Debug, Clone)]
+pub struct Facts {
+    /// The policy.
+    pub policy: Arc<SnapshotPolicy>,
+    /// The referenced repository.
+    pub repository: Option<RepositoryKey>,
+    /// Whether that object exists.
+    pub repository_exists: bool,
+    /// One message for each option that the repository's engine does not support.
+    pub unsupported: Vec<&'static str>,
+    /// The identity for new snapshots.
+    pub identity: Result<Resolved, IdentityError>,
+    /// The strictest mass-deletion threshold of the repositories involved. 0 disables the check.
+    pub threshold: u32,
+    /// Every Snapshot that names this policy.
+    pub snapshots: Vec<Arc<SnapshotView>>,
+}
+
+/// The outcome of evaluating a policy.
+#[derive(Debug, Clone)]
+pub struct Decision {
+    /// The `Ready` condition.
+    pub ready: bool,
+    /// The `Stalled` condition: a user must act.
+    pub stalled: bool,
+    /// The condition reason.
+    pub reason: PolicyReason,
+    /// The condition message.
+    pub message: String,
+    /// The number of successful Snapshots that retention considers.
+    pub active: usize,
+    /// End of the newest successful run.
+    pub last_success: Option<Timestamp>,
+    /// Snapshots to annotate as pruned and then delete.
+    pub prune: Vec<Prune>,
+    /// Terminating Snapshots that Kopiur pruned and that need Holdfast's prune annotations.
+    pub inherited_prunes: Vec<Prune>,
+    /// Whether retention was evaluated.
+    pub evaluated: bool,
+    /// The `IdentityChangeHeld` message, if the requested identity needs approval.
+    pub identity_held: Option<String>,
+    /// The `MassPruneHeld` message, if pruning needs approval.
+    pub held: Option<String>,
+    /// The retention result for each Snapshot, regardless of any hold.
+    pub retained: Retained,
+    /// Snapshots whose stale prune annotations must be removed.
+    pub stale_prunes: Vec<Arc<SnapshotView>>,
+}
+
+/// A Snapshot to prune.
+#[derive(Debug, Clone)]
+pub struct Prune {
+    /// The Snapshot.
+    pub view: Arc<SnapshotView>,
+    /// Comma-separated IDs of the snapshots kept in its place. The delete Job verifies that they exist.
+    pub kept: String,
+}
+
+/// Collects the inputs of [`decide`] from the cache.
+#[must_use]
+pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> Facts {
+    let repository = policy.spec.repository.as_ref();
+    let repository = repository.and_then(|r| crate::keys::resolve(r, &key.namespace));
+    let snapshots = cache.snapshots_of_policy(key);
+    let view = repository.as_ref().and_then(|k| cache.repository(k));
+    Facts {
+        identity: identity::of(cache, key, &policy),
+        repository_exists: view.is_some(),
+        unsupported: view
+            .as_ref()
+            .map_or_else(Vec::new, |view| view.unsupported_options(&policy.spec)),
+        threshold: threshold(cache, repository.as_ref(), &snapshots),
+        repository,
+        snapshots,
+        policy,
+    }
+}
+
+/// The strictest threshold among the repositories of the policy and of its Snapshots.
+fn threshold(cache: &Cache, repository: Option<&RepositoryKey>, snapshots: &[Arc<SnapshotView>]) -> u32 {
+    let recorded: BTreeSet<RepositoryKey> =
+        snapshots.iter().filter_map(|s| s.recorded_repository()).collect();
+    let queues: BTreeSet<QueueKey> = recorded
+        .iter()
+        .chain(repository)
+        .map(|key| cache.queue_of(key))
+        .collect();
+    let thresholds = queues.iter().map(|queue| {
+        let objects = cache.repositories_of(queue);
+        let configured = objects
+            .iter()
+            .map(|r| r.spec.deletion_protection.as_ref()?.threshold);
+        Some(strictest(configured, names::DEFAULT_THRESHOLD))
+    });
+    strictest(thresholds, names::DEFAULT_THRESHOLD)
+}
+
+/// Evaluates the policy at `now`.
+#[must_use]
+pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
+    let policy = &facts.policy;
+    let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
+    let mut decision = Decision {
+        ready: true,
+        stalled: false,
+        reason: PolicyReason::PolicyReady,
+        message: "The policy is active.".into(),
+        active: active.len(),
+        last_success: active.iter().filter_map(|s| ended_at(s, now)).max(),
+        prune: Vec::new(),
+        inherited_prunes: Vec::new(),
+        evaluated: false,
+        identity_held: None,
+        held: None,
+        retained: Retained::default(),
+        stale_prunes: facts
+            .snapshots
+            .iter()
+            .filter(|s| has_stale_prune_annotation(s, now))
+            .cloned()
+            .collect(),
+    };
+    if let Some((reason, message)) = not_ready(facts) {
+        decision.ready = false;
+        decision.stalled = !matches!(reason, PolicyReason::Suspended | PolicyReason::RepositoryNotFound);
+        (decision.reason, decision.message) = (reason, message);
+        // An identity conflict blocks new backups, but retention of the existing ones continues.
+        if reason != PolicyReason::IdentityTaken {
+            return decision;
+        }
+    }
+    let identity = facts.identity.as_ref().ok();
+    decision.identity_held = identity.and_then(|resolved| identity_held(policy, resolved));
+    plan_prunes(facts, &active, &mut decision, now);
+    decision
+}
+
+/// The reason and message if the policy cannot run backups.
+fn not_ready(facts: &Facts) -> Option<(PolicyReason, String)> {
+    let errors = holdfast_api::validate::policy(&facts.policy.spec);
+    Some(if !errors.is_empty() {
+        let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
+        (PolicyReason::InvalidSpec, errors.join("; "))
+    } else if facts.policy.spec.suspend {
+        let message = "spec.suspend is true, so backups and pruning are paused. Set it to false to resume.";
+        (PolicyReason::Suspended, message.into())
+    } else if !facts.repository_exists {
+        let name = facts.repository.as_ref();
+        let name = name.map_or_else(|| "repository".to_owned(), ToString::to_string);
+        let message = format!("The {name} does not exist. Create it, or change spec.repository.");
+        (PolicyReason::RepositoryNotFound, message)
+    } else if !facts.unsupported.is_empty() {
+        (PolicyReason::InvalidSpec, facts.unsupported.join("; "))
+    } else {
+        let error = facts.identity.as_ref().err()?;
+        (error.reason(), error.message())
+    })
+}
+
+fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Decision, now: Timestamp) {
+    let policy = &facts.policy;
+    let keep = policy.spec.retention.as_ref().map(keep);
+    let completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
+    let retained = retention::retain(&completed, keep.as_ref());
+    let kept = justify::kept_ids(&completed, &retained);
+    let by_uid: BTreeMap<&str, &Arc<SnapshotView>> = active.iter().map(|s| (s.uid(), *s)).collect();
+    decision.prune = retained
+        .prune
+        .iter()
+        .filter_map(|uid| by_uid.get(uid.as_str()))
+        .filter_map(|view| {
+            let kept = kept.get(&group(view)?)?.join(",");
+            let view = Arc::clone(view);
+            Some(Prune { view, kept })
+        })
+        .collect();
+    decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
+    let all: Vec<Prune> = decision
+        .prune
+        .iter()
+        .chain(&decision.inherited_prunes)
+        .cloned()
+        .collect();
+    let adopting = is_adopting(policy);
+    decision.evaluated = !adopting;
+    if adopting {
+        // The mass-prune check must see all adopted Snapshots at once.
+        decision.message =
+            "The policy is active. Retention is paused while existing snapshots are being adopted.".into();
+    } else {
+        decision.held = held(facts, &all);
+    }
+    if adopting || decision.held.is_some() {
+        decision.prune.clear();
+        decision.inherited_prunes.clear();
+    }
+    decision.retained = retained;
+}
+
+fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String> {
+    let InForce::Kept { named, asked } = &resolved.in_force else {
+        return None;
+    };
+    let asked = match asked {
+        Ok(asked) => asked,
+        Err(why) => {
+            return Some(format!(
+                "{why}. New snapshots keep using the existing identity {}@{}. Correct the error, or \
+                 set spec.identity to the existing identity.",
+                named.username, named.hostname
+            ));
+        }
+    };
+    Some(format!(
+        "The requested identity {}@{} differs from {}@{}, which this policy's snapshots use. Backups \
+         keep the existing identity, because a change starts a separate history: restores from this \
+         policy would not find older snapshots, and the next backup would read all files. To change \
+         it: kubectl -n {} annotate snapshotpolicy/{} {}=\"$(date -u +%FT%TZ)\" --overwrite. To keep \
+         it, set spec.identity to the existing identity.",
+        asked.username,
+        asked.hostname,
+        named.username,
+        named.hostname,
+        policy.metadata.namespace.as_deref().unwrap_or_default(),
+        policy.metadata.name.as_deref().unwrap_or_default(),
+        names::ALLOW_IDENTITY_CHANGE,
+    ))
+}
+
+/// Whether the policy is adopting existing snapshots, which pauses retention.
+#[must_use]
+pub fn is_adopting(policy: &SnapshotPolicy) -> bool {
+    let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
+    adoption.is_some_and(|adoption| adoption.under_way.is_some())
+}
+
+/// Converts `spec.retention`.
+#[must_use]
+pub fn keep(retention: &Retention) -> Keep {
+    let Retention {
+        keep_latest,
+        keep_hourly,
+        keep_daily,
+        keep_weekly,
+        keep_monthly,
+        keep_annual,
+    } = retention;
+    Keep {
+        latest: *keep_latest,
+        hourly: *keep_hourly,
+        daily: *keep_daily,
+        weekly: *keep_weekly,
+        monthly: *keep_monthly,
+        annual: *keep_annual,
+    }
+}
+
+/// After an upgrade from Kopiur, finds its unfinished prunes that this policy agrees with (`docs/design.md`
+/// 3.7). Only Snapshots that are not terminating can justify them.
+fn inherited_prunes(facts: &Facts, live: &[Completed], keep: Option<&Keep>, now: Timestamp) -> Vec<Prune> {
+    let inherited: Vec<&Arc<SnapshotView>> = facts
+        .snapshots
+        .iter()
+        .filter(|s| is_pruned_by_kopiur(s))
+        .collect();
+    if inherited.is_empty() {
+        return Vec::new();
+    }
+    let mut all = live.to_vec();
+    all.extend(inherited.iter().filter_map(|s| completed(s, now)));
+    let retained = retention::retain(&all, keep);
+    let kept = justify::kept_ids(&all, &retained);
+    let is_live = |id: &&String| live.iter().any(|snapshot| snapshot.id == **id);
+    inherited
+        .into_iter()
+        .filter(|s| retained.prune.iter().any(|uid| uid == s.uid()))
+        .filter_map(|view| {
+            let ids: Vec<&str> = kept
+                .get(&group(view)?)?
+                .iter()
+                .filter(is_live)
+                .map(String::as_str)
+                .collect();
+            (!ids.is_empty()).then(|| Prune {
+                view: Arc::clone(view),
+                kept: ids.join(","),
+            })
+        })
+        .collect()
+}
+
+/// Whether Kopiur pruned the Snapshot and the deletion is not held. Unlike Holdfast, Kopiur sets no
+/// `pruned-at`.
+fn is_pruned_by_kopiur(view: &SnapshotView) -> bool {
+    let list = view.status.as_ref().map(|s| s.conditions.as_slice());
+    let held = conditions::get(list.unwrap_or_default(), conditions::DELETION_HELD);
+    is_policy_managed(view)
+        && view.is_pending_deletion()
+        && view.annotation(names::PRUNED_BY) == Some("retention")
+        && view.annotation(names::PRUNED_AT).is_none()
+        && held.is_none_or(|held| held.status == "False")
+}
+
+/// Returns the `MassPruneHeld` message if these prunes need approval.
+fn held(facts: &Facts, prune: &[Prune]) -> Option<String> {
+    let policy = &facts.policy;
+    let retention = policy.status.as_ref().and_then(|s| s.retention.as_ref());
+    let annotations = policy.metadata.annotations.as_ref();
+    let adopted: Vec<&str> = prune
+        .iter()
+        .filter(|p| p.view.label(names::ORIGIN_LABEL) == Some(Origin::Adopted.as_str()))
+        .map(|p| p.view.uid())
+        .collect();
+    let status = policy.status.as_ref();
+    let held = status.and_then(|s| conditions::get(&s.conditions, conditions::MASS_PRUNE_HELD));
+    let input = mass::Pass {
+        prunes: prune.len(),
+        adopted: &adopted,
+        threshold: facts.threshold,
+        generation: policy.metadata.generation,
+        completed: retention.and_then(|r| r.completed_generation),
+        taken_over: status
+            .and_then(|s| s.adoption.as_ref())
+            .and_then(|adoption| adoption.last_adopted_at),
+        partial: status
+            .and_then(|s| s.adoption.as_ref())
+            .is_some_and(|adoption| adoption.partial),
+        held: held.is_some_and(|held| {
+            held.status == "True" && held.observed_generation == policy.metadata.generation
+        }),
+        acknowledged: annotations.and_then(|a| a.get(names::ALLOW_MASS_PRUNE).map(String::as_str)),
+    };
+    let generation = policy.metadata.generation.unwrap_or_default();
+    let (why, value) = match mass::judge(&input) {
+        mass::Mass::Goes => return None,
+        mass::Mass::HeldForEdit(value) => (
+            format!(
+                "Retention would prune {} Snapshots at once after the policy was edited (generation \
+                 {generation}) or adopted Snapshots",
+                prune.len()
+            ),
+            value,
+        ),
+        mass::Mass::HeldForAdopted(value) => (
+            format!(
+                "Retention would prune {} adopted Snapshots at once (generation {generation})",
+                adopted.len()
+            ),
+            value,
+        ),
+    };
+    Some(format!(
+        "{why}; the threshold is {}. Pruning is paused for this policy, even if the count drops below \
+         the threshold. To prune them: kubectl -n {} annotate snapshotpolicy/{} {}=\"{value}\" \
+         --overwrite. To keep them, increase spec.retention.",
+        facts.threshold,
+        policy.metadata.namespace.as_deref().unwrap_or_default(),
+        policy.metadata.name.as_deref().unwrap_or_default(),
+        names::ALLOW_MASS_PRUNE,
+    ))
+}
+
+/// The IDs of the remaining snapshots of the same source, newest first. Partial snapshots cannot replace a
+/// complete one.
+#[must_use]
+pub fn remaining_ids(pruned: &SnapshotView, snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<String> {
+    let Some(own) = group(pruned) else {
+        return Vec::new();
+    };
+    let mut remaining: Vec<Completed> = snapshots
+        .iter()
+        .filter(|s| counts(s))
+        .filter_map(|s| completed(s, now))
+        .filter(|s| s.group == own && (pruned.is_partial() || !s.partial))
+        .collect();
+    remaining.sort_by(|a, b| b.ended_at.cmp(&a.ended_at).then(a.id.cmp(&b.id)));
+    remaining.dedup_by(|a, b| a.id == b.id);
+    remaining.into_iter().map(|s| s.id).collect()
+}
+
+/// Retention applies per repository and path, so backups to a new repository never prune those in the old
+/// one.
+fn group(view: &SnapshotView) -> Option<String> {
+    let status = view.status.as_ref()?;
+    let source = status
+        .snapshot
+        .as_ref()?
+        .identity
+        .as_ref()
+        .map(|i| i.source_path.clone());
+    let repository = view
+        .recorded_repository()
+        .map(|k| k.to_string())
+        .unwrap_or_default();
+    // A re-created repository object may point to different storage.
+    let unique_id = status.resolved.as_ref().and_then(|r| r.unique_id.clone());
+    let unique_id = unique_id.unwrap_or_default();
+    Some(format!("{repository}|{unique_id}|{}", source.unwrap_or_default()))
+}
+
+/// Converts a Snapshot for retention. `None` if it has no snapshot ID or end time.
+#[must_use]
+pub fn completed(view: &SnapshotView, now: Timestamp) -> Option<Completed> {
+    Some(Completed {
+        uid: view.uid().to_owned(),
+        id: view.snapshot_id()?.to_owned(),
+        group: group(view)?,
+        ended_at: ended_at(view, now)?,
+        pinned: view.is_kept_by_pin(),
+        partial: view.is_partial(),
+        vanished: view.is_vanished(),
+    })
+}
+
+/// Converts the Snapshots that retention considers.
+#[must_use]
+pub fn counted(snapshots: &[Arc<SnapshotView>], now: Timestamp) -> Vec<Completed> {
+    let active = snapshots.iter().filter(|view| counts(view));
+    active.filter_map(|view| completed(view, now)).collect()
+}
+
+/// The end time, clamped to when the result was recorded in case the node's clock was ahead.
+fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
+    let status = view.status.as_ref()?;
+    let recorded = conditions::get(&status.conditions, conditions::READY)
+        .filter(|ready| ready.status == "True" && ready.reason == "SnapshotCreated")
+        .map_or(now, |ready| ready.last_transition_time.0.min(now));
+    Some(ended::known(status.timing.as_ref()?.end_time?, recorded))
+}
+
+/// Whether retention considers the Snapshot.
+fn counts(view: &SnapshotView) -> bool {
+    is_policy_managed(view)
+        && view.metadata.deletion_timestamp.is_none()
+        && view.phase() == Some(SnapshotPhase::Succeeded)
+        && view.snapshot_id().is_some()
+        && !view.is_vanished()
+}
+
+pub(crate) fn is_policy_managed(view: &SnapshotView) -> bool {
+    let origin = view
+        .label(names::ORIGIN_LABEL)
+        .map_or(Origin::Manual, Origin::parse);
+    match origin {
+        Origin::Scheduled | Origin::Manual | Origin::Adopted => true,
+        Origin::Discovered | Origin::Replicated | Origin::Unknown => false,
+    }
+}
+
+/// Whether deleting the policy must delete this Snapshot object.
+#[must_use]
+pub fn is_child(view: &SnapshotView, policy: &ObjectKey) -> bool {
+    is_policy_managed(view)
+        && view.metadata.deletion_timestamp.is_none()
+        && view.policy().is_some_and(|named| named == *policy)
+}
+
+/// Whether the Snapshot was annotated as pruned but never deleted. A later deletion by a user must not pass
+/// as a prune.
+fn has_stale_prune_annotation(view: &SnapshotView, now: Timestamp) -> bool {
+    if view.metadata.deletion_timestamp.is_some() || view.annotation(names::PRUNED_BY).is_none() {
+        return false;
+    }
+    stamp::is_left_over(
+        view.annotation(names::PRUNED_AT).and_then(|t| t.parse().ok()),
+        now,
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,586 @@
+//! Reduced versions of the Snapshot, SnapshotSchedule, repository and Job types, with only the fields that
+//! controllers need. Omitting the large fields lets a small process cache 100,000 Snapshots.
+
+use super::keys::{self, ObjectKey, RepositoryKey};
+use holdfast_api::mover::MoverDefaults;
+use holdfast_api::policy::SnapshotPolicySpec;
+use holdfast_api::reading;
+use holdfast_api::repository::{
+    Backend, ClusterRepository, DeletionProtectionStatus, Engine, FilesystemBackend, Repository,
+    RepositorySpec, RepositoryStatus, S3Backend,
+};
+use holdfast_api::schedule::ScheduleDeletion;
+use holdfast_api::shared::{CascadePolicy, DeletionPolicy, Origin, PolicyRef};
+use holdfast_api::snapshot::{
+    DeletionStatus, Interrupted, JobStatus, PinStatus, RecordedSnapshot, Resolved, RunFailure, Snapshot,
+    SnapshotPhase, Stats, Timing,
+};
+use holdfast_api::{SnapshotSchedule, conditions, names};
+use holdfast_protocol::work::Source;
+use jiff::Timestamp;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
+use kube::Resource;
+use serde::{Deserialize, Serialize};
+
+/// The cached fields of a Snapshot.
+#[derive(Debug, Clone, Resource, Serialize, Deserialize)]
+#[resource(inherit = Snapshot)]
+pub struct SnapshotView {
+    /// Standard object metadata.
+    pub metadata: ObjectMeta,
+    /// The part of the spec that decisions read.
+    #[serde(default)]
+    pub spec: SnapshotSpecView,
+    /// The cached part of the status, if the object has a status.
+    pub status: Option<SnapshotStatusView>,
+}
+
+/// The part of a Snapshot's spec that decisions read.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SnapshotSpecView {
+    /// The policy.
+    pub policy_ref: Option<PolicyRef>,
+    /// Whether deleting the object deletes its data.
+    pub deletion_policy: Option<DeletionPolicy>,
+    /// Whether deleting the owning schedule deletes the data.
+    pub on_schedule_delete: Option<CascadePolicy>,
+    /// Exempts the Snapshot from retention.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pin: bool,
+}
+
+/// The part of a Snapshot's status that decisions read.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SnapshotStatusView {
+    /// Phase.
+    pub phase: Option<SnapshotPhase>,
+    /// Origin.
+    pub origin: Option<Origin>,
+    /// The snapshot in the repository.
+    pub snapshot: Option<RecordedSnapshot>,
+    /// Start and end of the backup.
+    pub timing: Option<Timing>,
+    /// Sizes and file counts. Write-only: not cached.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub stats: Option<Stats>,
+    /// Why the backup failed. Write-only: not cached.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<RunFailure>,
+    /// The backup Job.
+    pub job: Option<JobStatus>,
+    /// Set if the previous attempt could not reach the repository.
+    pub interrupted: Option<Interrupted>,
+    /// The repository and identity resolved when the backup started.
+    pub resolved: Option<Resolved>,
+    /// Whether the snapshot is pinned in the repository.
+    pub pinned: Option<bool>,
+    /// Progress of pinning or unpinning.
+    pub pin: Option<PinStatus>,
+    /// Progress of the deletion.
+    pub deletion: Option<DeletionStatus>,
+    /// All conditions, because a merge patch replaces the whole list.
+    pub conditions: Vec<Condition>,
+}
+
+/// The fields of a SnapshotSchedule that affect the deletion of its Snapshots.
+#[derive(Debug, Clone, Resource, Serialize, Deserialize)]
+#[resource(inherit = SnapshotSchedule)]
+pub struct ScheduleView {
+    /// Standard object metadata.
+    pub metadata: ObjectMeta,
+    /// The part of the spec that decisions read.
+    #[serde(default)]
+    pub spec: ScheduleSpecView,
+}
+
+/// The part of a schedule's spec that decisions read.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ScheduleSpecView {
+    /// What deleting the schedule does to the data of its Snapshots.
+    pub deletion: Option<ScheduleDeletion>,
+}
+
+impl ScheduleView {
+    /// `spec.deletion.onScheduleDelete`, which defaults to `Retain`.
+    #[must_use]
+    pub fn cascade(&self) -> CascadePolicy {
+        let deletion = self.spec.deletion.as_ref();
+        deletion.map(|d| d.on_schedule_delete).unwrap_or_default()
+    }
+}
+
+impl From<&SnapshotSchedule> for ScheduleView {
+    fn from(schedule: &SnapshotSchedule) -> Self {
+        Self {
+            metadata: schedule.metadata.clone(),
+            spec: ScheduleSpecView {
+                deletion: schedule.spec.deletion.clone(),
+            },
+        }
+    }
+}
+
+impl SnapshotView {
+    /// Namespace and name.
+    #[must_use]
+    pub fn key(&self) -> ObjectKey {
+        ObjectKey::of(self)
+    }
+
+    /// `metadata.uid`.
+    #[must_use]
+    pub fn uid(&self) -> &str {
+        self.metadata.uid.as_deref().unwrap_or_default()
+    }
+
+    /// The username, hostname and path of the recorded snapshot.
+    #[must_use]
+    pub fn source(&self) -> Option<Source> {
+        let identity = self.status.as_ref()?.snapshot.as_ref()?.identity.as_ref()?;
+        Some(Source {
+            username: identity.username.clone(),
+            hostname: identity.hostname.clone(),
+            path: identity.source_path.clone(),
+        })
+    }
+
+    /// Whether the Snapshot is terminating and still has Holdfast's finalizer.
+    #[must_use]
+    pub fn is_pending_deletion(&self) -> bool {
+        self.metadata.deletion_timestamp.is_some() && self.has_finalizer()
+    }
+
+    /// Whether the Snapshot has Holdfast's finalizer.
+    #[must_use]
+    pub fn has_finalizer(&self) -> bool {
+        self.metadata
+            .finalizers
+            .as_deref()
+            .unwrap_or_default()
+            .iter()
+            .any(|f| f == names::FINALIZER)
+    }
+
+    /// The value of an annotation.
+    #[must_use]
+    pub fn annotation(&self, key: &str) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// The value of a label.
+    #[must_use]
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.metadata.labels.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// The repository recorded in the status when the backup started.
+    #[must_use]
+    pub fn recorded_repository(&self) -> Option<RepositoryKey> {
+        let resolved = self.status.as_ref()?.resolved.as_ref()?;
+        keys::resolve(resolved.repository.as_ref()?, self.metadata.namespace.as_deref()?)
+    }
+
+    /// Whether the status records a repository, even one of an unknown kind.
+    #[must_use]
+    pub fn has_recorded_repository(&self) -> bool {
+        let resolved = self.status.as_ref().and_then(|s| s.resolved.as_ref());
+        resolved.is_some_and(|r| r.repository.is_some())
+    }
+
+    /// Key of its policy.
+    #[must_use]
+    pub fn policy(&self) -> Option<ObjectKey> {
+        let policy = self.spec.policy_ref.as_ref()?;
+        let own = self.metadata.namespace.as_deref()?;
+        // A cross-namespace reference is invalid and must not match a local policy of the same name.
+        let named = policy.namespace.as_deref().unwrap_or(own);
+        (named == own).then(|| ObjectKey::new(own, &policy.name))
+    }
+
+    /// UID and name of the SnapshotSchedule that owns it (case 12: an owner of another kind does not count).
+    #[must_use]
+    pub fn schedule_owner(&self) -> Option<(&str, &str)> {
+        self.metadata
+            .owner_references
+            .as_deref()
+            .unwrap_or_default()
+            .iter()
+            .find_map(|o| {
+                // Ignore the API version, so that cascade protection survives a version change.
+                let group = o.api_version.split_once('/').map(|(group, _)| group);
+                let ours = o.kind == SnapshotSchedule::kind(&()) && group == Some(names::GROUP);
+                ours.then_some((o.uid.as_str(), o.name.as_str()))
+            })
+    }
+
+    /// The recorded snapshot id.
+    #[must_use]
+    pub fn snapshot_id(&self) -> Option<&str> {
+        Some(
+            self.status
+                .as_ref()?
+                .snapshot
+                .as_ref()?
+                .kopia_snapshot_id
+                .as_str(),
+        )
+    }
+
+    /// The phase, when the object has a status with one.
+    #[must_use]
+    pub fn phase(&self) -> Option<SnapshotPhase> {
+        self.status.as_ref()?.phase
+    }
+
+    /// Unique ID of the repository that the backup was written to.
+    #[must_use]
+    pub fn pinned_unique_id(&self) -> Option<&str> {
+        self.status.as_ref()?.resolved.as_ref()?.unique_id.as_deref()
+    }
+
+    /// Whether a repository scan created this object. Label and status must agree, because tenants can edit
+    /// the label.
+    #[must_use]
+    pub fn is_discovered(&self) -> bool {
+        let recorded = self.status.as_ref().and_then(|s| s.origin);
+        self.label(names::ORIGIN_LABEL) == Some(Origin::Discovered.as_str())
+            && recorded == Some(Origin::Discovered)
+    }
+
+    /// Whether the snapshot is pinned, either by `spec.pin` or directly in the repository.
+    #[must_use]
+    pub fn is_kept_by_pin(&self) -> bool {
+        self.spec.pin || self.status.as_ref().is_some_and(|s| s.pinned == Some(true))
+    }
+
+    /// Whether the backup skipped unreadable files.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        let list = self.status.as_ref().map(|s| s.conditions.as_slice());
+        conditions::get(list.unwrap_or_default(), conditions::SECURITY_CONTEXT_COMPATIBLE)
+            .is_some_and(|c| c.status == "False")
+    }
+
+    /// Whether the snapshot was found to be missing from the repository (`docs/design.md` 3.7).
+    #[must_use]
+    pub fn is_vanished(&self) -> bool {
+        let list = self.status.as_ref().map(|s| s.conditions.as_slice());
+        conditions::is_true(list.unwrap_or_default(), conditions::VANISHED)
+    }
+}
+
+/// A Repository or ClusterRepository.
+#[derive(Debug, Clone)]
+pub struct RepositoryView {
+    /// Kind, namespace and name.
+    pub key: RepositoryKey,
+    /// Standard object metadata.
+    pub metadata: ObjectMeta,
+    /// The spec fields common to both kinds.
+    pub spec: RepositorySpec,
+    /// The namespaces that may use a ClusterRepository. `None` for a Repository.
+    pub allowed: Option<holdfast_api::repository::AllowedNamespaces>,
+    /// Whether the repository's Secrets may be copied to the namespaces where its Jobs run.
+    pub allows_projection: bool,
+    /// Validation errors of the spec.
+    pub spec_errors: Vec<String>,
+    /// The status, or its default.
+    pub status: RepositoryStatus,
+}
+
+impl RepositoryView {
+    /// From a Repository.
+    #[must_use]
+    pub fn namespaced(object: Repository) -> Self {
+        let spec_errors = holdfast_api::validate::repository(&object.spec)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        Self {
+            key: RepositoryKey::Repository {
+                namespace: object.metadata.namespace.clone().unwrap_or_default(),
+                name: object.metadata.name.clone().unwrap_or_default(),
+            },
+            metadata: object.metadata,
+            spec: object.spec,
+            allowed: None,
+            allows_projection: false,
+            spec_errors,
+            status: object.status.unwrap_or_default(),
+        }
+    }
+
+    /// From a ClusterRepository.
+    #[must_use]
+    pub fn cluster(object: ClusterRepository) -> Self {
+        let spec_errors = holdfast_api::validate::cluster_repository(&object.spec)
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        Self {
+            key: RepositoryKey::ClusterRepository {
+                name: object.metadata.name.clone().unwrap_or_default(),
+            },
+            metadata: object.metadata,
+            spec: object.spec.repository,
+            allowed: Some(object.spec.allowed_namespaces),
+            allows_projection: object
+                .spec
+                .credential_projection
+                .is_some_and(|grant| grant.allowed),
+            spec_errors,
+            status: object.status.unwrap_or_default(),
+        }
+    }
+
+    /// `metadata.uid`.
+    #[must_use]
+    pub fn uid(&self) -> &str {
+        self.metadata.uid.as_deref().unwrap_or_default()
+    }
+
+    /// The unique id that was recorded when it was first connected.
+    #[must_use]
+    pub fn unique_id(&self) -> Option<&str> {
+        self.status.unique_id.as_deref()
+    }
+
+    /// The value of an annotation.
+    #[must_use]
+    pub fn annotation(&self, key: &str) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// The persisted state of mass-deletion protection.
+    #[must_use]
+    pub fn protection(&self) -> DeletionProtectionStatus {
+        self.status.deletion_protection.clone().unwrap_or_default()
+    }
+
+    /// The namespace for repository-wide Jobs: the Repository's own, or the operator's for a
+    /// ClusterRepository (`docs/design.md` 3.6).
+    #[must_use]
+    pub fn job_namespace<'a>(&'a self, operator_namespace: &'a str) -> &'a str {
+        self.key.namespace().unwrap_or(operator_namespace)
+    }
+
+    /// The directory of a filesystem backend, and its volume.
+    #[must_use]
+    pub fn filesystem(&self) -> Option<&FilesystemBackend> {
+        let Backend { filesystem, .. } = &self.spec.backend;
+        filesystem.as_ref()
+    }
+
+    /// The PVC name of a filesystem backend.
+    #[must_use]
+    pub fn pvc_name(&self) -> Option<&str> {
+        let volume = &self.filesystem()?.volume;
+        volume.pvc.as_ref().map(|pvc| pvc.name.as_str())
+    }
+
+    /// `spec.moverDefaults`, or its default.
+    #[must_use]
+    pub fn mover_defaults(&self) -> MoverDefaults {
+        self.spec.mover_defaults.clone().unwrap_or_default()
+    }
+
+    /// The name of the field that is set in `spec.backend`.
+    #[must_use]
+    pub fn backend_name(&self) -> &'static str {
+        match self.s3() {
+            Some(_) => "s3",
+            None => "filesystem",
+        }
+    }
+
+    /// The bucket of an S3 backend.
+    #[must_use]
+    pub fn s3(&self) -> Option<&S3Backend> {
+        self.spec.backend.s3.as_ref()
+    }
+
+    /// One message for each policy option that the repository's engine does not support.
+    #[must_use]
+    pub fn unsupported_options(&self, policy: &SnapshotPolicySpec) -> Vec<&'static str> {
+        match self.spec.engine {
+            Engine::Kopia => Vec::new(),
+            // An unknown engine already fails the repository's own validation.
+            Engine::Restic | Engine::Unknown => reading::restic_refusals(policy),
+        }
+    }
+}
+
+/// The cached fields of a Job managed by Holdfast.
+#[derive(Debug, Clone, Resource, Serialize, Deserialize)]
+#[resource(inherit = Job)]
+pub struct JobView {
+    /// Standard object metadata.
+    pub metadata: ObjectMeta,
+    /// The part of the spec that decisions read.
+    #[serde(default)]
+    pub spec: JobSpecView,
+    /// Counters and conditions.
+    pub status: Option<JobStatusView>,
+}
+
+/// The part of a Job's spec that decisions read.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobSpecView {
+    /// Tells the Job controller to stop the pods.
+    pub suspend: Option<bool>,
+    /// Set when a backup Job's result has been recorded.
+    pub ttl_seconds_after_finished: Option<i32>,
+}
+
+/// The part of a Job's status that decisions read.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JobStatusView {
+    /// Pending and running pods.
+    pub active: i32,
+    /// Ready pods.
+    pub ready: i32,
+    /// Succeeded pods.
+    pub succeeded: i32,
+    /// Failed pods.
+    pub failed: i32,
+    /// Terminating pods.
+    pub terminating: i32,
+    /// Complete, Failed, …
+    pub conditions: Vec<k8s_openapi::api::batch::v1::JobCondition>,
+}
+
+impl JobStatusView {
+    fn has(&self, kind: &str) -> bool {
+        self.conditions
+            .iter()
+            .any(|c| c.type_ == kind && c.status == "True")
+    }
+}
+
+/// The progress of a Job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobState {
+    /// No pod was seen yet.
+    Waiting,
+    /// A pod exists, so a container may have started.
+    Active,
+    /// Complete.
+    Succeeded,
+    /// Failed, with no retries left.
+    Failed,
+}
+
+impl JobView {
+    /// Namespace and name.
+    #[must_use]
+    pub fn key(&self) -> ObjectKey {
+        ObjectKey::of(self)
+    }
+
+    /// The value of a label.
+    #[must_use]
+    pub fn label(&self, key: &str) -> Option<&str> {
+        self.metadata.labels.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// Whether this Holdfast object is the Job's controller owner. Labels are not trusted, because a tenant
+    /// in any namespace can set them.
+    #[must_use]
+    pub fn is_of(&self, kind: &str, object: &ObjectKey, uid: &str) -> bool {
+        let owners = self.metadata.owner_references.as_deref().unwrap_or_default();
+        self.key().namespace == object.namespace
+            && owners.iter().any(|owner| {
+                owner.api_version == names::API_VERSION
+                    && owner.kind == kind
+                    && owner.name == object.name
+                    && owner.uid == uid
+                    && owner.controller == Some(true)
+            })
+    }
+
+    /// The value of an annotation.
+    #[must_use]
+    pub fn annotation(&self, key: &str) -> Option<&str> {
+        self.metadata.annotations.as_ref()?.get(key).map(String::as_str)
+    }
+
+    /// The Job's progress.
+    #[must_use]
+    pub fn state(&self) -> JobState {
+        let Some(status) = &self.status else {
+            return JobState::Waiting;
+        };
+        let has = |kind: &str| status.has(kind);
+        if has("Complete") {
+            JobState::Succeeded
+        } else if has("Failed") {
+            JobState::Failed
+        } else if status.active > 0 || status.failed > 0 || status.succeeded > 0 {
+            JobState::Active
+        } else {
+            JobState::Waiting
+        }
+    }
+
+    /// Whether the Job has a pod but no container has started yet.
+    #[must_use]
+    pub fn is_pod_pending(&self) -> bool {
+        let status = self.status.as_ref();
+        status.is_some_and(|s| s.active > 0 && s.ready == 0 && s.failed == 0 && s.succeeded == 0)
+    }
+
+    /// Whether the Job exceeded `activeDeadlineSeconds`.
+    #[must_use]
+    pub fn exceeded_deadline(&self) -> bool {
+        let conditions = self.status.iter().flat_map(|s| &s.conditions);
+        conditions
+            .filter(|c| c.type_ == "Failed" && c.status == "True")
+            .any(|c| c.reason.as_deref() == Some("DeadlineExceeded"))
+    }
+
+    /// `metadata.uid`.
+    #[must_use]
+    pub fn uid(&self) -> &str {
+        self.metadata.uid.as_deref().unwrap_or_default()
+    }
+
+    /// Whether the Job is suspended and has no pods left. Requires the `Suspended` condition: until the Job
+    /// controller has seen the suspension, it may still create a pod.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.spec.suspend == Some(true)
+            && self
+                .status
+                .as_ref()
+                .is_some_and(|s| s.active == 0 && s.terminating == 0 && s.has("Suspended"))
+    }
+
+    /// Whether the Job is temporarily suspended so that a delete Job can run.
+    #[must_use]
+    pub fn is_suspended_for_batch(&self) -> bool {
+        self.spec.suspend == Some(true) && self.annotation(names::SUSPENDED_AT).is_some()
+    }
+
+    /// When the Job finished or was suspended.
+    #[must_use]
+    pub fn ended_at(&self) -> Option<Timestamp> {
+        let conditions = self.status.iter().flat_map(|s| &s.conditions);
+        let ends = conditions.filter(|c| {
+            c.status == "True" && ["Complete", "Failed", "Suspended"].contains(&c.type_.as_str())
+        });
+        ends.filter_map(|c| c.last_transition_time.as_ref().map(|t| t.0))
+            .max()
+    }
+
+    /// Whether the Job succeeded or failed.
+    #[must_use]
+    pub fn is_terminal(&self) -> bool {
+        matches!(self.state(), JobState::Succeeded | JobState::Failed)
+    }
+}

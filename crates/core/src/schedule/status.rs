@@ -1,0 +1,51 @@
+//! Derives a SnapshotSchedule's `Ready` condition from the scheduling decision.
+
+use super::{MAX_POLICIES, ScheduleWait};
+use crate::reasons::ScheduleState;
+use jiff::Timestamp;
+
+/// Returns the status, reason and message. Waiting for the previous backup is normal and counts as ready.
+#[must_use]
+pub fn ready_condition(
+    wait: Option<ScheduleWait>,
+    missed: Option<Timestamp>,
+) -> (bool, &'static str, String) {
+    let Some(wait) = wait else {
+        let message = match missed {
+            Some(at) => format!("The run at {at} was skipped because it missed startingDeadlineSeconds."),
+            None => "The next run is shown in status.nextSchedule.".into(),
+        };
+        return (true, ScheduleState::Scheduled.as_str(), message);
+    };
+    let too_many = format!(
+        "The run was skipped because spec.policySelector matches more than {MAX_POLICIES} policies. Narrow the selector, or use several schedules."
+    );
+    let (ready, message) = match wait {
+        ScheduleWait::Suspended => (
+            false,
+            "spec.schedule.suspend is true, so no backups start. Set it to false to resume.",
+        ),
+        ScheduleWait::PolicyNotReady => (
+            false,
+            "No referenced SnapshotPolicy is ready: it is missing, invalid, suspended or terminating. Check the policy's conditions. The backup starts once a policy is ready.",
+        ),
+        ScheduleWait::FanoutTooLarge => (false, too_many.as_str()),
+        ScheduleWait::RunParked | ScheduleWait::ReplacementHeld => (
+            true,
+            "The run was skipped because the previous Snapshot is still pending. Check that Snapshot's conditions.",
+        ),
+        ScheduleWait::RunActive => (
+            true,
+            "The next backup is waiting for the running one to finish (concurrencyPolicy: Forbid).",
+        ),
+        ScheduleWait::BlockedOnUnreadableRun => (
+            false,
+            "A Snapshot of this schedule has a phase that this version does not recognize. Upgrade Holdfast.",
+        ),
+        ScheduleWait::ConcurrencyUnreadable => (
+            false,
+            "This version does not recognize the value of spec.schedule.concurrencyPolicy. Upgrade Holdfast.",
+        ),
+    };
+    (ready, wait.as_str(), message.into())
+}

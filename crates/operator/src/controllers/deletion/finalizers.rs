@@ -1,0 +1,135 @@
+//! Removes the finalizer from terminating Snapshots whose data is retained or needs no deletion. The event that explains
+//! why is emitted first, so a crash can duplicate the event but not lose it.
+
+use super::snapshot_status::{Written, deletion_status};
+use super::{RETRY_DELAY, Reconciler};
+use crate::cache::facts;
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::metrics::DeletionOutcome;
+use crate::runtime::events::Published;
+use crate::runtime::tasks::{run_all, wait_until};
+use holdfast_api::names;
+use holdfast_core::deletion::{Decision, Plan, RetainReason, Verdict};
+use kube::runtime::events::EventType::{self, Normal, Warning};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+impl Reconciler<'_> {
+    /// Removes the finalizers that the plan allows, except for the UIDs in `keep`. A conflict is returned only after all
+    /// Snapshots were tried.
+    pub(super) async fn remove_finalizers(
+        &mut self,
+        plan: &Plan,
+        keep: &BTreeSet<String>,
+    ) -> Result<(), Error> {
+        let (mut views, mut removals) = (Vec::new(), Vec::new());
+        for decision in &plan.decisions {
+            if decision.releases()
+                && !keep.contains(&decision.uid)
+                && let Some(view) = self.observed.views.get(&decision.uid)
+            {
+                views.push(view);
+                removals.push(self.remove_with_event(plan, decision, view));
+            }
+        }
+        let (mut results, mut without_event) = (Vec::new(), BTreeMap::new());
+        for result in run_all(removals).await {
+            let (written, decision, dropped_event) = result?;
+            if let (Written::Yes, Some(key), Some(reason)) = (written, &decision.repository, dropped_event) {
+                *without_event.entry((key, reason)).or_insert(0_usize) += 1;
+            }
+            results.push(written);
+        }
+        for ((repository, reason), count) in without_event {
+            let note =
+                format!("{count} Snapshots in terminating namespaces were removed. Their data was kept.");
+            self.warn(repository, reason, &note, "KeptSnapshot").await;
+        }
+        if results.contains(&Written::Rejected) {
+            self.requeue_after(RETRY_DELAY);
+            return Ok(());
+        }
+        wait_until_removed(self.ctx, &views).await;
+        results.into_iter().try_for_each(Written::or_retry)
+    }
+
+    /// Also returns the event's reason if the namespace accepts no events.
+    async fn remove_with_event<'d>(
+        &self,
+        plan: &Plan,
+        decision: &'d Decision,
+        view: &SnapshotView,
+    ) -> Result<(Written, &'d Decision, Option<&'static str>), Error> {
+        let ctx = self.ctx;
+        ctx.leadership.guard()?;
+        let mut dropped_event = None;
+        if let Some((kind, reason, note)) = event(view, decision.verdict, self.explain(plan, decision)) {
+            let published = ctx
+                .events
+                .publish(view, kind, reason, &note, "KeptSnapshot")
+                .await;
+            dropped_event = (published == Published::NamespaceTerminating).then_some(reason);
+        }
+        let written = remove(ctx, view).await?;
+        if let (Written::Yes, Some(outcome)) = (written, metric(decision.verdict)) {
+            ctx.metrics.deletion(&view.key().namespace, outcome);
+        }
+        Ok((written, decision, dropped_event))
+    }
+}
+
+fn event(
+    view: &SnapshotView,
+    verdict: Verdict,
+    message: String,
+) -> Option<(EventType, &'static str, String)> {
+    let error = deletion_status(view).and_then(|d| d.last_error.as_deref());
+    let error = error.unwrap_or_default();
+    Some(match verdict {
+        Verdict::Orphan(_) if facts::is_never_seen(view) => {
+            (Warning, "SnapshotOrphaned", format!("{error} {message}"))
+        }
+        Verdict::Orphan(_) => (Normal, "SnapshotOrphaned", message),
+        Verdict::Retain(reason) => match reason {
+            RetainReason::ScheduleDelete => (Warning, "SnapshotRetainedOnScheduleDelete", message),
+            RetainReason::PolicyDelete => (Warning, "SnapshotRetainedOnPolicyDelete", message),
+            RetainReason::Unjustified => (Warning, "SnapshotPruneVoid", format!("{message} {error}")),
+            RetainReason::Policy | RetainReason::ReplacedRun | RetainReason::SharedSnapshot => return None,
+        },
+        Verdict::Release(_)
+        | Verdict::InFlight
+        | Verdict::Wait(_)
+        | Verdict::Held(_)
+        | Verdict::Delete(_) => return None,
+    })
+}
+
+fn metric(verdict: Verdict) -> Option<DeletionOutcome> {
+    match verdict {
+        Verdict::Orphan(_) => Some(DeletionOutcome::Orphaned),
+        Verdict::Retain(RetainReason::ScheduleDelete) => Some(DeletionOutcome::CascadeRetained),
+        Verdict::Retain(RetainReason::PolicyDelete) => Some(DeletionOutcome::PolicyCascadeRetained),
+        Verdict::Retain(_) => Some(DeletionOutcome::Retained),
+        Verdict::Release(_)
+        | Verdict::InFlight
+        | Verdict::Wait(_)
+        | Verdict::Held(_)
+        | Verdict::Delete(_) => None,
+    }
+}
+
+pub async fn remove(ctx: &Context, view: &SnapshotView) -> Result<Written, Error> {
+    Written::classify(view, ctx.writer.remove_finalizer(view, names::FINALIZER).await)
+}
+
+/// Waits briefly for the cache to drop the Snapshots, so that the next reconcile does not repeat events and metrics.
+pub async fn wait_until_removed(ctx: &Context, views: &[&Arc<SnapshotView>]) {
+    wait_until(3, || {
+        !views.iter().any(|view| {
+            let cached = ctx.cache.snapshot(&view.key());
+            cached.is_some_and(|cached| cached.uid() == view.uid() && cached.is_pending_deletion())
+        })
+    })
+    .await;
+}

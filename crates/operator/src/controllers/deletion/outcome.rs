@@ -1,0 +1,150 @@
+//! Interprets the output of a finished delete Job.
+//!
+//! A deletion is confirmed only by a complete result from the expected repository. A failure of the whole Job
+//! counts against the repository, not against individual Snapshots.
+
+use crate::cache::facts::NO_RESULT;
+use crate::jobs::Output;
+use holdfast_protocol::letters::Letter;
+use holdfast_protocol::outcome::{FailureClass, OperationResult};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum JobOutcome {
+    /// The Job reported a result for every snapshot.
+    Members {
+        /// In the order of the job spec.
+        results: Vec<MemberResult>,
+        /// Truncated IDs of snapshots that retention kept but the Job did not find.
+        missing: Vec<String>,
+    },
+    /// The Job could not start, could not connect, or reported no usable result.
+    Repository { reason: String, message: String },
+}
+
+/// The result for one snapshot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberResult {
+    pub letter: Letter,
+    /// Why the deletion failed; empty on success.
+    pub explanation: String,
+}
+
+/// Interprets the output of a Job that had to delete `members` snapshots from repository `unique_id`.
+#[must_use]
+pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome {
+    let outcome = match output {
+        Output::Reported { outcome, .. } => outcome,
+        Output::Missing(explanation) => {
+            return JobOutcome::Repository {
+                reason: NO_RESULT.to_owned(),
+                message: format!(
+                    "The delete Job reported no result: {explanation}. No deletion is confirmed."
+                ),
+            };
+        }
+    };
+    let failure = outcome.error.as_ref();
+    let error = failure.map(|f| f.message.clone());
+    let Some(letters) = outcome.letters(members) else {
+        return JobOutcome::Repository {
+            reason: failure.map_or_else(|| "NoResult".to_owned(), |f| format!("{:?}", f.class)),
+            message: error.unwrap_or_else(|| {
+                "The delete Job did not report one result per snapshot, so no deletion is confirmed. \
+                 Check that the operator and mover images have the same version."
+                    .to_owned()
+            }),
+        };
+    };
+    // Absence from a different repository proves nothing.
+    if outcome.unique_id.as_deref() != Some(unique_id) {
+        return JobOutcome::Repository {
+            reason: "RepositoryReplaced".to_owned(),
+            message: error.unwrap_or_else(|| {
+                format!(
+                    "The delete Job connected to repository {} instead of {unique_id}. No deletion is \
+                     confirmed.",
+                    outcome.unique_id.as_deref().unwrap_or("(unknown)")
+                )
+            }),
+        };
+    }
+    if let Some(failure) = failure
+        && is_repository_failure(failure.class)
+        && letters
+            .iter()
+            .all(|l| matches!(l, Letter::Failed | Letter::RepositoryReplaced))
+    {
+        return JobOutcome::Repository {
+            reason: format!("{:?}", failure.class),
+            message: failure.message.clone(),
+        };
+    }
+    let results = letters
+        .into_iter()
+        .map(|letter| MemberResult {
+            letter,
+            explanation: explanation(letter, error.as_deref()),
+        })
+        .collect();
+    let missing = if let OperationResult::Batch { missing, .. } = &outcome.result {
+        missing.clone()
+    } else {
+        Vec::new()
+    };
+    JobOutcome::Members { results, missing }
+}
+
+fn is_repository_failure(class: FailureClass) -> bool {
+    match class {
+        FailureClass::InvalidPassword
+        | FailureClass::CredentialsRefused
+        | FailureClass::RepositoryNotInitialized
+        | FailureClass::RepositoryReplaced
+        | FailureClass::BackendUnreachable => true,
+        FailureClass::SourceUnreadable
+        | FailureClass::InvalidWork
+        | FailureClass::OperationFailed
+        | FailureClass::Unknown => false,
+    }
+}
+
+fn explanation(letter: Letter, error: Option<&str>) -> String {
+    match letter {
+        Letter::Deleted | Letter::Absent => String::new(),
+        Letter::NeverSeen => {
+            "The snapshot is not in this repository and was never recorded there. It may be in another \
+         one, so it does not count as deleted."
+                .to_owned()
+        }
+        Letter::Failed => error
+            .unwrap_or("The snapshot could not be deleted; the delete Job gave no reason.")
+            .to_owned(),
+        Letter::StillThere => {
+            "The delete command succeeded, but the snapshot is still listed in the repository.".to_owned()
+        }
+        Letter::Mismatch => {
+            "The snapshot was not deleted: its source or start time in the repository differs from this \
+         object's status. To remove only the object, add the skip-snapshot-cleanup annotation."
+                .to_owned()
+        }
+        Letter::RepositoryReplaced => {
+            "The snapshot was not deleted: the repository's unique ID differs from the recorded one."
+                .to_owned()
+        }
+        Letter::Unjustified => {
+            "The snapshot was not pruned: some snapshots that retention kept instead are missing from the \
+         repository. The prune will be re-evaluated."
+                .to_owned()
+        }
+        Letter::Pinned => "The snapshot is pinned in the repository.".to_owned(),
+        Letter::OtherCluster => {
+            "The snapshot was not deleted: it is tagged as belonging to another cluster. To remove only \
+         the object, add the skip-snapshot-cleanup annotation."
+                .to_owned()
+        }
+    }
+}
+
+#[cfg(test)]
+#[path = "outcome_tests.rs"]
+mod tests;

@@ -1,0 +1,104 @@
+use super::*;
+use holdfast_protocol::outcome::{Failure, OperationResult, Outcome};
+
+fn read(unique_id: &str, letters: Option<&str>, class: Option<FailureClass>) -> Output {
+    Output::Reported {
+        exit_ok: class.is_none(),
+        outcome: Box::new(Outcome {
+            version: holdfast_protocol::VERSION,
+            unique_id: Some(unique_id.to_owned()),
+            error: class.map(|class| Failure {
+                class,
+                message: "disk full".to_owned(),
+            }),
+            result: letters.map_or(OperationResult::None, |letters| OperationResult::Batch {
+                missing: Vec::new(),
+                letters: letters.to_owned(),
+            }),
+        }),
+    }
+}
+
+fn letters(verdict: &JobOutcome) -> Vec<Letter> {
+    match verdict {
+        JobOutcome::Members { results, .. } => results.iter().map(|r| r.letter).collect(),
+        JobOutcome::Repository { .. } => Vec::new(),
+    }
+}
+
+fn is_repository(verdict: &JobOutcome, expected: &str) -> bool {
+    match verdict {
+        JobOutcome::Members { .. } => false,
+        JobOutcome::Repository { reason, .. } => reason == expected,
+    }
+}
+
+#[test]
+fn never_recorded_snapshot_is_neither_confirmed_nor_a_repository_failure() {
+    let verdict = interpret(1, "id", &read("id", Some("N"), None));
+    assert_eq!(letters(&verdict), [Letter::NeverSeen]);
+    let JobOutcome::Members { results, .. } = verdict else {
+        panic!("expected per-snapshot results")
+    };
+    assert!(results[0].explanation.contains("may be in another one"));
+}
+
+#[test]
+fn each_snapshot_has_its_own_result() {
+    let verdict = interpret(
+        3,
+        "id",
+        &read("id", Some("DFA"), Some(FailureClass::OperationFailed)),
+    );
+    assert_eq!(
+        letters(&verdict),
+        vec![Letter::Deleted, Letter::Failed, Letter::Absent]
+    );
+    let JobOutcome::Members { results, .. } = verdict else {
+        unreachable!()
+    };
+    assert_eq!(results[1].explanation, "disk full");
+    assert_eq!(results[0].explanation, "");
+}
+
+#[test]
+fn an_unreadable_outcome_confirms_nothing() {
+    let verdict = interpret(1, "id", &Output::Missing(crate::jobs::NoResult::NoPod));
+    assert!(is_repository(&verdict, "NoResult"));
+}
+
+#[test]
+fn wrong_number_of_results_confirms_nothing() {
+    assert!(is_repository(
+        &interpret(3, "id", &read("id", Some("DD"), None)),
+        "NoResult"
+    ));
+}
+
+#[test]
+fn results_from_another_repository_confirm_nothing() {
+    let verdict = interpret(2, "id", &read("other", Some("DD"), None));
+    assert!(is_repository(&verdict, "RepositoryReplaced"));
+}
+
+#[test]
+fn unreachable_repository_counts_against_no_snapshot() {
+    let verdict = interpret(
+        2,
+        "id",
+        &read("id", Some("FF"), Some(FailureClass::BackendUnreachable)),
+    );
+    assert!(is_repository(&verdict, "BackendUnreachable"));
+    let one_worked = interpret(
+        2,
+        "id",
+        &read("id", Some("FD"), Some(FailureClass::BackendUnreachable)),
+    );
+    assert_eq!(letters(&one_worked), vec![Letter::Failed, Letter::Deleted]);
+    let its_own = interpret(
+        2,
+        "id",
+        &read("id", Some("FF"), Some(FailureClass::OperationFailed)),
+    );
+    assert_eq!(letters(&its_own).len(), 2);
+}

@@ -1,0 +1,170 @@
+//! Re-reads from the API server everything that a deletion depends on, just before the delete Job is created, so that a
+//! stale cache cannot cause data loss (`docs/design.md` 3.5).
+//!
+//! This covers the repository objects, the Snapshots' schedules, policies and namespaces, and one list of all Snapshots.
+//! Any read error ends the reconcile. The Snapshots to delete are checked by resourceVersion when they are assigned to
+//! the Job.
+
+use crate::cache::CachedNamespace;
+use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::queue::{Observed, Uncached, UnseenDeletion};
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::repository::status;
+use crate::runtime::decode::Decoded;
+use crate::runtime::read::{self, find};
+use crate::runtime::tasks::wait_until;
+use crate::runtime::write::Object;
+use holdfast_api::Snapshot;
+use holdfast_core::deletion::Batch;
+use holdfast_protocol::work::Source;
+use k8s_openapi::api::core::v1::Namespace;
+use kube::Resource;
+use kube::api::{Api, ListParams};
+use kube::core::PartialObjectMeta;
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+
+/// Reads the queue's repository objects.
+pub async fn read_repositories(
+    ctx: &Context,
+    observed: &Observed,
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    for key in observed.repositories.keys() {
+        let view = status::read(ctx, key).await?;
+        uncached.repositories.insert(key.clone(), view.map(Arc::new));
+    }
+    Ok(())
+}
+
+/// Reads the objects related to the batch's Snapshots.
+pub async fn read_related(
+    ctx: &Context,
+    key: &QueueKey,
+    observed: &Observed,
+    batch: &Batch,
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    let members: Vec<_> = batch
+        .members
+        .iter()
+        .filter_map(|uid| observed.views.get(uid))
+        .collect();
+    read_snapshots(ctx, key, &members, uncached).await?;
+    let job_namespace = batch.repository.namespace().unwrap_or(&ctx.settings.namespace);
+    let mut namespaces = BTreeSet::from([job_namespace.to_owned()]);
+    let (mut schedules, mut policies) = (BTreeSet::new(), BTreeSet::new());
+    for view in members {
+        let (namespace, owner) = (view.key().namespace, view.schedule_owner());
+        schedules.extend(owner.map(|(_, name)| ObjectKey::new(&namespace, name)));
+        policies.extend(view.policy().filter(|_| !view.has_recorded_repository()));
+        namespaces.insert(namespace);
+    }
+    for key in schedules {
+        let schedule = find(&ctx.api(&key.namespace), &key.name).await?;
+        uncached.schedules.insert(key, schedule);
+    }
+    for key in policies {
+        let policy = find(&ctx.api(&key.namespace), &key.name).await?;
+        uncached.policies.insert(key, policy);
+    }
+    let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
+    for name in namespaces {
+        let state = match find(&api, &name).await? {
+            None => CachedNamespace::Absent,
+            Some(n) if n.metadata.deletion_timestamp.is_some() => CachedNamespace::Terminating,
+            Some(_) => CachedNamespace::Live,
+        };
+        uncached.namespaces.insert(name, state);
+    }
+    Ok(())
+}
+
+/// Lists all Snapshots to find those that share data with the batch, those that the Job could confuse with a snapshot
+/// in the batch, and deletions that the cache has missed.
+async fn read_snapshots(
+    ctx: &Context,
+    key: &QueueKey,
+    members: &[&Arc<SnapshotView>],
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    let ids: HashSet<String> = members
+        .iter()
+        .filter_map(|view| Some(view.snapshot_id()?.to_owned()))
+        .collect();
+    let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
+    let (mut sharing, mut terminating) = (Vec::new(), Vec::new());
+    for_each(ctx, |item: Decoded<SnapshotView>| {
+        let view = match item.0 {
+            Ok(view) => view,
+            // The deletion of an undecodable Snapshot still counts where its namespace could use the repository.
+            Err(error) => {
+                let (namespace, repositories) = (
+                    error.metadata.namespace.as_deref(),
+                    ctx.cache.repositories_of(key),
+                );
+                let in_scope = repositories
+                    .iter()
+                    .any(|r| r.key.namespace().is_none_or(|own| Some(own) == namespace));
+                return terminating.extend(UnseenDeletion::of(&error.metadata).filter(|_| in_scope));
+            }
+        };
+        let in_queue = ctx.cache.could_belong_to(&view, key);
+        terminating.extend(UnseenDeletion::of(&view.metadata).filter(|_| in_queue));
+        let protects_data = view.metadata.deletion_timestamp.is_none() && !view.is_discovered();
+        let Some(id) = view.snapshot_id().filter(|_| protects_data) else {
+            return;
+        };
+        if ids.contains(id) {
+            sharing.push(view);
+        } else if in_queue && source_and_start(&view).is_some_and(|start| starts.contains(&start)) {
+            uncached.others.push(id.to_owned());
+        }
+    })
+    .await?;
+    wait_until(2, || {
+        terminating.retain(|deletion| !deletion.is_known(&ctx.cache));
+        terminating.is_empty()
+    })
+    .await;
+    uncached.unseen_deletion = terminating.into_iter().min_by_key(|deletion| deletion.deleted_at);
+    uncached.recorders = Some((ids, sharing));
+    Ok(())
+}
+
+fn source_and_start(view: &SnapshotView) -> Option<(Source, i64)> {
+    let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
+    Some((view.source()?, start.as_second()))
+}
+
+/// Returns the subset of `ids` that no Snapshot records, ignoring discovered Snapshots.
+pub async fn unowned(ctx: &Context, mut ids: HashSet<String>) -> Result<HashSet<String>, Error> {
+    for_each(ctx, |item: Decoded<SnapshotView>| {
+        if let Ok(view) = item.0
+            && let Some(id) = view.snapshot_id().filter(|_| !view.is_discovered())
+        {
+            ids.remove(id);
+        }
+    })
+    .await?;
+    Ok(ids)
+}
+
+/// Whether the cache has every terminating Snapshot that the API server has.
+pub async fn cache_has_all_deletions(ctx: &Context) -> Result<bool, Error> {
+    let mut complete = true;
+    for_each(ctx, |item: Decoded<PartialObjectMeta<Snapshot>>| {
+        complete &= UnseenDeletion::of(item.meta()).is_none_or(|deletion| deletion.is_known(&ctx.cache));
+    })
+    .await?;
+    Ok(complete)
+}
+
+async fn for_each<K: Object<DynamicType = ()>>(
+    ctx: &Context,
+    visit: impl FnMut(Decoded<K>),
+) -> Result<(), Error> {
+    let (api, params) = (Api::all(ctx.client.clone()), ListParams::default().limit(500));
+    Ok(read::for_each(&api, &params, visit).await?)
+}

@@ -1,0 +1,274 @@
+//! Records the results of finished delete Jobs on the Snapshots, removes their finalizers and deletes the Jobs. Also
+//! cancels Jobs that have not started.
+//!
+//! A finalizer is removed only if the Job confirmed that the data is gone. The Job holds the only copy of the result, so
+//! it is deleted last. Every step is idempotent: a Snapshot's failure is counted by the write that clears its
+//! assignment, and a repository's failure once per Job UID.
+
+use super::outcome::{JobOutcome, MemberResult, interpret};
+use super::repository_status::crash_history;
+use super::snapshot_status::{StatusUpdate, Written, assigned_job, deletion_status};
+use super::{BLOCKED_DELAY, RETRY_DELAY, Reconciler, finalizers, prunes};
+use crate::cache::facts::NO_RESULT;
+use crate::cache::keys::QueueKey;
+use crate::cache::queue::BatchJob;
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::jobs::{self, NoResult, Output};
+use crate::metrics::{BatchOutcome, DeletionOutcome, MemberOutcome};
+use crate::repository::backups::Backups;
+use crate::repository::lease::DeletionLease;
+use crate::repository::{batch_log, lock};
+use crate::runtime::tasks::run_all;
+use holdfast_core::deletion::split::{self, Follows, Silent};
+use holdfast_core::deletion::{Withdraw, messages};
+use holdfast_protocol::letters::Letter;
+use jiff::Timestamp;
+use kube::api::PropagationPolicy;
+use std::sync::Arc;
+
+/// The failed attempt that triggers a Warning event.
+const WARN_AT_ATTEMPT: u32 = 3;
+
+impl Reconciler<'_> {
+    /// Processes finished Jobs. Returns true if there were any, which makes the observed state stale.
+    pub(super) async fn collect_results(&mut self) -> Result<bool, Error> {
+        let ctx = self.ctx;
+        let mut finished = self.observed.jobs.clone();
+        // If the Job's Repository object is gone, another queue has its Snapshots and collects the result.
+        finished.retain(|j| j.job.is_terminal() && ctx.cache.queue_of(&j.repository) == *self.key);
+        for batch in &finished {
+            self.collect(batch).await?;
+        }
+        if !finished.is_empty() {
+            return Ok(true);
+        }
+        // Retry the finalizers of Snapshots whose data an earlier Job deleted.
+        let done = &self.observed.done;
+        let removals = done.iter().map(|view| finalizers::remove(ctx, view)).collect();
+        for written in run_all(removals).await {
+            match written? {
+                Written::Rejected => self.requeue_after(RETRY_DELAY),
+                written @ (Written::Yes | Written::Conflict) => written.or_retry()?,
+            }
+        }
+        Ok(false)
+    }
+
+    async fn collect(&mut self, batch: &BatchJob) -> Result<(), Error> {
+        let (ctx, key) = (self.ctx, batch.job.key());
+        // The cache may still show a Job that was already collected; its missing pods are not a failure.
+        let latest = lock::get_job(ctx, &key).await?;
+        if latest.is_none_or(|job| job.uid() != batch.job.uid()) {
+            return Ok(());
+        }
+        let output = jobs::output::read(&ctx.client, &batch.job).await?;
+        let mut outcome = BatchOutcome::Failed;
+        match interpret(batch.members.len(), &batch.unique_id, &output) {
+            JobOutcome::Repository { reason, message } => {
+                let crashed =
+                    matches!(output, Output::Missing(NoResult::Crashed(_))) || batch.job.exceeded_deadline();
+                self.record_job_failure(batch, crashed, &reason, &message).await?;
+            }
+            JobOutcome::Members { results, missing } => {
+                self.log_deleted(batch, &results).await?;
+                self.record_results(batch, &results, &missing).await?;
+                if results.iter().all(|result| result.letter.confirms()) {
+                    outcome = BatchOutcome::Succeeded;
+                }
+            }
+        }
+        jobs::delete(ctx, &batch.job, PropagationPolicy::Background).await?;
+        ctx.metrics.batch_job(outcome);
+        tracing::info!(job = %key, members = batch.members.len(), outcome = outcome.as_str(), "delete Job finished");
+        let lease = self.lease.as_mut().filter(|l| l.job().as_ref() == Some(&key));
+        release_repository(ctx, self.key, lease, self.now).await
+    }
+
+    /// Logs the deleted snapshots and schedules their verification. Must precede the removal of finalizers.
+    async fn log_deleted(&mut self, batch: &BatchJob, results: &[MemberResult]) -> Result<(), Error> {
+        let deleted: Vec<&str> = std::iter::zip(&batch.members, results)
+            .filter_map(|(uid, result)| result.letter.confirms().then_some(uid.as_str()))
+            .collect();
+        let mut running = match Backups::of(self.ctx, self.key) {
+            Some(backups) => backups.list().await?,
+            None => Vec::new(),
+        };
+        running.retain(|job| !job.is_stopped());
+        let running: Vec<&str> = running.iter().map(|job| job.uid()).collect();
+        batch_log::confirm(self.ctx, &batch.job.key(), &deleted, &running, self.now).await?;
+        if let Some(view) = self.repository(&batch.repository) {
+            self.record_success(&view, batch.job.uid(), !deleted.is_empty())
+                .await?;
+        }
+        if batch.again
+            && let Some(view) = self.repository(&batch.repository)
+            && let Some(mut remaining) = batch_log::reappeared(self.ctx, &view.key).await?
+        {
+            remaining.retain(|entry| !deleted.contains(&entry.uid.as_str()));
+            let failed = deleted.len() < results.len();
+            self.set_reappeared(&view, &remaining, failed).await?;
+        }
+        Ok(())
+    }
+
+    /// Records each Snapshot's result. After a conflict the Job is kept for the next reconcile.
+    async fn record_results(
+        &self,
+        batch: &BatchJob,
+        results: &[MemberResult],
+        missing: &[String],
+    ) -> Result<(), Error> {
+        let pending: Vec<_> = std::iter::zip(&batch.members, results)
+            .filter_map(|(uid, result)| Some((self.observed.views.get(uid)?, result)))
+            .collect();
+        let with_code = |matches: fn(Letter) -> bool| -> Vec<_> {
+            let matching = pending.iter().filter(|(_, result)| matches(result.letter));
+            matching.map(|(view, _)| *view).collect()
+        };
+        // First, so that vanished snapshots no longer count when the prunes are re-evaluated.
+        let skipped = with_code(|code| code == Letter::Unjustified);
+        let cancelled = prunes::mark_missing(self.ctx, &batch.unique_id, skipped, missing).await?;
+        let job = batch.job.key().name;
+        let writes = pending
+            .iter()
+            .map(|(view, result)| self.record_result(view, &job, result, cancelled.get(view.uid())))
+            .collect();
+        let errors = run_all(writes).await.into_iter().filter_map(Result::err);
+        // Prefer an error that causes a backoff to a conflict.
+        if let Some(error) = errors.min_by_key(|error| matches!(error, Error::Conflict)) {
+            return Err(error);
+        }
+        finalizers::wait_until_removed(self.ctx, &with_code(Letter::confirms)).await;
+        Ok(())
+    }
+
+    async fn record_result(
+        &self,
+        view: &Arc<SnapshotView>,
+        job: &str,
+        result: &MemberResult,
+        cancelled: Option<&String>,
+    ) -> Result<(), Error> {
+        let (ctx, namespace) = (self.ctx, view.key().namespace);
+        let (code, error) = (result.letter, &result.explanation);
+        let update = StatusUpdate::new(view, self.now);
+        if code.confirms() {
+            update.deleted(code.reason()).write(ctx).await?.or_retry()?;
+            finalizers::remove(ctx, view).await?.or_retry()?;
+            ctx.metrics.deletion(&namespace, DeletionOutcome::Deleted);
+            ctx.metrics.batch_members(MemberOutcome::Deleted, 1);
+            return Ok(());
+        }
+        // Already recorded by an interrupted reconcile.
+        if assigned_job(view) != Some(job) {
+            return Ok(());
+        }
+        let (update, will_retry) = match (code, cancelled) {
+            (Letter::Pinned, _) => (update.prune_cancelled(error), false),
+            (_, Some(message)) => (update.prune_cancelled(message), false),
+            (Letter::NeverSeen, None) => (update.not_deleted(code.reason(), error), false),
+            (_, None) => (update.failed(code.reason(), error), true),
+        };
+        update.write(ctx).await?.or_retry()?;
+        ctx.metrics.batch_members(MemberOutcome::Failed, 1);
+        if will_retry {
+            ctx.metrics.deletion_failed(&namespace);
+            if deletion_status(view).is_some_and(|before| before.attempts == WARN_AT_ATTEMPT - 1) {
+                let note =
+                    format!("The snapshot could not be deleted in {WARN_AT_ATTEMPT} attempts. {error}");
+                ctx.events
+                    .warn(view, "SnapshotDeletionFailing", &note, "CheckRepository")
+                    .await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts a failure of the whole Job against the repository. Repeated crashes halve the batch size until the
+    /// Snapshot that causes them is isolated; the failure then counts against that Snapshot too.
+    async fn record_job_failure(
+        &mut self,
+        batch: &BatchJob,
+        crashed: bool,
+        reason: &str,
+        message: &str,
+    ) -> Result<(), Error> {
+        let mut views: Vec<_> = batch
+            .members
+            .iter()
+            .filter_map(|uid| self.observed.views.get(uid).cloned())
+            .collect();
+        let mut isolated = false;
+        if let Some(repository) = self.repository(&batch.repository) {
+            let jobs = repository.protection().jobs.unwrap_or_default();
+            let (history, uid, size) = (crash_history(&jobs), Some(batch.job.uid()), batch.members.len());
+            let crashed_before = views
+                .iter()
+                .any(|view| deletion_status(view).is_some_and(|d| d.outcome.as_deref() == Some(NO_RESULT)));
+            let next = crashed.then(|| split::silent(history, size, crashed_before));
+            isolated = if jobs.counted.as_deref() == uid {
+                // An interrupted reconcile already counted this Job; isolating a Snapshot resets the history.
+                crashed && size == 1 && history == Silent::default()
+            } else {
+                matches!(next, Some(Follows::Alone(_)))
+            };
+            let mut message = message.to_owned();
+            if let Some(Follows::Halved(history)) = next
+                && let Some(limit) = history.most_members
+            {
+                message +=
+                    &format!(" The next Jobs delete at most {limit} snapshots each, to isolate the cause.");
+            }
+            self.record_failure(&repository, uid, next, reason, &message)
+                .await?;
+        }
+        views.retain(|view| assigned_job(view) == Some(&batch.job.key().name));
+        let update = |view| match StatusUpdate::new(view, self.now) {
+            update if isolated => update.failed(NO_RESULT, message),
+            update => update.unassigned(),
+        };
+        let updates: Vec<_> = views.iter().map(update).collect();
+        let results = run_all(updates.iter().map(|u| u.write(self.ctx)).collect()).await;
+        results.into_iter().try_for_each(|written| written?.or_retry())
+    }
+
+    /// Deletes the Jobs that have not started. Foreground deletion keeps a Job, and so the lock, until its pods are gone.
+    pub(super) async fn cancel_jobs(&mut self, cause: Withdraw) -> Result<(), Error> {
+        self.requeue_after(BLOCKED_DELAY);
+        for batch in self.observed.jobs.clone() {
+            if batch.started || batch.job.metadata.deletion_timestamp.is_some() {
+                continue;
+            }
+            if let (Withdraw::NotStarted, Some(view)) = (cause, self.repository(&batch.repository)) {
+                let message = format!(
+                    "{}: {}.",
+                    messages::withdrawn(cause).trim_end_matches('.'),
+                    batch.pending_reason
+                );
+                self.record_failure(&view, Some(batch.job.uid()), None, cause.reason(), &message)
+                    .await?;
+            }
+            tracing::info!(job = %batch.job.key(), reason = cause.reason(), "cancelling a delete Job");
+            jobs::delete(self.ctx, &batch.job, PropagationPolicy::Foreground).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Clears the delete Job from the Lease and requeues the backups that were waiting for it.
+pub async fn release_repository(
+    ctx: &Context,
+    key: &QueueKey,
+    lease: Option<&mut DeletionLease>,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let backups = Backups::of(ctx, key);
+    if let Some(lease) = lease {
+        lease.clear_job(ctx, backups.map(|_| now)).await?;
+    }
+    for snapshot in backups.into_iter().flat_map(Backups::deferred) {
+        ctx.queues.snapshots.add(snapshot);
+    }
+    Ok(())
+}

@@ -1,0 +1,219 @@
+//! Builds and writes status updates for terminating Snapshots. Each write carries the resourceVersion that the decision
+//! was based on, so it fails if the Snapshot has been modified since.
+
+use crate::cache::facts::NO_RESULT;
+use crate::cache::keys::{self, RepositoryKey};
+use crate::cache::views::{SnapshotStatusView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::runtime::diff;
+use holdfast_api::conditions::{self, DELETION_BLOCKED, DELETION_HELD};
+use holdfast_api::snapshot::{DeletionStatus, SnapshotPhase};
+use holdfast_core::backoff;
+use holdfast_core::deletion::{DeleteReason, RetainReason};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::sync::Arc;
+
+/// The result of a write to one Snapshot, which must not block the writes to others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Written {
+    Yes,
+    /// The Snapshot was modified or removed.
+    Conflict,
+    /// Rejected for this object, for example by an admission webhook.
+    Rejected,
+}
+
+impl Written {
+    pub fn classify<T>(view: &SnapshotView, result: Result<T, impl Into<Error>>) -> Result<Self, Error> {
+        match result.map_err(Into::into) {
+            Ok(_) => Ok(Self::Yes),
+            Err(Error::Conflict) => Ok(Self::Conflict),
+            Err(error) if error.is_rejection() => {
+                tracing::warn!(snapshot = %view.key(), %error, "update rejected; continuing with other Snapshots");
+                Ok(Self::Rejected)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Fails on a conflict, which a retry resolves, but not on a rejection, which would block the queue forever.
+    pub fn or_retry(self) -> Result<(), Error> {
+        (self != Self::Conflict).then_some(()).ok_or(Error::Conflict)
+    }
+}
+
+pub fn deletion_status(view: &SnapshotView) -> Option<&DeletionStatus> {
+    view.status.as_ref()?.deletion.as_ref()
+}
+
+/// The name of the delete Job that the Snapshot is assigned to.
+pub fn assigned_job(view: &SnapshotView) -> Option<&str> {
+    deletion_status(view)?.job.as_deref()
+}
+
+/// A Snapshot and its desired status.
+pub struct StatusUpdate {
+    pub view: Arc<SnapshotView>,
+    /// For a new hold: the event message, and the repository that gets the event if the namespace is terminating.
+    pub hold_event: Option<(String, Option<RepositoryKey>)>,
+    status: SnapshotStatusView,
+    now: Timestamp,
+}
+
+impl StatusUpdate {
+    pub fn new(view: &Arc<SnapshotView>, now: Timestamp) -> Self {
+        Self {
+            view: Arc::clone(view),
+            hold_event: None,
+            status: view.status.clone().unwrap_or_default(),
+            now,
+        }
+    }
+
+    pub fn condition(mut self, kind: &str, value: bool, reason: &str, message: &str) -> Self {
+        let (list, generation) = (&mut self.status.conditions, self.view.metadata.generation);
+        conditions::set(list, kind, value, reason, message, generation, self.now);
+        self
+    }
+
+    pub fn held(mut self, reason: &str, message: &str, repository: Option<RepositoryKey>) -> Self {
+        self.status.phase = Some(SnapshotPhase::Deleting);
+        self.hold_event = Some((message.to_owned(), repository));
+        let see = "The deletion needs approval; see the DeletionHeld condition.";
+        self.condition(DELETION_HELD, true, reason, message)
+            .unblocked(reason, see)
+    }
+
+    pub fn blocked(mut self, reason: &str, message: &str) -> Self {
+        self.status.phase = Some(SnapshotPhase::Deleting);
+        self.condition(DELETION_BLOCKED, true, reason, message)
+    }
+
+    pub fn unblocked(self, reason: &str, message: &str) -> Self {
+        if !conditions::is_true(&self.status.conditions, DELETION_BLOCKED) {
+            return self;
+        }
+        self.condition(DELETION_BLOCKED, false, reason, message)
+    }
+
+    /// Assigns the Snapshot to a delete Job that is about to be created.
+    pub fn assigned(
+        mut self,
+        repository: &RepositoryKey,
+        job: &str,
+        reason: DeleteReason,
+        was_held: bool,
+    ) -> Self {
+        self.status.phase = Some(SnapshotPhase::Deleting);
+        // Keeps the Snapshot in this queue if its policy changes. The unique ID stays unset, because the snapshot
+        // has not been seen in this repository.
+        let resolved = self.status.resolved.get_or_insert_default();
+        resolved.repository.get_or_insert(keys::reference_to(repository));
+        self.deletion().job = Some(job.to_owned());
+        // A Snapshot that crashed its Job stays isolated until a Job reports a result for it.
+        self.deletion().outcome.take_if(|outcome| outcome != NO_RESULT);
+        let message = format!("Assigned to delete Job {job} ({}).", reason.reason());
+        if was_held {
+            self = self.condition(DELETION_HELD, false, reason.reason(), &message);
+        }
+        self.unblocked(reason.reason(), &message)
+    }
+
+    pub fn unassigned(mut self) -> Self {
+        self.deletion().job = None;
+        self.status.deletion.take_if(|d| *d == DeletionStatus::default());
+        self
+    }
+
+    /// The data is confirmed deleted. The assignment stays as a record of the Job.
+    pub fn deleted(mut self, outcome: &str) -> Self {
+        self.set_outcome(outcome, None);
+        self
+    }
+
+    /// The data was not deleted and no retry is scheduled.
+    pub fn not_deleted(mut self, outcome: &str, error: &str) -> Self {
+        self.set_outcome(outcome, Some(error));
+        self.unassigned()
+    }
+
+    pub fn prune_cancelled(self, message: &str) -> Self {
+        self.not_deleted(RetainReason::Unjustified.reason(), message)
+    }
+
+    /// Counts a failed attempt and schedules a retry.
+    pub fn failed(mut self, outcome: &str, error: &str) -> Self {
+        self = self.not_deleted(outcome, error);
+        let attempts = self.deletion().attempts.saturating_add(1);
+        self.deletion().attempts = attempts;
+        self.deletion().next_attempt_at = Some(backoff::MEMBER.next(attempts, self.now));
+        self
+    }
+
+    fn set_outcome(&mut self, outcome: &str, error: Option<&str>) {
+        let deletion = self.deletion();
+        deletion.outcome = Some(outcome.to_owned());
+        deletion.last_error = error.map(str::to_owned);
+        deletion.next_attempt_at = None;
+    }
+
+    fn deletion(&mut self) -> &mut DeletionStatus {
+        self.status.deletion.get_or_insert_default()
+    }
+
+    /// Returns `None` if the status would not change.
+    pub fn patch(&self) -> Option<Value> {
+        diff::merge_patch(&self.view.status.clone().unwrap_or_default(), &self.status)
+    }
+
+    pub async fn write(&self, ctx: &Context) -> Result<Written, Error> {
+        match self.patch() {
+            Some(patch) => self.send(ctx, patch).await,
+            None => Ok(Written::Yes),
+        }
+    }
+
+    /// Writes even an unchanged status, because the resourceVersion check proves that the decision still applies.
+    pub async fn write_assignment(&self, ctx: &Context) -> Result<Written, Error> {
+        let unchanged = json!({ "deletion": { "job": assigned_job(&self.view) } });
+        self.send(ctx, self.patch().unwrap_or(unchanged)).await
+    }
+
+    async fn send(&self, ctx: &Context, patch: Value) -> Result<Written, Error> {
+        Written::classify(&self.view, ctx.writer.update_status(&*self.view, patch).await)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn update() -> StatusUpdate {
+        let view = serde_json::from_value(json!({ "metadata": { "name": "s" }, "spec": {} })).unwrap();
+        StatusUpdate::new(&Arc::new(view), Timestamp::UNIX_EPOCH)
+    }
+
+    fn assign(update: StatusUpdate, was_held: bool) -> StatusUpdate {
+        let repository = RepositoryKey::ClusterRepository { name: "nas".into() };
+        update.assigned(&repository, "job", DeleteReason::Acknowledged, was_held)
+    }
+
+    #[test]
+    fn assignment_clears_the_held_and_blocked_conditions() {
+        let held = update().held("MassDeletionBreaker", "held", None);
+        assert!(conditions::is_true(&held.status.conditions, DELETION_HELD));
+        let status = assign(held.blocked("BatchLive", "waiting"), true).status;
+        assert!(!conditions::is_true(&status.conditions, DELETION_HELD));
+        assert!(!conditions::is_true(&status.conditions, DELETION_BLOCKED));
+        assert_eq!(status.deletion.unwrap().job.as_deref(), Some("job"));
+    }
+
+    #[test]
+    fn failed_attempt_is_counted_and_clears_the_assignment() {
+        let failed = assign(update(), false).failed("StillListed", "still listed");
+        let deletion = failed.status.deletion.unwrap();
+        assert_eq!((deletion.job, deletion.attempts), (None, 1));
+        assert_eq!(assign(update(), false).unassigned().status.deletion, None);
+    }
+}

@@ -1,0 +1,387 @@
+//! Creates the Job that deletes a batch of snapshots from a repository. This is the only place where the operator starts
+//! deleting backup data (`docs/design.md` 3.5, 3.6).
+//!
+//! Under the repository lock, the decision is repeated on uncached reads. The intent is then written ahead, in this
+//! order: the Lease names the Job, each Snapshot's status names the Job, a ConfigMap logs the batch, and the Job is
+//! created. A crash in between leaves references to a Job that does not exist, which the next reconcile clears.
+
+use super::prunes::{Admission, Justifications};
+use super::snapshot_status::{StatusUpdate, Written};
+use super::{
+    BLOCKED_DELAY, CACHE_DELAY, POLL_DELAY, RETRY_DELAY, Reconciler, legacy_jobs, preflight, settings,
+};
+use crate::cache::facts;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::queue::{Observed, Uncached, UnseenDeletion, queue};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::{self, BlockReason, Mover, Owner};
+use crate::repository::access::slowness;
+use crate::repository::backups::Backups;
+use crate::repository::batch_log::{self, LogEntry};
+use crate::repository::lock::{self, Operation};
+use crate::runtime::tasks::{run_all, wait_until};
+use holdfast_api::names;
+use holdfast_core::deletion::names::repository_label;
+use holdfast_core::deletion::{Batch, HeldCondition, Plan, Verdict, wave};
+use holdfast_protocol::work::{self, BatchMember};
+use jiff::{SignedDuration, Timestamp};
+use kube::ResourceExt;
+use std::sync::Arc;
+
+/// How long an obstacle may last before it is reported on the repository.
+const GRACE_PERIOD: SignedDuration = SignedDuration::from_mins(2);
+/// The Job's deadline, to which one second per snapshot is added.
+const BASE_DEADLINE_SECONDS: i64 = 600;
+
+/// Snapshots that may be deleted according to the cache.
+pub enum Candidate<'a> {
+    /// The data of terminating Snapshots.
+    Pending(&'a Batch),
+    /// Deleted snapshots that are back in the repository. They have no objects.
+    Reappeared(Vec<LogEntry>),
+}
+
+/// A batch confirmed by uncached reads.
+pub struct Submission {
+    pub repository: Arc<RepositoryView>,
+    /// Derived from the UIDs, so that a repeated create is harmless.
+    pub job_name: String,
+    pub items: Vec<Item>,
+    /// Groups of IDs that retention kept and that the Job must find before it prunes.
+    pub kept: Vec<Vec<String>>,
+}
+
+pub struct Item {
+    pub spec: BatchMember,
+    pub log: LogEntry,
+    /// Assigns the Snapshot to the Job. `None` for a reappeared snapshot.
+    pub assignment: Option<StatusUpdate>,
+}
+
+impl Reconciler<'_> {
+    /// Locks the repository, confirms the candidate and creates its Job. Requeues if any step is blocked.
+    pub(super) async fn submit_batch(
+        &mut self,
+        key: &RepositoryKey,
+        candidate: Candidate<'_>,
+    ) -> Result<(), Error> {
+        let ctx = self.ctx;
+        let Some(_guard) = self.lock_repository(key).await? else {
+            self.requeue_after(BLOCKED_DELAY);
+            return Ok(());
+        };
+        let (mut uncached, mut _limit_guard) = (Uncached::default(), None);
+        if ctx.settings.max_concurrent_delete_jobs != 0 {
+            _limit_guard = Some(ctx.locks.delete_job_limit.lock().await);
+            let running = lock::unfinished_jobs(ctx, None, Operation::Delete).await?;
+            uncached.jobs_in_cluster = Some(u32::try_from(running.len()).unwrap_or(u32::MAX));
+        }
+        if let (Some(backups), Some(lease)) = (Backups::of(ctx, self.key), &self.lease) {
+            uncached.writers = Some(backups.summarize(backups.list().await?, lease).await?);
+        }
+        preflight::read_repositories(ctx, &self.observed, &mut uncached).await?;
+        let submission = match candidate {
+            Candidate::Pending(batch) => self.confirm_pending(batch, &mut uncached).await?,
+            Candidate::Reappeared(entries) => self.confirm_reappeared(key, entries, &uncached).await?,
+        };
+        let Some(submission) = submission else {
+            return Ok(());
+        };
+        if self.prepare(&submission.repository, &uncached).await? {
+            self.create_job(submission, uncached.others).await?;
+        }
+        Ok(())
+    }
+
+    async fn lock_repository(&mut self, key: &RepositoryKey) -> Result<Option<lock::Guard>, Error> {
+        if self.lease.is_none() || self.has_leftover_pod().await? || self.has_legacy_job().await? {
+            return Ok(None);
+        }
+        let repository = self.repository(key).ok_or(Error::Conflict)?;
+        let result = lock::acquire(self.ctx, &repository, Operation::Delete).await?;
+        if let Err(blocker) = &result {
+            tracing::info!(queue = %self.key, holder = blocker.holder, "waiting for the repository lock");
+            self.set_waiting(true).await?;
+        }
+        Ok(result.ok())
+    }
+
+    /// Repeats the decision on uncached reads and keeps the Snapshots that may still be deleted.
+    async fn confirm_pending(
+        &mut self,
+        batch: &Batch,
+        uncached: &mut Uncached,
+    ) -> Result<Option<Submission>, Error> {
+        let (ctx, key) = (self.ctx, self.key);
+        preflight::read_related(ctx, key, &self.observed, batch, uncached).await?;
+        if let Some(deletion) = &uncached.unseen_deletion {
+            self.report_stale_cache(deletion).await?;
+            return Ok(None);
+        }
+        let (namespace, jobs) = (&ctx.settings.namespace, &self.observed.jobs);
+        let observed = queue(&ctx.cache, namespace, key, jobs, &self.proven, uncached);
+        let plan = wave(&observed.queue, &settings(ctx), self.now);
+        let Some(batch) = plan.confirm(batch) else {
+            tracing::info!(queue = %key, "uncached reads did not confirm the planned deletions; requeueing");
+            self.requeue_after(BLOCKED_DELAY);
+            return Ok(None);
+        };
+        let (submission, cancelled) = self.select(&observed, &plan, batch)?;
+        let any_cancelled = !cancelled.is_empty();
+        let rejected = self.write_statuses(cancelled).await?;
+        if !submission.items.is_empty() {
+            return Ok(Some(submission));
+        }
+        // Pin Jobs yield to a waiting deletion, but the remaining prunes may be waiting for a pin Job.
+        self.set_waiting(false).await?;
+        let progressed = any_cancelled && !rejected;
+        self.requeue_after(if progressed { CACHE_DELAY } else { RETRY_DELAY });
+        Ok(None)
+    }
+
+    /// Fills the Job up to its size limit. Also returns the updates that cancel unjustified prunes.
+    fn select(
+        &self,
+        observed: &Observed,
+        plan: &Plan,
+        batch: Batch,
+    ) -> Result<(Submission, Vec<StatusUpdate>), Error> {
+        let repository = observed.repositories.get(&batch.repository);
+        let (repository, job_name) = (repository.cloned().ok_or(Error::Conflict)?, batch.job_name);
+        let mut justifications = Justifications::default();
+        let (mut items, mut cancelled) = (Vec::new(), Vec::new());
+        for uid in &batch.members {
+            let verdict = plan.decision(uid).map(|decision| decision.verdict);
+            let (Some(view), Some(member), Some(Verdict::Delete(reason))) =
+                (observed.views.get(uid), observed.member(uid), verdict)
+            else {
+                continue;
+            };
+            let Some(mut spec) = facts::batch_member(view) else {
+                continue;
+            };
+            let update = StatusUpdate::new(view, self.now);
+            match justifications.admit(self.ctx, self.key, view, reason, member.document_bytes) {
+                Admission::Full => break,
+                Admission::Postponed => {}
+                Admission::Cancelled(message) => cancelled.push(update.prune_cancelled(&message)),
+                Admission::Admitted(group) => {
+                    spec.justified_by = group;
+                    let log = LogEntry {
+                        uid: uid.clone(),
+                        namespace: member.namespace.clone(),
+                        name: member.name.clone(),
+                        snapshot: spec.snapshot_id.clone(),
+                        source: spec.source.clone(),
+                        start_time: spec.start_time,
+                        reason: Some(reason.reason().to_owned()),
+                    };
+                    let was_held = member.held != HeldCondition::NotHeld;
+                    let assignment = Some(update.assigned(&repository.key, &job_name, reason, was_held));
+                    items.push(Item {
+                        spec,
+                        log,
+                        assignment,
+                    });
+                }
+            }
+        }
+        let kept = justifications.groups;
+        Ok((
+            Submission {
+                repository,
+                job_name,
+                items,
+                kept,
+            },
+            cancelled,
+        ))
+    }
+
+    /// Checks the Job's Secrets and volumes and suspends backups. Returns whether the Job may be created.
+    async fn prepare(&mut self, repository: &RepositoryView, uncached: &Uncached) -> Result<bool, Error> {
+        let namespace = repository.job_namespace(&self.ctx.settings.namespace);
+        if let Err(blocked) = jobs::check_prerequisites(self.ctx, repository, namespace, false).await? {
+            self.report_blocked(repository, blocked.reason.as_str(), &blocked.message)
+                .await?;
+            return Ok(false);
+        }
+        if let (Some(backups), Some(writers)) = (Backups::of(self.ctx, self.key), &uncached.writers)
+            && !backups.suspend(writers, self.now).await?
+        {
+            self.set_waiting(true).await?;
+            self.requeue_after(BLOCKED_DELAY);
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    /// Writes the intent ahead and creates the Job. `others` are similar snapshots that the Job must not delete.
+    async fn create_job(&mut self, mut submission: Submission, others: Vec<String>) -> Result<(), Error> {
+        let (ctx, repository) = (self.ctx, Arc::clone(&submission.repository));
+        let job = ObjectKey::new(
+            repository.job_namespace(&ctx.settings.namespace),
+            &submission.job_name,
+        );
+        let lease = self.lease.as_mut().ok_or(Error::Conflict)?;
+        lease.set_job(ctx, &job).await?;
+        submission.items = assign(ctx, submission.items).await?;
+        if submission.items.is_empty() {
+            self.requeue_after(RETRY_DELAY);
+            return Ok(());
+        }
+        let entries: Vec<_> = submission.items.iter().map(|item| item.log.clone()).collect();
+        match batch_log::append(ctx, &repository, &job, &entries, self.now).await {
+            Err(error) if error.is_rejection() => {
+                let message = format!("Cannot create the ConfigMap that logs delete Job {job}: {error}");
+                return self.report_blocked(&repository, "JobRefused", &message).await;
+            }
+            result => result?,
+        }
+        match jobs::start(ctx, mover(ctx, submission, others)).await? {
+            Ok(uid) => {
+                tracing::info!(queue = %self.key, %job, "created a delete Job");
+                wait_until(2, || ctx.cache.job(&job).is_some_and(|j| j.uid() == uid)).await;
+                self.requeue_after(POLL_DELAY);
+            }
+            // The next plan handles the terminating namespace.
+            Err(blocked) if blocked.reason == BlockReason::NoPlaceToRun => self.requeue_after(BLOCKED_DELAY),
+            Err(blocked) => {
+                self.report_blocked(&repository, blocked.reason.as_str(), &blocked.message)
+                    .await?
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a pod of a manually deleted Job may still be deleting.
+    async fn has_leftover_pod(&mut self) -> Result<bool, Error> {
+        for view in self.repositories() {
+            let pod = lock::unfinished_pod(self.ctx, &view, Operation::Delete, names::DELETE_REPO_LABEL);
+            let Some(pod) = pod.await? else { continue };
+            let message = format!(
+                "Cannot start a delete Job: pod {} of an earlier delete Job has not terminated. If its node is \
+                 lost, force-delete the pod.",
+                ObjectKey::of(&pod)
+            );
+            let since = pod
+                .metadata
+                .deletion_timestamp
+                .clone()
+                .or(pod.creation_timestamp());
+            self.wait_for(vec![view], since.map(|t| t.0), "LeftoverPod", &message)
+                .await?;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    async fn has_legacy_job(&mut self) -> Result<bool, Error> {
+        let Some(running) = legacy_jobs::running(self.ctx, self.key, &self.observed, self.now).await? else {
+            return Ok(false);
+        };
+        let timeout = running
+            .until
+            .map(|at| format!(", or at {at}"))
+            .unwrap_or_default();
+        let message = format!(
+            "Cannot start a delete Job: Job {} of the Kopiur operator may still be deleting from this \
+             repository. Deletions resume when it finishes{timeout}. If it is stuck, delete it.",
+            running.job.key()
+        );
+        let since = running.job.creation_timestamp().map(|t| t.0);
+        self.wait_for(self.repositories(), since, "LegacyDeleteJob", &message)
+            .await?;
+        Ok(true)
+    }
+
+    async fn report_stale_cache(&mut self, deletion: &UnseenDeletion) -> Result<(), Error> {
+        let message = format!(
+            "Cannot start a delete Job: Snapshot {} is terminating but the operator's cache does not show it, \
+             so pending deletions cannot be counted. If this persists, search the operator's log for that \
+             Snapshot and restart the operator.",
+            deletion.snapshot
+        );
+        self.wait_for(
+            self.repositories(),
+            deletion.deleted_at,
+            "PendingUnknown",
+            &message,
+        )
+        .await
+    }
+
+    /// Logs an obstacle, and reports it on the repositories once it has outlasted the grace period.
+    async fn wait_for(
+        &mut self,
+        repositories: Vec<Arc<RepositoryView>>,
+        since: Option<Timestamp>,
+        reason: &str,
+        message: &str,
+    ) -> Result<(), Error> {
+        tracing::info!(queue = %self.key, reason, "{message}");
+        self.requeue_after(BLOCKED_DELAY);
+        if since.is_some_and(|at| self.now.duration_since(at) > GRACE_PERIOD) {
+            for view in repositories {
+                self.report_blocked(&view, reason, message).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Assigns the Snapshots to the Job and returns the successful items, sorted by UID like the Job's results. Fails with
+/// a conflict if every Snapshot was modified since the decision.
+async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Vec<Item>, Error> {
+    let write = |item: Item| async move {
+        let written = match &item.assignment {
+            Some(update) => update.write_assignment(ctx).await,
+            None => Ok(Written::Yes),
+        };
+        (item, written)
+    };
+    let (mut assigned, mut rejected) = (Vec::new(), false);
+    for (item, written) in run_all(items.into_iter().map(write).collect()).await {
+        match written? {
+            Written::Yes => assigned.push(item),
+            Written::Conflict => {
+                let snapshot = ObjectKey::new(item.log.namespace, item.log.name);
+                tracing::info!(%snapshot, "Snapshot was modified; leaving it out of the delete Job");
+            }
+            Written::Rejected => rejected = true,
+        }
+    }
+    if assigned.is_empty() && !rejected {
+        return Err(Error::Conflict);
+    }
+    assigned.sort_by(|a, b| a.spec.uid.cmp(&b.spec.uid));
+    Ok(assigned)
+}
+
+fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
+    let (repository, items, kept) = (&submission.repository, submission.items, submission.kept);
+    let members = items.iter().map(|item| item.spec.clone()).collect();
+    let operation = work::Operation::DeleteBatch {
+        members,
+        kept,
+        others,
+    };
+    let owner = Owner::repository(ctx, repository);
+    let mut mover = Mover::new(ctx, repository, owner, submission.job_name, operation);
+    mover.active_deadline_seconds =
+        slowness(repository).saturating_add(BASE_DEADLINE_SECONDS + items.len() as i64);
+    let label = repository_label(&repository.key);
+    mover.labels.insert(names::DELETE_REPO_LABEL.to_owned(), label);
+    let mut annotate = |name: &str, value: &str| mover.annotations.insert(name.to_owned(), value.to_owned());
+    let uids: Vec<&str> = items.iter().map(|item| item.spec.uid.as_str()).collect();
+    annotate(names::DELETE_MEMBERS, &uids.join(","));
+    annotate(
+        names::DELETE_UNIQUE_ID,
+        repository.unique_id().unwrap_or_default(),
+    );
+    if items.iter().all(|item| item.assignment.is_none()) {
+        annotate(names::DELETE_REAPPEARED, "true");
+    }
+    mover
+}

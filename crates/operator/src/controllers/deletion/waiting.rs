@@ -1,0 +1,200 @@
+//! Handles terminating Snapshots whose data cannot be deleted yet: sets the conditions that explain why, and stops
+//! their own backup Jobs.
+//!
+//! To limit API traffic during a mass deletion, a wait that normally ends within seconds is reported only if few
+//! Snapshots are affected or it lasts unusually long.
+
+use super::snapshot_status::{StatusUpdate, Written, assigned_job};
+use super::{CACHE_DELAY, RETRY_DELAY, Reconciler};
+use crate::cache::facts::ANNOTATION_KEYS;
+use crate::cache::keys::RepositoryKey;
+use crate::cache::queue::missing_job;
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::jobs;
+use crate::runtime::events::Published;
+use crate::runtime::tasks::run_all;
+use holdfast_api::conditions::{self, DELETION_BLOCKED};
+use holdfast_api::names;
+use holdfast_core::deletion::{Decision, HeldChange, Plan, Verdict, Wait, messages};
+use jiff::SignedDuration;
+use kube::ResourceExt;
+use kube::runtime::events::EventType;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Short waits are reported immediately for up to this many Snapshots.
+const FEW: usize = 10;
+/// Short waits are reported for all Snapshots once the delete Job is this old.
+const SLOW_JOB: SignedDuration = SignedDuration::from_secs(20);
+/// Ways of waiting for a later Job. A change from one to another is not worth a write.
+const QUEUED: [Wait; 4] = [
+    Wait::BatchLive,
+    Wait::NextBatch,
+    Wait::RidesAlone,
+    Wait::JobCapReached,
+];
+const HELD_REASON: &str = "SnapshotDeletionHeld";
+const HELD_ACTION: &str = "AcknowledgeMassDeletion";
+
+impl Reconciler<'_> {
+    /// Explains a decision to the user.
+    pub(super) fn explain(&self, plan: &Plan, decision: &Decision) -> String {
+        let key = decision.repository.as_ref();
+        let repository = plan.repositories.iter().find(|r| Some(&r.key) == key);
+        let member = self.observed.member(&decision.uid);
+        member.map_or_else(String::new, |m| {
+            messages::describe(ANNOTATION_KEYS, m, decision, repository)
+        })
+    }
+
+    /// Returns the status changes of the Snapshots that are neither removed, submitted nor already `updated`.
+    pub(super) fn status_updates(&self, plan: &Plan, updated: &BTreeSet<String>) -> Vec<StatusUpdate> {
+        let waits = plan.decisions.iter().filter_map(Decision::waits_for);
+        let report_short = waits.filter(|wait| is_short(*wait)).count() <= FEW || self.job_is_slow();
+        let skipped: BTreeSet<_> = plan.fire.iter().flat_map(|b| &b.members).chain(updated).collect();
+        plan.decisions
+            .iter()
+            .filter(|decision| !decision.releases() && !skipped.contains(&decision.uid))
+            .filter_map(|decision| self.status_update(plan, decision, report_short))
+            .filter(|update| update.patch().is_some())
+            .collect()
+    }
+
+    fn status_update(&self, plan: &Plan, decision: &Decision, report_short: bool) -> Option<StatusUpdate> {
+        let view = self.observed.views.get(&decision.uid)?;
+        let message = || self.explain(plan, decision);
+        let mut update = StatusUpdate::new(view, self.now);
+        // The assigned Job was cancelled or never created.
+        if assigned_job(view).is_some() && !self.observed.is_in_batch(&decision.uid) {
+            update = update.unassigned();
+        }
+        if decision.held_change == HeldChange::Set {
+            return Some(update.held(decision.verdict.reason(), &message(), decision.repository.clone()));
+        }
+        Some(match decision.waits_for() {
+            Some(wait) if should_report(wait, view, report_short) => {
+                update.blocked(wait.reason(), &self.wait_message(wait, message()))
+            }
+            Some(_) => update,
+            // The skip annotation was added after the Job may have started.
+            None if decision.verdict == Verdict::InFlight && self.observed.member(&decision.uid)?.skip => {
+                update.condition(DELETION_BLOCKED, false, decision.reason(), &message())
+            }
+            None => update.unblocked(decision.reason(), &message()),
+        })
+    }
+
+    fn job_is_slow(&self) -> bool {
+        let created = self
+            .observed
+            .jobs
+            .first()
+            .and_then(|j| j.job.creation_timestamp());
+        created.is_some_and(|t| self.now.duration_since(t.0) > SLOW_JOB)
+    }
+
+    fn wait_message(&self, wait: Wait, message: String) -> String {
+        let cause = self.observed.jobs.first().map_or("", |job| &job.pending_reason);
+        if wait == Wait::JobNotStarted && self.job_is_slow() && !cause.is_empty() {
+            format!("{}: {cause}", message.trim_end_matches('.'))
+        } else if matches!(wait, Wait::RepositoryBackingOff(_)) {
+            // Omits the retry time, which would rewrite every Snapshot after each attempt.
+            let kind = conditions::DELETION_JOBS_FAILING;
+            format!("The last delete Job failed and will be retried. See the repository's {kind} condition.")
+        } else {
+            message
+        }
+    }
+
+    /// Writes the updates and requeues if any fails. Returns whether one was rejected.
+    pub(super) async fn write_statuses(&mut self, updates: Vec<StatusUpdate>) -> Result<bool, Error> {
+        let (ctx, mut rejected) = (self.ctx, false);
+        let mut without_event: BTreeMap<RepositoryKey, usize> = BTreeMap::new();
+        for result in run_all(updates.into_iter().map(|u| write(ctx, u)).collect()).await {
+            match result? {
+                (Written::Yes, None) => {}
+                (Written::Yes, Some(repository)) => *without_event.entry(repository).or_default() += 1,
+                (Written::Conflict, _) => self.requeue_after(CACHE_DELAY),
+                (Written::Rejected, _) => {
+                    rejected = true;
+                    self.requeue_after(RETRY_DELAY);
+                }
+            }
+        }
+        for (repository, count) in without_event {
+            let note = format!(
+                "{count} Snapshots in terminating namespaces are held by mass-deletion protection. See the {} \
+                 condition.",
+                conditions::MASS_DELETION_HELD
+            );
+            self.warn(&repository, HELD_REASON, &note, HELD_ACTION).await;
+        }
+        Ok(rejected)
+    }
+
+    /// Stops the running backup Jobs of terminating Snapshots and records the results of finished ones. Returns the UIDs
+    /// of the Snapshots whose status may have been written.
+    pub(super) async fn finish_backups(&self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
+        let (ctx, mut updated) = (self.ctx, BTreeSet::new());
+        for decision in &plan.decisions {
+            let (Some(view), Some(wait @ (Wait::OwnMoverRunning | Wait::OwnResultUnread))) =
+                (self.observed.views.get(&decision.uid), decision.waits_for())
+            else {
+                continue;
+            };
+            let mut backups = ctx.cache.jobs_of_snapshot(view);
+            let uncached = missing_job(&ctx.cache, view).and_then(|key| self.proven.present_jobs.get(&key));
+            backups.extend(uncached.cloned());
+            backups.retain(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP));
+            for job in backups {
+                if wait == Wait::OwnMoverRunning {
+                    if !job.is_terminal() && (job.spec.suspend != Some(true) || job.is_suspended_for_batch())
+                    {
+                        jobs::suspend(ctx, &job).await?;
+                    }
+                } else if job.is_terminal() && job.spec.ttl_seconds_after_finished.is_none() {
+                    let output = jobs::output::read(&ctx.client, &job).await?;
+                    match jobs::backup::record(ctx, view, &job, &output, self.now).await {
+                        result @ (Ok(()) | Err(Error::NotLeader)) => result?,
+                        // Only this Snapshot has to wait.
+                        Err(error) => {
+                            tracing::warn!(snapshot = %view.key(), %error, "cannot record the backup result")
+                        }
+                    }
+                    updated.insert(decision.uid.clone());
+                    break;
+                }
+            }
+        }
+        Ok(updated)
+    }
+}
+
+/// Writes one update and its event. Also returns the repository to notify if the namespace accepts no events.
+async fn write(ctx: &Context, update: StatusUpdate) -> Result<(Written, Option<RepositoryKey>), Error> {
+    let written = update.write(ctx).await?;
+    let (Written::Yes, Some((note, repository))) = (written, update.hold_event) else {
+        return Ok((written, None));
+    };
+    let event = ctx
+        .events
+        .publish(&update.view, EventType::Warning, HELD_REASON, &note, HELD_ACTION);
+    let dropped = event.await == Published::NamespaceTerminating;
+    Ok((written, repository.filter(|_| dropped)))
+}
+
+fn should_report(wait: Wait, view: &SnapshotView, report_short: bool) -> bool {
+    let status = view.status.as_ref();
+    let blocked = status.and_then(|s| conditions::get(&s.conditions, DELETION_BLOCKED));
+    let shows = |wait: &Wait| blocked.is_some_and(|c| c.status == "True" && c.reason == wait.reason());
+    let reported = shows(&wait) || (QUEUED.contains(&wait) && QUEUED.iter().any(shows));
+    !is_short(wait) || (!reported && (report_short || wait == Wait::JobCapReached))
+}
+
+fn is_short(wait: Wait) -> bool {
+    QUEUED.contains(&wait)
+        || matches!(
+            wait,
+            Wait::CacheCold | Wait::QuietWindow(_) | Wait::JobNotStarted | Wait::Withdrawing
+        )
+}

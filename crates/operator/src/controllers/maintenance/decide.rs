@@ -1,0 +1,35 @@
+//! Chooses the next step for a Maintenance. The scheduling rules are in [`holdfast_core::maintenance`].
+
+use super::observe::Observed;
+use crate::jobs::MoverJob;
+use holdfast_core::maintenance::{self, Plan, Reason};
+use jiff::Timestamp;
+
+pub enum Step<'a> {
+    Running(&'a MoverJob),
+    Record(&'a MoverJob),
+    Invalid(Reason, String),
+    /// The value of an invalid `run-requested` annotation, and the error.
+    RejectRequest(&'a str, &'a str),
+    /// Record the next run times, then start the run that is due, if any.
+    Schedule(Plan),
+}
+
+pub fn decide(observed: &Observed, now: Timestamp) -> Step<'_> {
+    match &observed.job {
+        Some(job) if job.is_finished() => return Step::Record(job),
+        Some(job) => return Step::Running(job),
+        None => {}
+    }
+    if !observed.spec_errors.is_empty() {
+        return Step::Invalid(Reason::InvalidSpec, observed.spec_errors.join("; "));
+    }
+    if let Some((value, error)) = &observed.bad_request {
+        return Step::RejectRequest(value, error);
+    }
+    let facts = observed.facts.as_ref().map_err(String::clone);
+    match facts.and_then(|facts| maintenance::decide(facts, now).map_err(|error| error.to_string())) {
+        Ok(plan) => Step::Schedule(plan),
+        Err(error) => Step::Invalid(Reason::InvalidSchedule, error),
+    }
+}

@@ -1,0 +1,118 @@
+//! Updates a SnapshotPolicy's status after retention has run, and publishes a Warning when a change needs approval.
+
+use crate::cache::identity::Resolved;
+use crate::cache::retention::{Decision, Facts, is_adopting};
+use crate::context::{Context, Error};
+use crate::runtime::diff;
+use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, MASS_PRUNE_HELD};
+use holdfast_api::policy::{PolicyResolved, ResolvedIdentity};
+use holdfast_core::reasons::PolicyReason;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+
+/// `pruned` counts the deleted Snapshots, and `completed` means that retention left nothing undone.
+pub async fn update(
+    ctx: &Context,
+    facts: &Facts,
+    decision: &Decision,
+    pruned: usize,
+    completed: bool,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let policy = &*facts.policy;
+    let before = policy.status.clone().unwrap_or_default();
+    let mut status = before.clone();
+    status.observed_generation = policy.metadata.generation;
+    let retention = status.retention.get_or_insert_default();
+    // Avoid one status update for each of thousands of adopted Snapshots.
+    if !is_adopting(policy) {
+        status.last_successful_snapshot = decision.last_success.or(before.last_successful_snapshot);
+        retention.active_snapshot_count = i64::try_from(decision.active - pruned).ok();
+    }
+    if pruned > 0 {
+        retention.last_prune_at = Some(now);
+        retention.last_prune_deleted = i64::try_from(pruned).ok();
+    }
+    if completed {
+        retention.completed_generation = policy.metadata.generation;
+    }
+    if let Some(identity) = connected_identity(facts) {
+        status.resolved = Some(resolved(identity, status.resolved.unwrap_or_default()));
+    }
+    set_conditions(&mut status.conditions, facts, decision, now);
+    let Some(patch) = diff::merge_patch(&before, &status) else {
+        return Ok(());
+    };
+    ctx.writer.update_status(policy, patch).await?;
+    for (condition, message, action) in [
+        (
+            IDENTITY_CHANGE_HELD,
+            &decision.identity_held,
+            "AllowIdentityChange",
+        ),
+        (MASS_PRUNE_HELD, &decision.held, "AllowMassPrune"),
+    ] {
+        if let Some(message) = message
+            && !conditions::is_true(&before.conditions, condition)
+        {
+            ctx.events.warn(policy, condition, message, action).await;
+        }
+    }
+    Ok(())
+}
+
+/// The recorded identity must not change while the repository's unique ID is unknown.
+fn connected_identity(facts: &Facts) -> Option<&Resolved> {
+    facts.identity.as_ref().ok().filter(|i| i.unique_id.is_some())
+}
+
+fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
+    let name = identity.in_force.named();
+    let used = identity.allowed_by.as_ref();
+    // A repository annotation that predates the policy's first identity must not allow a later change.
+    let preexisting = identity
+        .repository_annotation
+        .clone()
+        .filter(|_| before.identity.is_none());
+    PolicyResolved {
+        identity: Some(ResolvedIdentity {
+            username: name.username.clone(),
+            hostname: name.hostname.clone(),
+        }),
+        unique_id: identity.unique_id.clone(),
+        source_path: identity.source_path.clone(),
+        allowed_identity_change: used
+            .and_then(|used| used.policy.clone())
+            .or(before.allowed_identity_change),
+        allowed_identity_change_of_repository: used
+            .and_then(|used| used.repository.clone())
+            .or(preexisting)
+            .or(before.allowed_identity_change_of_repository),
+    }
+}
+
+fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision, now: Timestamp) {
+    let generation = facts.policy.metadata.generation;
+    Kstatus {
+        ready: decision.ready,
+        reconciling: !decision.ready && !decision.stalled && decision.reason != PolicyReason::Suspended,
+        stalled: decision.stalled,
+    }
+    .set(list, decision.reason.as_str(), &decision.message, generation, now);
+    let mut set = |kind, held, reason, message: &str| {
+        if held || conditions::is_true(list, kind) {
+            conditions::set(list, kind, held, reason, message, generation, now);
+        }
+    };
+    if let Some(message) = &decision.held {
+        set(MASS_PRUNE_HELD, true, "ThresholdExceeded", message);
+    } else if decision.evaluated {
+        set(MASS_PRUNE_HELD, false, "NotHeld", "Pruning has resumed.");
+    }
+    if let Some(message) = &decision.identity_held {
+        set(IDENTITY_CHANGE_HELD, true, "IdentityInUse", message);
+    } else if connected_identity(facts).is_some() {
+        let message = "Backups use the requested identity.";
+        set(IDENTITY_CHANGE_HELD, false, "InForce", message);
+    }
+}

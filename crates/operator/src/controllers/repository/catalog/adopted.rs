@@ -1,0 +1,149 @@
+//! Builds the Snapshot object for a snapshot that a SnapshotPolicy adopts from the repository.
+//!
+//! The name is deterministic, so creation is idempotent. The object has the cleanup finalizer from the start,
+//! and its status contains only data from the repository listing.
+
+use super::adopt::Adoptee;
+use super::discovered;
+use crate::cache::keys::ObjectKey;
+use crate::cache::naming::job_name;
+use crate::cache::views::{RepositoryView, SnapshotSpecView, SnapshotStatusView, SnapshotView};
+use crate::jobs::backup::INCOMPLETE;
+use holdfast_api::shared::{Origin, PolicyRef};
+use holdfast_api::snapshot::{PinStatus, ResolvedSource, Snapshot, SnapshotPhase, SnapshotSpec};
+use holdfast_api::{conditions, names};
+
+use jiff::Timestamp;
+use kube::api::ObjectMeta;
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// Reason of the Ready condition.
+pub const ADOPTED: &str = "SnapshotAdopted";
+
+/// Returns the key `<policy>-<start time>-<hash>` in the policy's namespace.
+#[must_use]
+pub fn key(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> ObjectKey {
+    let policy = ObjectKey::of(adoptee.policy.as_ref());
+    let text = format!("{}/adopted/{}", repository.uid(), adoptee.listed.snapshot_id);
+    let hash: String = Sha256::digest(text)
+        .iter()
+        .take(6)
+        .map(|b| format!("{b:02x}"))
+        .collect();
+    let prefix: String = policy.name.chars().take(32).collect();
+    let prefix = prefix.trim_end_matches(['-', '.']);
+    let when = adoptee.listed.start_time.strftime("%Y%m%d%H%M%S");
+    ObjectKey::new(policy.namespace, format!("{prefix}-{when}-{hash}"))
+}
+
+#[must_use]
+pub fn object(repository: &RepositoryView, adoptee: &Adoptee<'_>) -> Snapshot {
+    let key = key(repository, adoptee);
+    let policy = adoptee.policy.metadata.name.clone().unwrap_or_default();
+    let labels = [
+        (names::ORIGIN_LABEL, Origin::Adopted.as_str().to_owned()),
+        (names::CONFIG_LABEL, job_name(&policy)),
+        (
+            names::SNAPSHOT_ID_LABEL,
+            discovered::label(&adoptee.listed.snapshot_id),
+        ),
+        (names::REPOSITORY_UID_LABEL, repository.uid().to_owned()),
+        (names::MANAGED_BY_LABEL, names::MANAGED_BY.to_owned()),
+    ];
+    Snapshot {
+        metadata: ObjectMeta {
+            name: Some(key.name),
+            namespace: Some(key.namespace),
+            labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
+            finalizers: Some(vec![names::FINALIZER.to_owned()]),
+            ..ObjectMeta::default()
+        },
+        spec: SnapshotSpec {
+            policy_ref: Some(PolicyRef {
+                name: policy,
+                namespace: None,
+            }),
+            deletion_policy: Some(adoptee.deletion_policy),
+            pin: adoptee.pinned,
+            ..SnapshotSpec::default()
+        },
+        status: None,
+    }
+}
+
+/// A placeholder UID for evaluating retention before the object exists.
+#[must_use]
+pub fn uid(id: &str) -> String {
+    format!("adopted:{id}")
+}
+
+/// The object as it would appear in the cache.
+#[must_use]
+pub fn view(repository: &RepositoryView, adoptee: &Adoptee<'_>, now: Timestamp) -> SnapshotView {
+    let object = object(repository, adoptee);
+    SnapshotView {
+        metadata: ObjectMeta {
+            uid: Some(uid(&adoptee.listed.snapshot_id)),
+            ..object.metadata
+        },
+        spec: SnapshotSpecView {
+            policy_ref: object.spec.policy_ref,
+            deletion_policy: object.spec.deletion_policy,
+            on_schedule_delete: None,
+            pin: object.spec.pin,
+        },
+        status: Some(recorded(repository, adoptee, None, now)),
+    }
+}
+
+/// Listings have no end time, so the start time is used for both.
+fn recorded(
+    repository: &RepositoryView,
+    adoptee: &Adoptee<'_>,
+    generation: Option<i64>,
+    now: Timestamp,
+) -> SnapshotStatusView {
+    let listed = adoptee.listed;
+    let mut status = discovered::listed_status(repository, listed);
+    status.timing.get_or_insert_default().end_time = Some(listed.start_time);
+    let pvc_source = adoptee.policy.spec.sources.first().and_then(|s| s.pvc.as_ref());
+    let source = pvc_source.map(|pvc| ResolvedSource {
+        pvc: pvc.name.clone(),
+        source_path: listed.source.path.clone(),
+    });
+    status.resolved.get_or_insert_default().sources.extend(source);
+    let mut list = Vec::new();
+    if adoptee.listed.partial {
+        let message = "The snapshot is incomplete: some files could not be read during the backup.";
+        let kind = conditions::SECURITY_CONTEXT_COMPATIBLE;
+        conditions::set(&mut list, kind, false, INCOMPLETE, message, generation, now);
+    }
+    SnapshotStatusView {
+        phase: Some(SnapshotPhase::Succeeded),
+        origin: Some(Origin::Adopted),
+        pinned: listed.pinned.then_some(true),
+        pin: adoptee.listed.pin_is_ours.then(|| PinStatus {
+            ours: true,
+            ..PinStatus::default()
+        }),
+        conditions: list,
+        ..status
+    }
+}
+
+/// Returns the status as a merge patch.
+#[must_use]
+pub fn status(
+    repository: &RepositoryView,
+    adoptee: &Adoptee<'_>,
+    generation: Option<i64>,
+    now: Timestamp,
+) -> Value {
+    let status = recorded(repository, adoptee, generation, now);
+    let message = format!(
+        "Found in the repository and adopted by SnapshotPolicy {}, which backs up the same source.",
+        ObjectKey::of(adoptee.policy.as_ref())
+    );
+    discovered::ready_patch(status, adoptee.listed, ADOPTED, &message, generation, now)
+}

@@ -1,0 +1,156 @@
+//! Builds a Snapshot object with origin `discovered`: a read-only placeholder for a snapshot that is in the
+//! repository but has no other object.
+//!
+//! The name is deterministic, so creation is idempotent. Deleting the object never deletes data: it has no
+//! finalizer, and its spec, label and status each imply Retain.
+
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::views::{RepositoryView, SnapshotStatusView};
+use holdfast_api::shared::{DeletionPolicy, Identity, Origin};
+use holdfast_api::snapshot::{RecordedSnapshot, Resolved, Snapshot, SnapshotPhase, SnapshotSpec, Timing};
+use holdfast_api::{conditions, names};
+use holdfast_protocol::chunks::ListedSnapshot;
+use jiff::Timestamp;
+use kube::api::ObjectMeta;
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+/// Reason of the Ready condition.
+pub const DISCOVERED: &str = "Discovered";
+/// Reason of the Ready condition if another cluster took the snapshot.
+pub const OF_ANOTHER_CLUSTER: &str = "DiscoveredOfAnotherCluster";
+
+/// Maximum length of a label value.
+const LIMIT: usize = 63;
+
+/// Returns `<repository>-<ID prefix>-<hash>`.
+#[must_use]
+pub fn name(repository: &RepositoryView, id: &str) -> String {
+    let digest = Sha256::digest(format!("{}/{id}", repository.uid()));
+    let hash: String = digest.iter().take(6).map(|b| format!("{b:02x}")).collect();
+    let prefix: String = repository.key.name().chars().take(40).collect();
+    let id_prefix: String = id
+        .chars()
+        .filter(|c| c.is_ascii_lowercase() || c.is_ascii_digit())
+        .take(8)
+        .collect();
+    let prefix = prefix.trim_end_matches(['-', '.']);
+    format!("{prefix}-{id_prefix}-{hash}")
+}
+
+/// Converts a snapshot ID to a valid label value.
+#[must_use]
+pub fn label(id: &str) -> String {
+    let kept: String = id
+        .chars()
+        .filter(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
+        .take(LIMIT)
+        .collect();
+    kept.trim_matches(['-', '_', '.']).to_owned()
+}
+
+#[must_use]
+pub fn object(repository: &RepositoryView, key: &ObjectKey, listed: &ListedSnapshot) -> Snapshot {
+    let labels = [
+        (names::ORIGIN_LABEL, Origin::Discovered.as_str().to_owned()),
+        (names::SNAPSHOT_ID_LABEL, label(&listed.snapshot_id)),
+        (names::REPOSITORY_UID_LABEL, repository.uid().to_owned()),
+        (names::MANAGED_BY_LABEL, names::MANAGED_BY.to_owned()),
+    ];
+    Snapshot {
+        metadata: ObjectMeta {
+            name: Some(key.name.clone()),
+            namespace: Some(key.namespace.clone()),
+            labels: Some(labels.into_iter().map(|(k, v)| (k.to_owned(), v)).collect()),
+            ..ObjectMeta::default()
+        },
+        spec: SnapshotSpec {
+            deletion_policy: Some(DeletionPolicy::Retain),
+            ..SnapshotSpec::default()
+        },
+        status: None,
+    }
+}
+
+/// Returns the status as a merge patch. `cluster` is this cluster's UID.
+#[must_use]
+pub fn status(
+    repository: &RepositoryView,
+    listed: &ListedSnapshot,
+    cluster: &str,
+    generation: Option<i64>,
+    now: Timestamp,
+) -> Value {
+    let foreign = listed.cluster.as_deref().filter(|c| *c != cluster);
+    let (reason, message) = match foreign {
+        None => (
+            DISCOVERED,
+            "Found in the repository with no other Snapshot object. Deleting this object does not \
+             delete the data."
+                .to_owned(),
+        ),
+        Some(other) => (
+            OF_ANOTHER_CLUSTER,
+            format!(
+                "Found in the repository; created by cluster {other}. Deleting this object does not \
+             delete the data."
+            ),
+        ),
+    };
+    let status = listed_status(repository, listed);
+    ready_patch(status, listed, reason, &message, generation, now)
+}
+
+/// The status fields that follow from the listing alone.
+pub fn listed_status(repository: &RepositoryView, listed: &ListedSnapshot) -> SnapshotStatusView {
+    SnapshotStatusView {
+        phase: Some(SnapshotPhase::Discovered),
+        origin: Some(Origin::Discovered),
+        snapshot: Some(RecordedSnapshot {
+            kopia_snapshot_id: listed.snapshot_id.clone(),
+            identity: Some(Identity {
+                username: listed.source.username.clone(),
+                hostname: listed.source.hostname.clone(),
+                source_path: listed.source.path.clone(),
+            }),
+            description: None,
+        }),
+        timing: Some(Timing {
+            start_time: Some(listed.start_time),
+            ..Timing::default()
+        }),
+        resolved: Some(Resolved {
+            repository: Some(keys::reference_to(&repository.key)),
+            unique_id: repository.unique_id().map(str::to_owned),
+            sources: Vec::new(),
+            identity: None,
+            description: None,
+        }),
+        ..SnapshotStatusView::default()
+    }
+}
+
+/// Marks the status Ready and converts it to a merge patch.
+pub fn ready_patch(
+    mut status: SnapshotStatusView,
+    listed: &ListedSnapshot,
+    reason: &str,
+    message: &str,
+    generation: Option<i64>,
+    now: Timestamp,
+) -> Value {
+    let ready = conditions::Kstatus {
+        ready: true,
+        reconciling: false,
+        stalled: false,
+    };
+    ready.set(&mut status.conditions, reason, message, generation, now);
+    let mut patch =
+        crate::runtime::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
+    patch["observedGeneration"] = json!(generation);
+    // The listing has no statistics other than the size.
+    if let Some(bytes) = listed.size_bytes {
+        patch["stats"] = json!({ "sizeBytes": i64::try_from(bytes).unwrap_or(i64::MAX) });
+    }
+    patch
+}

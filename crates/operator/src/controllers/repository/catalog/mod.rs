@@ -1,0 +1,167 @@
+//! Synchronizes Snapshot objects with the list of snapshots that a scan Job found in the repository (the catalog).
+//!
+//! A snapshot without an object is either adopted by the SnapshotPolicy that backs up the same source, or shown as a
+//! read-only Snapshot with origin `discovered`. An object whose snapshot is missing is marked Vanished
+//! (`docs/design.md` 3.7). A scan never deletes data, a failed scan changes no Snapshot, and the next scan completes
+//! whatever an interrupted one began.
+
+mod adopt;
+#[cfg(test)]
+mod adopt_tests;
+mod adopted;
+mod apply;
+mod discovered;
+mod index;
+mod pin_sync;
+mod plan;
+mod policy_status;
+#[cfg(test)]
+mod tests;
+mod vanished;
+mod write;
+
+use crate::cache::views::RepositoryView;
+use crate::cache::{CachedNamespace, identity};
+use crate::context::{Context, Error};
+use crate::repository::access::allows;
+use crate::repository::batch_log::BatchLog;
+use crate::repository::journal::Journal;
+use crate::repository::scan::{self, ScanRequest, ScanSummary};
+use crate::repository::{status, verification};
+use holdfast_api::repository::{RepositoryStatus, StorageStats};
+use holdfast_protocol::chunks::ListedSnapshot;
+use jiff::Timestamp;
+use plan::{Limits, Scan};
+use std::collections::HashSet;
+
+/// After this many failed writes, the remaining ones are left for the next scan.
+const MAX_FAILURES: usize = 50;
+
+/// Applies the complete listing of a scan Job created at `started`. After an error the scan must be repeated.
+pub async fn apply_listing(
+    ctx: &Context,
+    view: &RepositoryView,
+    started: Timestamp,
+    request: &ScanRequest,
+    listing: &[ListedSnapshot],
+) -> Result<(), Error> {
+    let unique_id = view.unique_id().unwrap_or_default();
+    let log = BatchLog::load(ctx, unique_id).await?;
+    let snapshots = ctx.cache.all_snapshots();
+    // After reading the cache: an object that is gone from the cache is already in the journal.
+    let journal = Journal::load(ctx, view).await?;
+    let mut unowned: HashSet<&str> = listing.iter().map(|l| l.snapshot_id.as_str()).collect();
+    for id in snapshots.iter().filter_map(|s| s.snapshot_id()) {
+        unowned.remove(id);
+    }
+    let verification = verification::verify(ctx, view, &log, unowned, started).await?;
+    let mut adopters = adopt::adopters(&ctx.cache, view);
+    adopters.retain(|a| {
+        may_use(
+            ctx,
+            view,
+            a.policy.metadata.namespace.as_deref().unwrap_or_default(),
+        )
+    });
+    let scan = Scan {
+        repository: view,
+        unique_id,
+        started,
+        listing,
+        snapshots: &snapshots,
+        in_flight: &log.in_flight_since(started),
+        limits: Limits::of(
+            view.spec.catalog.as_ref().and_then(|c| c.retain.as_ref()),
+            started,
+        ),
+        deleted: &log.deleted_ids(),
+        adoption: adopt::Inputs {
+            repository: view,
+            adopters: &adopters,
+            journal: &journal.entries,
+            incomplete: journal.is_incomplete(),
+            cluster: &ctx.cluster,
+            now: ctx.clock.now(),
+        },
+    };
+    let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
+    let summary = apply::apply(ctx, &scan, &plan, &journal).await?;
+    warn_unplaced(ctx, view, plan.unplaced).await;
+    let all_recorded_at = summary.is_all_recorded().then_some(started);
+    status::update_latest(ctx, view, |status| {
+        let now = ctx.clock.now();
+        status.storage_stats = Some(storage_stats(listing, now));
+        record_scan(status, request, Ok(summary.clone()), now);
+        verification.report(status, now);
+        journal.report(status, all_recorded_at, now);
+    })
+    .await?;
+    journal.clear_gap(ctx, all_recorded_at).await
+}
+
+/// Records a scan that produced no complete listing.
+pub async fn record_failure(
+    ctx: &Context,
+    view: &RepositoryView,
+    request: &ScanRequest,
+    error: &str,
+) -> Result<(), Error> {
+    let now = ctx.clock.now();
+    status::update_latest(ctx, view, |s| record_scan(s, request, Err(error.to_owned()), now)).await
+}
+
+fn record_scan(
+    status: &mut RepositoryStatus,
+    request: &ScanRequest,
+    result: Result<ScanSummary, String>,
+    now: Timestamp,
+) {
+    let catalog = status.catalog.take().unwrap_or_default();
+    status.catalog = Some(scan::after_scan(catalog, request, &result, now));
+}
+
+fn storage_stats(listing: &[ListedSnapshot], now: Timestamp) -> StorageStats {
+    let sizes = listing.iter().filter_map(|listed| listed.size_bytes);
+    StorageStats {
+        snapshot_count: i64::try_from(listing.len()).ok(),
+        total_size: i64::try_from(sizes.fold(0, u64::saturating_add)).ok(),
+        last_observed_at: Some(now),
+    }
+}
+
+/// Warns only when the number changes, because other clusters' snapshots may never have a namespace here.
+async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
+    let before = view.status.catalog.as_ref().and_then(|c| c.unplaced_count);
+    if count > 0 && before != i64::try_from(count).ok() && view.allowed.is_some() {
+        let note = format!(
+            "{count} snapshots have no Snapshot object because the namespace named by their hostname does not \
+             exist or may not use this repository. Their data is kept. Create the namespace or add it to \
+             spec.allowedNamespaces, then request a scan."
+        );
+        ctx.events
+            .warn(view, "DiscoveredSnapshotUnplaced", &note, "PlaceSnapshot")
+            .await;
+    }
+}
+
+/// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname.
+fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
+    let name = if listed.cluster.as_ref() == Some(&ctx.cluster) {
+        identity::recorded_namespace_of(view, &listed.source.hostname)
+    } else {
+        identity::namespace_of(view, &listed.source.hostname)
+    };
+    may_use(ctx, view, name).then(|| name.to_owned())
+}
+
+/// Whether the namespace is active and allowed to use the repository.
+fn may_use(ctx: &Context, view: &RepositoryView, namespace: &str) -> bool {
+    let allowed = match &view.allowed {
+        None => view.key.namespace() == Some(namespace),
+        Some(allowed) => {
+            let labels = ctx.cache.namespace_view(namespace).map(|n| n.labels);
+            allows(allowed, namespace, &labels.unwrap_or_default())
+        }
+    };
+    allowed && ctx.cache.namespace(namespace) == CachedNamespace::Live
+}

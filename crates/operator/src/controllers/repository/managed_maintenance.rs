@@ -1,0 +1,225 @@
+//! Creates, updates and deletes the Maintenance object that a repository's `spec.maintenance` describes.
+//!
+//! The managed Maintenance has the `managed-by` label and is controlled by the repository. Maintenance
+//! objects created by users are never modified.
+
+use crate::cache::keys::{self, ObjectKey};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::{Owner, job_name, managed_metadata};
+use crate::runtime::diff;
+use crate::runtime::write::WriteError;
+use holdfast_api::maintenance::{
+    CronSpec, FULL_CRON, Maintenance, MaintenanceSchedule, MaintenanceSpec, Ownership, QUICK_CRON,
+};
+use holdfast_api::repository::Engine;
+use holdfast_api::shared::RepositoryRef;
+use holdfast_api::{conditions, names};
+use holdfast_core::maintenance::provide::{self, Act, Facts, Own, Reason};
+use kube::api::PropagationPolicy;
+use serde_json::json;
+
+/// The content of the repository's `MaintenanceConfigured` condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MaintenanceCondition {
+    pub reason: Reason,
+    pub message: String,
+}
+
+impl MaintenanceCondition {
+    #[must_use]
+    pub fn is_configured(&self) -> bool {
+        self.reason == Reason::MaintenanceConfigured
+    }
+}
+
+/// Brings the managed Maintenance in line with the repository's spec.
+pub async fn reconcile(
+    ctx: &Context,
+    view: &RepositoryView,
+    overlaps: bool,
+) -> Result<MaintenanceCondition, Error> {
+    let key = ObjectKey::new(view.job_namespace(&ctx.settings.namespace), name(view));
+    let existing = ctx.cache.maintenance(&key);
+    let own = existing.as_deref().filter(|m| is_managed_for(m, view));
+    let other = other(ctx, view, own);
+    let spec = view.spec.maintenance.as_ref();
+    let namespace = spec.and_then(|s| s.namespace.as_deref());
+    let (action, mut reason) = provide::provide(&Facts {
+        enabled: spec.map(|s| s.enabled),
+        records_owner: view.spec.engine == Engine::Kopia,
+        settled: view.unique_id().is_some()
+            && !view.spec.suspend
+            && view.spec_errors.is_empty()
+            && view.metadata.deletion_timestamp.is_none(),
+        in_place: namespace.is_none_or(|namespace| namespace == key.namespace),
+        overlaps,
+        other: other.is_some(),
+        own: match own {
+            None => Own::Absent,
+            Some(own) if own.spec == desired_spec(view) => Own::AsSaid,
+            Some(_) => Own::Differs,
+        },
+    });
+    let failure = if action == Act::Make && existing.as_deref().is_some_and(|m| !is_managed(m)) {
+        Some(
+            "a Maintenance for another repository has that name. Rename it, or create a Maintenance for \
+         this repository yourself."
+                .to_owned(),
+        )
+    } else {
+        match apply(ctx, view, &key, action, own).await {
+            Ok(()) => None,
+            Err(error) if error.is_rejection() => Some(error.to_string()),
+            Err(error) => return Err(error),
+        }
+    };
+    let message = if let Some(cause) = failure {
+        reason = Reason::MaintenanceApplyFailed;
+        format!("Cannot apply Maintenance {key}: {cause}")
+    } else if reason == Reason::MaintenanceConfigured {
+        configured_message(ctx, &other.unwrap_or(key))
+    } else {
+        reason.meaning().to_owned()
+    };
+    Ok(MaintenanceCondition { reason, message })
+}
+
+fn configured_message(ctx: &Context, key: &ObjectKey) -> String {
+    let message = format!("Maintenance {key} is configured for this repository.");
+    let maintenance = ctx.cache.maintenance(key);
+    let status = maintenance.as_ref().and_then(|m| m.status.as_ref());
+    match status.and_then(|s| conditions::get(&s.conditions, conditions::LEASE_OWNED)) {
+        Some(owned) if owned.status == "False" => format!("{message} {}", owned.message),
+        _ => message,
+    }
+}
+
+async fn apply(
+    ctx: &Context,
+    view: &RepositoryView,
+    key: &ObjectKey,
+    action: Act,
+    own: Option<&Maintenance>,
+) -> Result<(), Error> {
+    let api = ctx.api::<Maintenance>(&key.namespace);
+    match (action, own) {
+        (Act::Make, _) => {
+            let mut object = Maintenance::new(&key.name, desired_spec(view));
+            object.metadata = managed_metadata(&key.namespace, &key.name);
+            object.metadata.owner_references = Some(vec![Owner::repository(ctx, view).reference()]);
+            match ctx.writer.create(&api, &object).await {
+                Ok(_) => tracing::info!(maintenance = %key, "created managed Maintenance"),
+                // The cache is behind. The watch event requeues the repository.
+                Err(WriteError::Conflict) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        (Act::Change, Some(own)) => {
+            if let Some(spec) = diff::merge_patch(&own.spec, &desired_spec(view)) {
+                ctx.writer.update(own, json!({ "spec": spec })).await?;
+            }
+        }
+        (Act::Remove, Some(own)) => {
+            let uid = own.metadata.uid.as_deref().unwrap_or_default();
+            ctx.writer
+                .delete(&api, &key.name, uid, None, PropagationPolicy::Background)
+                .await?;
+            tracing::info!(maintenance = %key, "deleted managed Maintenance");
+        }
+        (Act::Leave | Act::Change | Act::Remove, _) => {}
+    }
+    Ok(())
+}
+
+/// The prefix avoids the repository's own name, which users tend to pick.
+fn name(view: &RepositoryView) -> String {
+    let kind = match view.key.namespace() {
+        Some(_) => "",
+        None => "cluster-",
+    };
+    job_name(&format!("holdfast-{kind}{}", view.key.name()))
+}
+
+/// Whether the operator created the Maintenance for this repository object.
+fn is_managed_for(maintenance: &Maintenance, view: &RepositoryView) -> bool {
+    let owners = maintenance
+        .metadata
+        .owner_references
+        .as_deref()
+        .unwrap_or_default();
+    is_managed(maintenance)
+        && owners
+            .iter()
+            .any(|o| o.controller == Some(true) && o.uid == view.uid())
+}
+
+fn is_managed(maintenance: &Maintenance) -> bool {
+    let labels = maintenance.metadata.labels.as_ref();
+    labels
+        .and_then(|l| l.get(names::MANAGED_BY_LABEL))
+        .map(String::as_str)
+        == Some(names::MANAGED_BY)
+}
+
+/// Finds another Maintenance for the same physical repository. Among managed ones, the oldest wins.
+fn other(ctx: &Context, view: &RepositoryView, own: Option<&Maintenance>) -> Option<ObjectKey> {
+    let age = |maintenance: &Maintenance| {
+        let created = maintenance.metadata.creation_timestamp.as_ref().map(|t| t.0);
+        (created, ObjectKey::of(maintenance))
+    };
+    let queue = ctx.cache.queue_of(&view.key);
+    let candidates = ctx.cache.maintenances(|key, candidate| {
+        let Some(repository) = keys::resolve(&candidate.spec.repository, &key.namespace) else {
+            return false;
+        };
+        let in_job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace) == key.namespace;
+        in_job_namespace
+            && candidate.metadata.deletion_timestamp.is_none()
+            && !is_managed_for(candidate, view)
+            && (repository == view.key || ctx.cache.queue_of(&repository) == queue)
+            && own.is_none_or(|own| !is_managed(candidate) || age(candidate) < age(own))
+    });
+    candidates.iter().map(|m| ObjectKey::of(m.as_ref())).min()
+}
+
+fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
+    let spec = view.spec.maintenance.as_ref();
+    let defaults = view.spec.schedule_defaults.clone().unwrap_or_default();
+    let schedule = spec.and_then(|s| s.schedule.clone()).unwrap_or_default();
+    let with_jitter = |own: Option<CronSpec>, cron: &str| {
+        let own = own.or_else(|| {
+            defaults.jitter.as_ref().map(|_| CronSpec {
+                cron: cron.to_owned(),
+                jitter: None,
+                timezone: None,
+            })
+        })?;
+        Some(CronSpec {
+            jitter: own.jitter.or_else(|| defaults.jitter.clone()),
+            ..own
+        })
+    };
+    let schedule = MaintenanceSchedule {
+        quick: with_jitter(schedule.quick, QUICK_CRON),
+        full: with_jitter(schedule.full, FULL_CRON),
+        timezone: schedule.timezone.or(defaults.timezone),
+    };
+    let reference = keys::reference_to(&view.key);
+    MaintenanceSpec {
+        repository: RepositoryRef {
+            namespace: None,
+            ..reference
+        },
+        schedule: (schedule != MaintenanceSchedule::default()).then_some(schedule),
+        ownership: spec
+            .and_then(|s| s.takeover_policy)
+            .map(|takeover_policy| Ownership {
+                owner: None,
+                takeover_policy,
+            }),
+        failure_policy: spec.and_then(|s| s.failure_policy.clone()),
+        mover: None,
+        credential_projection: None,
+    }
+}

@@ -1,0 +1,142 @@
+//! Reads the target PVCs of a Restore from the API server. PVCs are not cached.
+
+use crate::cache::keys::{ObjectKey, RepositoryKey};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::runtime::read::find;
+use holdfast_api::{Restore, names};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{Api, ListParams};
+
+/// The annotation in which the scheduler records the node chosen for a PVC's pod.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// A PVC with the fields that restore decisions use.
+#[derive(Debug, Clone)]
+pub struct Pvc {
+    pub name: String,
+    pub uid: String,
+    pub created: Timestamp,
+    /// UID of the Restore that created the PVC.
+    pub created_by: Option<String>,
+    /// `spec.volumeName`.
+    pub volume: Option<String>,
+    pub bound: bool,
+    /// The StorageClass uses `WaitForFirstConsumer` and no pod has been scheduled.
+    pub waits_for_consumer: bool,
+    pub object: PersistentVolumeClaim,
+}
+
+impl From<PersistentVolumeClaim> for Pvc {
+    fn from(object: PersistentVolumeClaim) -> Self {
+        let meta = &object.metadata;
+        let annotations = meta.annotations.as_ref();
+        let spec = object.spec.as_ref();
+        let phase = object.status.as_ref().and_then(|s| s.phase.as_deref());
+        Self {
+            name: meta.name.clone().unwrap_or_default(),
+            uid: meta.uid.clone().unwrap_or_default(),
+            created: meta
+                .creation_timestamp
+                .as_ref()
+                .map_or(Timestamp::UNIX_EPOCH, |t| t.0),
+            created_by: annotations.and_then(|a| a.get(names::MADE_BY_RESTORE).cloned()),
+            volume: spec.and_then(|s| s.volume_name.clone()).filter(|v| !v.is_empty()),
+            bound: phase == Some("Bound"),
+            waits_for_consumer: false,
+            object,
+        }
+    }
+}
+
+/// Returns the PVC unless it is missing or terminating.
+pub async fn get(ctx: &Context, namespace: &str, name: &str) -> Result<Option<Pvc>, Error> {
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), namespace);
+    let found = find(&api, name).await?;
+    Ok(found
+        .filter(|c| c.metadata.deletion_timestamp.is_none())
+        .map(Pvc::from))
+}
+
+/// Lists the PVCs whose `dataSourceRef` names this Restore, oldest first.
+pub async fn requesting(ctx: &Context, restore: &Restore) -> Result<Vec<Pvc>, Error> {
+    let ObjectKey { namespace, name } = ObjectKey::of(restore);
+    let api: Api<PersistentVolumeClaim> = Api::namespaced(ctx.client.clone(), &namespace);
+    let all = crate::runtime::read::list(&api, &ListParams::default()).await?;
+    let mut requesting: Vec<Pvc> = all
+        .into_iter()
+        .filter(|pvc| pvc.metadata.deletion_timestamp.is_none() && names_restore(pvc, &name))
+        .map(Pvc::from)
+        .collect();
+    requesting.sort_by(|a, b| (a.created, &a.name).cmp(&(b.created, &b.name)));
+    Ok(requesting)
+}
+
+fn names_restore(pvc: &PersistentVolumeClaim, name: &str) -> bool {
+    let source = pvc.spec.as_ref().and_then(|s| s.data_source_ref.as_ref());
+    source.is_some_and(|source| {
+        source.api_group.as_deref() == Some(names::GROUP)
+            && source.kind == "Restore"
+            && source.name == name
+            && source.namespace.as_deref().unwrap_or_default().is_empty()
+    })
+}
+
+/// Whether the PVC stores the repository. A ClusterRepository uses the PVC of that name in every namespace.
+#[must_use]
+pub fn stores_repository(view: &RepositoryView, namespace: &str, pvc: &str) -> bool {
+    let in_scope = match &view.key {
+        RepositoryKey::Repository { namespace: own, .. } => own == namespace,
+        RepositoryKey::ClusterRepository { .. } => true,
+    };
+    in_scope && view.pvc_name() == Some(pvc)
+}
+
+pub async fn waits_for_consumer(ctx: &Context, pvc: &Pvc) -> Result<bool, Error> {
+    let annotations = pvc.object.metadata.annotations.as_ref();
+    if annotations.is_some_and(|a| a.contains_key(SELECTED_NODE)) {
+        return Ok(false);
+    }
+    let class = pvc
+        .object
+        .spec
+        .as_ref()
+        .and_then(|s| s.storage_class_name.as_deref());
+    let Some(class) = class.filter(|c| !c.is_empty()) else {
+        return Ok(false);
+    };
+    let api: Api<StorageClass> = Api::all(ctx.client.clone());
+    let class = find(&api, class).await?;
+    Ok(class.is_some_and(|c| c.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn data_source_ref_must_match_exactly() {
+        let pvc = |source: serde_json::Value| -> PersistentVolumeClaim {
+            serde_json::from_value(
+                json!({ "metadata": { "name": "c" }, "spec": { "dataSourceRef": source } }),
+            )
+            .unwrap()
+        };
+        let ours = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": "r" });
+        assert!(names_restore(&pvc(ours.clone()), "r"));
+        assert!(!names_restore(&pvc(ours.clone()), "other"));
+        for (field, value) in [
+            ("kind", "Snapshot"),
+            ("apiGroup", "example.org"),
+            ("namespace", "n"),
+        ] {
+            let mut changed = ours.clone();
+            changed[field] = json!(value);
+            assert!(!names_restore(&pvc(changed), "r"), "{field}");
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Watches the backup custom resources, Holdfast's Jobs and Namespaces, and keeps the cache up to date.
+
+use crate::cache::foreign_writes;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::RepositoryView;
+use crate::cache::{Change, Dirty, Kind, NamespaceView, Observed};
+use crate::context::Context;
+use crate::runtime::decode::Decoded;
+use crate::runtime::write::Object;
+use crate::runtime::{read, watch};
+use futures::StreamExt;
+use holdfast_api::names;
+use k8s_openapi::api::core::v1::Namespace;
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::Api;
+use kube::core::PartialObjectMeta;
+use kube::runtime::watcher::Event;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+/// Receives the keys to reconcile after each event. Must not block.
+pub type Sink = fn(&Context, BTreeSet<Dirty>);
+
+/// Starts the watches, which run until the set is dropped.
+pub fn start(ctx: &Arc<Context>, sink: Sink) -> JoinSet<()> {
+    let mut set = JoinSet::new();
+    let feed = |kind| Feed {
+        ctx: Arc::clone(ctx),
+        kind,
+        sink,
+    };
+    set.spawn(feed(Kind::Repository).run(|o| Observed::Repository(RepositoryView::namespaced(*o).into())));
+    set.spawn(
+        feed(Kind::ClusterRepository).run(|o| Observed::Repository(RepositoryView::cluster(*o).into())),
+    );
+    set.spawn(feed(Kind::Policy).run(Observed::Policy));
+    set.spawn(feed(Kind::Schedule).run(Observed::Schedule));
+    set.spawn(feed(Kind::Snapshot).run(Observed::Snapshot));
+    set.spawn(feed(Kind::Restore).run(Observed::Restore));
+    set.spawn(feed(Kind::Maintenance).run(Observed::Maintenance));
+    set.spawn(feed(Kind::Job).run(Observed::Job));
+    set.spawn(feed(Kind::Namespace).run::<PartialObjectMeta<Namespace>>(|o| {
+        let view = NamespaceView {
+            terminating: o.metadata.deletion_timestamp.is_some(),
+            labels: o.metadata.labels.unwrap_or_default(),
+        };
+        Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
+    }));
+    set
+}
+
+struct Feed {
+    ctx: Arc<Context>,
+    kind: Kind,
+    sink: Sink,
+}
+
+impl Feed {
+    async fn run<K: Object<DynamicType = ()> + Send + 'static>(self, observe: fn(Box<K>) -> Observed) {
+        let Self { ctx, kind, sink } = self;
+        let mut config = watch::config(ctx.settings.streaming_lists);
+        if kind == Kind::Job {
+            config = config.labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY));
+        }
+        let apply = |change| sink(&ctx, ctx.cache.apply(change, ctx.clock.now()));
+        let mut events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
+        while let Some(event) = events.next().await {
+            match event {
+                Ok(Event::Init) => apply(Change::ListBegins(kind)),
+                Ok(Event::InitDone) => apply(Change::ListEnds(kind)),
+                Ok(Event::InitApply(Decoded(Ok(mut object))) | Event::Apply(Decoded(Ok(mut object)))) => {
+                    foreign_writes::trim_managed_fields(object.meta_mut(), ctx.clock.now());
+                    apply(Change::Set(observe(Box::new(object))));
+                }
+                Ok(Event::InitApply(bad) | Event::Apply(bad)) => {
+                    apply(Change::Unreadable(kind, ObjectKey::of(&bad)))
+                }
+                Ok(Event::Delete(Decoded(Ok(object)))) => apply(Change::Gone(observe(Box::new(object)))),
+                Ok(Event::Delete(bad)) => apply(Change::GoneUnreadable(kind, ObjectKey::of(&bad))),
+                Err(error) => {
+                    if watch::status_code(&error) == Some(404) && crd_is_missing::<K>(&ctx).await {
+                        // After a partial uninstall, the remaining kinds must still sync.
+                        tracing::info!(?kind, "the CRD is not installed; treating the kind as empty");
+                        apply(Change::ListBegins(kind));
+                        apply(Change::ListEnds(kind));
+                    } else {
+                        tracing::warn!(?kind, %error, "watch failed; retrying");
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// A 404 on the list is not enough, because a newly installed CRD is not served immediately.
+async fn crd_is_missing<K: Object<DynamicType = ()>>(ctx: &Context) -> bool {
+    let api: Api<PartialObjectMeta<CustomResourceDefinition>> = Api::all(ctx.client.clone());
+    let name = format!("{}.{}", K::plural(&()), names::GROUP);
+    K::group(&()) == names::GROUP && matches!(read::find(&api, &name).await, Ok(None))
+}

@@ -1,0 +1,276 @@
+//! Records the result of a backup Job in the Snapshot's status and releases the resources that the Job used.
+//!
+//! The deletion controller uses this too, for a Snapshot that is deleted during its backup. A Job without a
+//! readable result fails the Snapshot.
+
+mod vanished;
+
+use super::projection::{Consumer, ProjectedSecret};
+use super::{MoverJob, Output, Owner, Source, UNEXPECTED_RESULT, job_name};
+use crate::cache::views::{JobView, SnapshotStatusView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::metrics::BackupResult;
+use crate::repository::{access, snapshot_status};
+use crate::runtime::condition_set::{ConditionSet, State};
+use holdfast_api::shared::Identity;
+use holdfast_api::snapshot::{Interrupted, RecordedSnapshot, RunFailure, SnapshotPhase, Stats, Timing};
+use holdfast_api::{conditions, names};
+use holdfast_core::health;
+use holdfast_core::reasons::BackupReason;
+use holdfast_core::retention::ended;
+use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
+use jiff::Timestamp;
+
+/// Failure classes that are caused by the repository and therefore retried.
+const RETRYABLE: [&str; 2] = [
+    BackupReason::BackendUnreachable.as_str(),
+    BackupReason::CredentialsRefused.as_str(),
+];
+/// Condition reason for a snapshot that omits unreadable files.
+pub const INCOMPLETE: &str = "SnapshotIncompleteUnreadableEntries";
+const PRIVILEGED_HINT: &str = "(To back up files that only root can read, set spec.mover.privilegedMode in \
+ the SnapshotPolicy.)";
+
+/// Observes the Snapshot's backup Job, if there is one.
+pub async fn find(ctx: &Context, view: &SnapshotView) -> Result<Option<MoverJob>, Error> {
+    let (owner, name) = (Owner::of(view), job_name(&view.key().name));
+    owner.find(ctx, Some(names::OP_BACKUP), Some(&name)).await
+}
+
+/// The Snapshot's current entitlement to projected credentials, which its policy requests.
+#[must_use]
+pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consumer<'a> {
+    let policy = view.policy().and_then(|key| ctx.cache.policy(&key));
+    Consumer {
+        owner: Owner::of(view),
+        repository: view.recorded_repository(),
+        unique_id: view.pinned_unique_id(),
+        requested: policy.is_some_and(|p| p.spec.credential_projection.iter().any(|c| c.enabled)),
+    }
+}
+
+/// Releases the projected Secret and the source of a backup that has finished or cannot start.
+pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    let (owner, name) = (Owner::of(view), job_name(&view.key().name));
+    ProjectedSecret::new(&owner, &name).delete(ctx).await?;
+    match Source::from_status(view) {
+        Some(source) => source.cleanup(ctx, &owner).await,
+        None => Ok(()),
+    }
+}
+
+/// Records the result of a finished backup Job. Returns a conflict if `view` is stale.
+pub async fn record(
+    ctx: &Context,
+    view: &SnapshotView,
+    job: &JobView,
+    output: &Output,
+    now: Timestamp,
+) -> Result<(), Error> {
+    vanished::report(ctx, view, output, now).await?;
+    // Clean up first, because the Job is not reconciled again. A failure must not cost the result.
+    match cleanup(ctx, view).await {
+        Ok(()) => {}
+        Err(Error::NotLeader) => return Err(Error::NotLeader),
+        Err(error) => tracing::warn!(snapshot = %view.key(), %error, "backup cleanup failed"),
+    }
+    let outcome = parse_result(view.uid(), output);
+    let retry = interrupted(view, job, &outcome, now);
+    snapshot_status::update(ctx, view, |status| {
+        status.interrupted.clone_from(&retry);
+        match &outcome {
+            Ok(taken) => set_succeeded(status, view, taken, now),
+            Err(failure) => set_failed(status, view, failure, now),
+        }
+    })
+    .await?;
+    if let Err(RunFailure { class, message }) = &outcome {
+        if let Some(repository) = view
+            .recorded_repository()
+            .filter(|_| RETRYABLE.contains(&class.as_str()))
+        {
+            access::request_probe(ctx, &repository, now).await?;
+        }
+        if let Some(retry) = retry {
+            // One event per outage. The metric counts only the final result.
+            if retry.attempts == 1 {
+                ctx.events.warn(view, class, message, "WaitForRepository").await;
+            }
+            return Ok(());
+        }
+    }
+    super::set_ttl(ctx, job).await?;
+    let (result, reason, warning) = match &outcome {
+        Ok(taken) => (BackupResult::Succeeded, INCOMPLETE, skipped_files(taken)),
+        Err(failure) => (
+            BackupResult::Failed,
+            &*failure.class,
+            Some(failure.message.clone()),
+        ),
+    };
+    let policy = view.spec.policy_ref.as_ref().map_or("", |p| &p.name);
+    ctx.metrics.backup(result, &view.key().namespace, policy);
+    if let Some(message) = warning {
+        ctx.events.warn(view, reason, &message, "ReadMoverLog").await;
+    }
+    Ok(())
+}
+
+fn set_succeeded(
+    status: &mut SnapshotStatusView,
+    view: &SnapshotView,
+    taken: &TakenSnapshot,
+    now: Timestamp,
+) {
+    let created = view.metadata.creation_timestamp.as_ref().map(|t| t.0);
+    let end_time = ended::taken(taken.end_time, created, now);
+    if end_time != taken.end_time {
+        tracing::warn!(snapshot = %view.key(), reported = %taken.end_time, %end_time,
+            "corrected an implausible backup end time; check the clock of the node that ran the Job");
+    }
+    status.phase = Some(SnapshotPhase::Succeeded);
+    status.snapshot = Some(RecordedSnapshot {
+        kopia_snapshot_id: taken.snapshot_id.clone(),
+        identity: Some(identity(view, status)),
+        description: status.resolved.as_mut().and_then(|r| r.description.take()),
+    });
+    status.timing = Some(Timing {
+        start_time: Some(taken.start_time),
+        end_time: Some(end_time),
+        duration_seconds: Some(taken.end_time.duration_since(taken.start_time).as_secs()),
+    });
+    status.stats = Some(stats(taken));
+    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+    let reason = BackupReason::SnapshotCreated.as_str();
+    list.set_state(State::Ready, reason, &success_message(taken));
+    list.clear(conditions::STATUS_LOST);
+    if let Some(text) = skipped_files(taken) {
+        list.set(conditions::SECURITY_CONTEXT_COMPATIBLE, false, INCOMPLETE, &text);
+    }
+}
+
+fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &RunFailure, now: Timestamp) {
+    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+    let RunFailure { class, message } = failure;
+    if let Some(retry) = &status.interrupted {
+        status.phase = Some(SnapshotPhase::Pending);
+        status.job = None;
+        let message = format!(
+            "{message} The backup will be retried after {}.",
+            retry.next_attempt_at
+        );
+        return list.set_state(State::Reconciling, class, &message);
+    }
+    status.phase = Some(match view.metadata.deletion_timestamp {
+        Some(_) => SnapshotPhase::Deleting,
+        None => SnapshotPhase::Failed,
+    });
+    status.failure = Some(failure.clone());
+    list.set_state(State::Stalled, BackupReason::SnapshotFailed.as_str(), message);
+}
+
+/// Schedules a retry after a repository failure, unless the retry limit is reached.
+fn interrupted(
+    view: &SnapshotView,
+    job: &JobView,
+    outcome: &Result<TakenSnapshot, RunFailure>,
+    now: Timestamp,
+) -> Option<Interrupted> {
+    let failure = outcome.as_ref().err()?;
+    if !RETRYABLE.contains(&failure.class.as_str()) || view.metadata.deletion_timestamp.is_some() {
+        return None;
+    }
+    let before = view.status.as_ref().and_then(|s| s.interrupted.as_ref());
+    let attempts = before.map_or(0, |run| run.attempts).saturating_add(1);
+    Some(Interrupted {
+        job_uid: job.uid().to_owned(),
+        attempts,
+        next_attempt_at: health::run_again(attempts, now)?,
+    })
+}
+
+/// Takes the identity recorded at the start. Older releases recorded none and used the policy name and
+/// namespace.
+fn identity(view: &SnapshotView, status: &mut SnapshotStatusView) -> Identity {
+    let recorded = status.resolved.as_mut().and_then(|r| r.identity.take());
+    recorded.unwrap_or_else(|| {
+        let source = status.resolved.as_ref().and_then(|r| r.sources.first());
+        let policy = view.spec.policy_ref.as_ref();
+        Identity {
+            username: policy.map(|p| p.name.clone()).unwrap_or_default(),
+            hostname: view.key().namespace,
+            source_path: source.map(|s| s.source_path.clone()).unwrap_or_default(),
+        }
+    })
+}
+
+fn success_message(taken: &TakenSnapshot) -> String {
+    let grew = taken.bytes_new.map_or_else(String::new, |bytes| {
+        format!("; the repository grew by {bytes} bytes")
+    });
+    let without = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
+    format!(
+        "Snapshot {} contains {} bytes{grew}.{without}",
+        taken.snapshot_id, taken.size_bytes
+    )
+}
+
+/// Describes the skipped files, if there are any.
+fn skipped_files(taken: &TakenSnapshot) -> Option<String> {
+    (taken.files_failed > 0).then(|| {
+        format!(
+            "The backup completed without {} files or directories that could not be read, as allowed by \
+             spec.errorHandling in the SnapshotPolicy. The Job's log lists them.",
+            taken.files_failed
+        )
+    })
+}
+
+fn stats(taken: &TakenSnapshot) -> Stats {
+    let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
+    Stats {
+        size_bytes: signed(taken.size_bytes),
+        bytes_new: taken.bytes_new.map(signed),
+        files_new: signed(taken.files_new),
+        files_modified: signed(taken.files_modified),
+        files_unchanged: signed(taken.files_unchanged),
+        files_failed: signed(taken.files_failed),
+    }
+}
+
+fn failure_reason(class: FailureClass) -> BackupReason {
+    match class {
+        FailureClass::InvalidPassword => BackupReason::InvalidPassword,
+        FailureClass::CredentialsRefused => BackupReason::CredentialsRefused,
+        FailureClass::RepositoryNotInitialized => BackupReason::RepositoryNotInitialized,
+        FailureClass::RepositoryReplaced => BackupReason::RepositoryReplaced,
+        FailureClass::BackendUnreachable => BackupReason::BackendUnreachable,
+        FailureClass::SourceUnreadable => BackupReason::SourceUnreadable,
+        FailureClass::InvalidWork => BackupReason::InvalidWork,
+        FailureClass::OperationFailed => BackupReason::OperationFailed,
+        FailureClass::Unknown => BackupReason::Unknown,
+    }
+}
+
+/// Accepts only a successful result for the Snapshot with this UID.
+fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, RunFailure> {
+    let (reason, mut message) = match output.outcome().map(|o| (&o.error, &o.result)) {
+        Ok((
+            None,
+            OperationResult::BackedUp {
+                first: Some(taken), ..
+            },
+        )) if taken.uid == uid => return Ok(taken.clone()),
+        Ok((None, _)) => (BackupReason::UnexpectedResult, UNEXPECTED_RESULT.to_owned()),
+        Ok((Some(failure), _)) => (failure_reason(failure.class), failure.message.clone()),
+        Err(cause) => (
+            BackupReason::MoverLeftNoResult,
+            format!("The backup Job failed: {cause}. Any data it uploaded remains in the repository."),
+        ),
+    };
+    if reason == BackupReason::SourceUnreadable {
+        message = format!("{message} {PRIVILEGED_HINT}");
+    }
+    let class = reason.as_str().to_owned();
+    Err(RunFailure { class, message })
+}

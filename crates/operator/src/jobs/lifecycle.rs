@@ -1,0 +1,185 @@
+//! Creates, suspends and deletes the Jobs that access backup repositories (`docs/design.md` section 7).
+//!
+//! An existing Job is never overwritten, so repeating a start is harmless.
+
+use super::output::{self, Output};
+use super::projection::ProjectedSecret;
+use super::{BlockReason, Blocked, Mover, StartError, blocked};
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::repository::lock;
+use crate::runtime::read::find;
+use crate::runtime::write::{WriteError, ignore_gone};
+use holdfast_api::names;
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::ServiceAccount;
+use kube::api::{Patch, PropagationPolicy};
+use serde_json::{Value, json};
+
+const DEFAULT_TTL_SECONDS: i32 = 3600;
+
+/// Projects the credentials if requested, takes the repository lock and creates the Job. Returns the Job's UID,
+/// also if an earlier reconcile created it. The caller of a delete batch must already hold the lock.
+pub async fn start(ctx: &Context, mover: Mover) -> Result<Result<String, Blocked>, Error> {
+    start_if(ctx, mover, async { Ok(true) }).await
+}
+
+/// Like [`start`], but evaluates `precondition` under the lock and returns a conflict if it is false.
+pub async fn start_if(
+    ctx: &Context,
+    mover: Mover,
+    precondition: impl Future<Output = Result<bool, Error>>,
+) -> Result<Result<String, Blocked>, Error> {
+    let create = async {
+        let _guard = acquire_lock(ctx, &mover).await?;
+        if !precondition.await? {
+            return Err(Error::Conflict.into());
+        }
+        create(ctx, &mover).await
+    };
+    StartError::split(with_credentials(ctx, &mover, create).await)
+}
+
+async fn with_credentials(
+    ctx: &Context,
+    mover: &Mover,
+    create: impl Future<Output = Result<String, StartError>>,
+) -> Result<String, StartError> {
+    if !mover.project_credentials {
+        return create.await;
+    }
+    // Copy nothing for a Job that has to wait, but do not hold the lock during slow Secret writes either.
+    drop(acquire_lock(ctx, mover).await?);
+    let secret = ProjectedSecret::new(&mover.owner, &mover.name);
+    secret.apply(ctx, &mover.repository, None).await?;
+    let created = create.await;
+    match &created {
+        Ok(uid) => _ = secret.refresh(ctx, &mover.repository, uid).await?,
+        Err(StartError::Blocked(_) | StartError::Failed(Error::Conflict)) => _ = secret.delete(ctx).await?,
+        // The Job may have been created despite the error.
+        Err(StartError::Failed(_)) => {}
+    }
+    created
+}
+
+async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard>, StartError> {
+    let Some(operation) = mover.lock else {
+        return Ok(None);
+    };
+    let blocker = match lock::acquire(ctx, &mover.repository, operation).await? {
+        Ok(guard) => return Ok(Some(guard)),
+        Err(blocker) => blocker,
+    };
+    let (reason, activity) = match blocker.operation {
+        lock::Operation::Delete => (BlockReason::DeletionsRunning, "snapshot deletion"),
+        lock::Operation::Maintenance => (BlockReason::OtherMaintenanceRunning, "maintenance"),
+        lock::Operation::Pin => (BlockReason::WaitingForPinJob, "another pin or unpin"),
+        lock::Operation::Backup => (BlockReason::JobRefused, "a backup"),
+    };
+    let (repository, holder) = (&mover.repository.key, blocker.holder);
+    let message = format!("Waiting for {activity} in {repository} to finish ({holder}).");
+    Err(blocked(reason, message))
+}
+
+async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
+    let (job, key) = (mover.job()?, mover.key());
+    let created = async {
+        ensure_service_account(ctx, &key.namespace).await?;
+        ctx.writer.create(&ctx.api(&key.namespace), &job).await
+    };
+    let (reason, cause) = match created.await {
+        Ok(job) => {
+            tracing::info!(job = %key, operation = mover.op, "created Job");
+            return Ok(job.metadata.uid.unwrap_or_default());
+        }
+        Err(WriteError::Conflict) => {
+            let existing = ctx.api::<JobView>(&key.namespace).get(&key.name).await?;
+            if is_same_job(mover, &existing) {
+                return Ok(existing.uid().to_owned());
+            }
+            let cause = "an unrelated or terminating Job has the same name. Delete that Job.";
+            (BlockReason::JobNameTaken, cause.to_owned())
+        }
+        Err(error) if is_namespace_gone(&error) => {
+            let cause = format!("namespace {} is terminating or missing.", key.namespace);
+            (BlockReason::NoPlaceToRun, cause)
+        }
+        Err(error) => match Error::from(error) {
+            error if error.is_rejection() => (BlockReason::JobRefused, error.to_string()),
+            error => return Err(error.into()),
+        },
+    };
+    Err(blocked(reason, format!("Cannot create Job {key}: {cause}")))
+}
+
+fn is_same_job(mover: &Mover, job: &JobView) -> bool {
+    // A delete batch has no owner; its name is derived from its members.
+    if mover.op == names::OP_DELETE_BATCH {
+        return job.label(names::OP_LABEL) == Some(mover.op);
+    }
+    mover.owner.owns(job) && job.metadata.deletion_timestamp.is_none()
+}
+
+/// Whether a create request failed because the namespace is missing or terminating.
+pub(super) fn is_namespace_gone(error: &WriteError) -> bool {
+    let WriteError::Api(kube::Error::Api(status)) = error else {
+        return matches!(error, WriteError::Gone);
+    };
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == "NamespaceTerminating")
+}
+
+/// Creates the mover ServiceAccount, which has no RBAC permissions.
+async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), WriteError> {
+    let api = ctx.api::<ServiceAccount>(namespace);
+    if find(&api, names::MOVER_SERVICE_ACCOUNT).await?.is_some() {
+        return Ok(());
+    }
+    let account = ServiceAccount {
+        metadata: super::managed_metadata(namespace, names::MOVER_SERVICE_ACCOUNT),
+        automount_service_account_token: Some(false),
+        ..ServiceAccount::default()
+    };
+    match ctx.writer.create(&api, &account).await {
+        Ok(_) | Err(WriteError::Conflict) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Suspends a Job permanently, which stops its pod (`docs/design.md` 3.3 rule 3). A Job whose pod has already
+/// succeeded is left alone, because the Job controller would delete the pod and its result.
+pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    if let Output::Reported { exit_ok: true, .. } = output::read(&ctx.client, job).await? {
+        return Ok(());
+    }
+    // Without the annotation, the Job is not resumed after a delete batch.
+    let metadata = json!({ "annotations": { names::SUSPENDED_AT: null } });
+    let change = json!({ "metadata": metadata, "spec": { "suspend": true } });
+    patch(ctx, job, change).await
+}
+
+/// Sets `ttlSecondsAfterFinished`, so that the log stays available for a while. Record the result first.
+pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    let configured = job.annotation(names::KEEP_SECONDS).and_then(|s| s.parse().ok());
+    let change = json!({ "spec": { "ttlSecondsAfterFinished": configured.unwrap_or(DEFAULT_TTL_SECONDS) } });
+    patch(ctx, job, change).await
+}
+
+async fn patch(ctx: &Context, job: &JobView, change: Value) -> Result<(), Error> {
+    let key = job.key();
+    let (api, patch) = (ctx.api::<Job>(&key.namespace), Patch::Merge(change));
+    let patched = ctx.writer.patch_unversioned(&api, &key.name, &patch).await;
+    Ok(ignore_gone(patched)?)
+}
+
+/// Deletes the Job with this UID, unless it is already terminating or gone.
+pub async fn delete(ctx: &Context, job: &JobView, propagation: PropagationPolicy) -> Result<(), Error> {
+    if job.metadata.deletion_timestamp.is_none() {
+        let key = job.key();
+        let api = ctx.api::<Job>(&key.namespace);
+        ctx.writer
+            .delete(&api, &key.name, job.uid(), None, propagation)
+            .await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,221 @@
+//! Reads a Job's result from the termination message of its pod, or diagnoses why there is no result.
+//!
+//! Only a message that decodes completely counts as a result.
+
+use super::{BlockReason, Blocked};
+use crate::cache::views::{JobState, JobView};
+use crate::context::{Context, Error};
+pub use crate::repository::lock::pods;
+use crate::runtime::read::list;
+use holdfast_protocol::outcome::Outcome;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::{Event, Pod};
+use kube::Client;
+use kube::api::ListParams;
+use std::sync::Arc;
+
+/// Message for a result that does not belong to the requested operation.
+pub const UNEXPECTED_RESULT: &str = "The Job returned a result for a different operation. Check that the \
+    operator and mover images have the same version.";
+
+/// The output of a Job's pods.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Output {
+    /// The mover reported success or failure.
+    Reported {
+        /// The decoded termination message.
+        outcome: Box<Outcome>,
+        /// Whether the container exited with code 0.
+        exit_ok: bool,
+    },
+    /// No pod has a readable termination message.
+    Missing(NoResult),
+}
+
+impl Output {
+    /// The decoded termination message, or why there is none.
+    pub fn outcome(&self) -> Result<&Outcome, &NoResult> {
+        match self {
+            Self::Reported { outcome, .. } => Ok(outcome),
+            Self::Missing(cause) => Err(cause),
+        }
+    }
+}
+
+/// Why a Job has no result. The strings are details for users.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoResult {
+    /// The pod was deleted or has not been created yet.
+    #[error("the Job has no pod")]
+    NoPod,
+    /// Admission control rejected the pod.
+    #[error("the API server rejected the pod: {0}")]
+    PodRejected(String),
+    /// The kubelet is mounting volumes, setting up the network or pulling the image.
+    #[error("the container has not started: ContainerCreating")]
+    Creating,
+    /// The pod is unschedulable or its container cannot start.
+    #[error("the pod has not started: {0}")]
+    Pending(String),
+    /// The container is running.
+    #[error("the pod has not finished")]
+    Running,
+    /// The container exited without a termination message, for example after an OOM kill.
+    #[error("the container exited with {0} and left no result")]
+    Crashed(String),
+    /// The termination message cannot be decoded.
+    #[error("the container exited with {0}")]
+    Malformed(String),
+}
+
+/// A Job and its output.
+#[derive(Debug, Clone)]
+pub struct MoverJob {
+    /// The cached Job.
+    pub job: Arc<JobView>,
+    /// The state according to the Job controller.
+    pub state: JobState,
+    /// The newest result. An unfinished Job can have one from a failed attempt.
+    pub output: Output,
+}
+
+impl MoverJob {
+    /// Whether the Job has succeeded or failed.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        matches!(self.state, JobState::Succeeded | JobState::Failed)
+    }
+
+    /// Whether the Job is old enough that a pod which has not started is worth reporting.
+    #[must_use]
+    pub fn is_past_startup(&self, now: Timestamp) -> bool {
+        let created = self.job.metadata.creation_timestamp.as_ref();
+        created.is_some_and(|t| now.duration_since(t.0) > SignedDuration::from_secs(20))
+    }
+
+    /// Describes an unfinished Job for a condition.
+    #[must_use]
+    pub fn progress_message(&self) -> String {
+        match self.output.outcome() {
+            Ok(_) | Err(NoResult::Running) => format!("Job {} is running.", self.job.key()),
+            Err(cause) => format!("Waiting for Job {}: {cause}.", self.job.key()),
+        }
+    }
+
+    /// The obstacle to report if the Job's pod was rejected.
+    #[must_use]
+    pub fn rejection(&self) -> Option<Blocked> {
+        matches!(self.output, Output::Missing(NoResult::PodRejected(_)))
+            .then(|| Blocked::new(BlockReason::JobRefused, self.progress_message()))
+    }
+
+    /// Whether the kubelet is still mounting volumes. Up to Kubernetes 1.35 the pod status looks the same during
+    /// an image pull, so only a `Pulling` event tells the two apart.
+    pub async fn is_mounting(&self, ctx: &Context) -> Result<bool, Error> {
+        if self.output != Output::Missing(NoResult::Creating) || !self.job.is_pod_pending() {
+            return Ok(false);
+        }
+        let pods = pods(&ctx.client, &self.job).await?;
+        for pod in &pods {
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            if !events(ctx, &self.job, uid, "Pulling").await?.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(!pods.is_empty())
+    }
+}
+
+/// Reads a Job's output uncached. If an unfinished Job has no pod, looks up the cause in its events.
+pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error> {
+    let pods = pods(&ctx.client, &job).await?;
+    diagnose(ctx, job, pods).await
+}
+
+/// Like [`observe`], for a caller that has already listed the pods.
+pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Result<MoverJob, Error> {
+    let (state, output) = (job.state(), newest_output(pods));
+    let mut observed = MoverJob { job, state, output };
+    if observed.output == Output::Missing(NoResult::NoPod)
+        && !observed.is_finished()
+        && observed.is_past_startup(ctx.clock.now())
+        && let Some(cause) = rejection_cause(ctx, &observed.job).await?
+    {
+        observed.output = Output::Missing(NoResult::PodRejected(cause));
+    }
+    Ok(observed)
+}
+
+async fn events(ctx: &Context, job: &JobView, uid: &str, reason: &str) -> Result<Vec<Event>, Error> {
+    let params = ListParams::default().fields(&format!("involvedObject.uid={uid},reason={reason}"));
+    Ok(list(&ctx.api(&job.key().namespace), &params).await?)
+}
+
+async fn rejection_cause(ctx: &Context, job: &JobView) -> Result<Option<String>, Error> {
+    let events = events(ctx, job, job.uid(), "FailedCreate").await?;
+    let newest = events.into_iter().max_by_key(|event| {
+        let time = event.last_timestamp.as_ref().or(event.first_timestamp.as_ref());
+        time.map(|time| time.0)
+    });
+    Ok(newest.and_then(|event| event.message).map(|text| {
+        let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
+        // Events have no structured cause. The text only selects a hint.
+        if !cause.contains("PodSecurity") {
+            return cause.to_owned();
+        }
+        format!(
+            "{cause}. spec.mover.privilegedMode and NFS repositories need a less strict Pod Security \
+             level. Run `kubectl label namespace {} --overwrite \
+             pod-security.kubernetes.io/enforce=baseline`, or change the spec and delete the Job",
+            job.key().namespace
+        )
+    }))
+}
+
+/// Returns the newest readable result of a Job's pods, read uncached. Without one, a crash takes precedence over
+/// the state of the newest pod.
+pub async fn read(client: &Client, job: &JobView) -> Result<Output, kube::Error> {
+    Ok(newest_output(pods(client, job).await?))
+}
+
+fn newest_output(mut pods: Vec<Pod>) -> Output {
+    pods.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
+    let best = pods
+        .into_iter()
+        .map(pod_output)
+        .min_by_key(|output| match output {
+            Output::Reported { .. } => 0,
+            Output::Missing(NoResult::Crashed(_)) => 1,
+            Output::Missing(_) => 2,
+        });
+    best.unwrap_or(Output::Missing(NoResult::NoPod))
+}
+
+fn pod_output(pod: Pod) -> Output {
+    let status = pod.status.unwrap_or_default();
+    let states = || status.container_statuses.iter().flatten().flat_map(|c| &c.state);
+    if let Some(terminated) = states().find_map(|state| state.terminated.as_ref()) {
+        let message = terminated.message.as_deref().unwrap_or_default();
+        let reason = terminated.reason.as_deref().unwrap_or("Error");
+        let exit = format!("code {} ({reason})", terminated.exit_code);
+        return match Outcome::decode(message) {
+            Ok(outcome) => Output::Reported {
+                outcome: Box::new(outcome),
+                exit_ok: terminated.exit_code == 0,
+            },
+            Err(_) if message.trim().is_empty() => Output::Missing(NoResult::Crashed(exit)),
+            Err(error) => Output::Missing(NoResult::Malformed(format!("{exit}: {error}"))),
+        };
+    }
+    let pending = |parts: [&Option<String>; 2]| {
+        NoResult::Pending(parts.map(|part| part.as_deref().unwrap_or_default()).join(" "))
+    };
+    let waiting = states().find_map(|state| state.waiting.as_ref());
+    let unmet = status.conditions.iter().flatten().find(|c| c.status == "False");
+    Output::Missing(match (waiting, unmet) {
+        (Some(waiting), _) if waiting.reason.as_deref() == Some("ContainerCreating") => NoResult::Creating,
+        (Some(waiting), _) => pending([&waiting.reason, &waiting.message]),
+        (None, Some(condition)) => pending([&condition.reason, &condition.message]),
+        (None, None) => NoResult::Running,
+    })
+}

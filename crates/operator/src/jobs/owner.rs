@@ -1,0 +1,101 @@
+//! Identifies the object that a Job runs for and finds that object's Jobs.
+//!
+//! Anyone who can create Jobs can set labels, so ownership is verified by namespace and controller reference.
+
+use super::{MoverJob, name_repository, observe};
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{JobView, RepositoryView};
+use crate::context::{Context, Error};
+use holdfast_api::names;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
+use kube::{Resource, ResourceExt};
+use std::sync::Arc;
+
+/// The object that a Job runs for.
+#[derive(Debug, Clone)]
+pub struct Owner {
+    pub(super) kind: String,
+    /// The namespace of the Jobs and the name of the object.
+    pub(super) key: ObjectKey,
+    pub(super) uid: String,
+    /// Value of the `works-for` annotation, which routes Job events to the object.
+    pub(super) works_for: String,
+    /// Whether the Jobs carry a controller reference.
+    pub(super) controls: bool,
+}
+
+impl Owner {
+    /// A namespaced object whose Jobs run in its own namespace.
+    pub fn of<K: Resource<DynamicType = ()>>(object: &K) -> Self {
+        Self {
+            kind: K::kind(&()).into_owned(),
+            key: ObjectKey::of(object),
+            uid: object.uid().unwrap_or_default(),
+            works_for: object.name_any(),
+            controls: true,
+        }
+    }
+
+    /// A repository. Jobs of a ClusterRepository have no controller reference: they run in the operator's
+    /// namespace, where tenants cannot create Jobs.
+    #[must_use]
+    pub fn repository(ctx: &Context, view: &RepositoryView) -> Self {
+        Self {
+            kind: view.key.kind().to_owned(),
+            key: ObjectKey::new(view.job_namespace(&ctx.settings.namespace), view.key.name()),
+            uid: view.uid().to_owned(),
+            works_for: name_repository(&view.key),
+            controls: view.key.namespace().is_some(),
+        }
+    }
+
+    /// A controller reference to the object.
+    #[must_use]
+    pub fn reference(&self) -> OwnerReference {
+        controller_reference(names::API_VERSION, &self.kind, &self.key.name, &self.uid)
+    }
+
+    /// Whether the Job belongs to the object.
+    #[must_use]
+    pub fn owns(&self, job: &JobView) -> bool {
+        if self.controls {
+            return job.is_of(&self.kind, &self.key, &self.uid);
+        }
+        job.key().namespace == self.key.namespace && job.label(names::OWNER_UID_LABEL) == Some(&self.uid)
+    }
+
+    /// The object's Jobs, from the cache.
+    #[must_use]
+    pub fn jobs(&self, ctx: &Context) -> Vec<Arc<JobView>> {
+        let mut jobs = ctx.cache.jobs_of(&self.uid);
+        jobs.retain(|job| self.owns(job));
+        jobs
+    }
+
+    /// Observes the object's Job with this operation label and name. `None` matches any value.
+    pub async fn find(
+        &self,
+        ctx: &Context,
+        op: Option<&str>,
+        name: Option<&str>,
+    ) -> Result<Option<MoverJob>, Error> {
+        for job in self.jobs(ctx) {
+            if (op.is_none() || job.label(names::OP_LABEL) == op) && name.is_none_or(|n| job.key().name == n)
+            {
+                return observe(ctx, job).await.map(Some);
+            }
+        }
+        Ok(None)
+    }
+}
+
+pub fn controller_reference(api_version: &str, kind: &str, name: &str, uid: &str) -> OwnerReference {
+    OwnerReference {
+        api_version: api_version.to_owned(),
+        kind: kind.to_owned(),
+        name: name.to_owned(),
+        uid: uid.to_owned(),
+        controller: Some(true),
+        block_owner_deletion: Some(false),
+    }
+}

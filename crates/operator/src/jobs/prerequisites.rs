@@ -1,0 +1,182 @@
+//! Checks that the Secrets, PVC and CA bundle that a Job needs to reach its repository exist.
+
+use super::backend::{Backend, Remote};
+use super::{BlockReason, Blocked, StartError, blocked, projection};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::runtime::read::find;
+use holdfast_api::names;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
+use kube::Api;
+use kube::core::PartialObjectMeta;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Checks the prerequisites of a Job in `namespace` with uncached reads. With `project`, the Secrets are read from
+/// the repository's own namespace. Returns a version string that changes with the Secrets and the CA bundle.
+pub async fn check_prerequisites(
+    ctx: &Context,
+    repository: &RepositoryView,
+    namespace: &str,
+    project: bool,
+) -> Result<Result<String, Blocked>, Error> {
+    StartError::split(check(ctx, repository, namespace, project).await)
+}
+
+async fn check(
+    ctx: &Context,
+    repository: &RepositoryView,
+    namespace: &str,
+    project: bool,
+) -> Result<String, StartError> {
+    let mut secret_namespace = namespace;
+    if project {
+        projection::check_allowed(ctx, repository)
+            .map_err(|message| blocked(BlockReason::CredentialProjectionNotAllowed, message))?;
+        secret_namespace = repository.job_namespace(&ctx.settings.namespace);
+    }
+    let version = Credentials::read(ctx, repository, secret_namespace)
+        .await?
+        .version;
+    match Backend::of(repository) {
+        // The name is empty if the spec is invalid, which validation reports.
+        Backend::Pvc(name) if !name.is_empty() => {
+            require_pvc(ctx, namespace, &name, BlockReason::MissingRepositoryClaim).await?;
+        }
+        Backend::Remote(Remote {
+            ca_bundle: Some((name, key)),
+            ..
+        }) => {
+            let map = find(&ctx.api::<ConfigMap>(namespace), &name).await?;
+            let Some(map) = map.filter(|map| map.data.iter().any(|data| data.contains_key(&key))) else {
+                let message = format!(
+                    "ConfigMap {namespace}/{name} does not exist or has no key {key}. Create it, \
+                     or correct the repository's tls.caBundleRef."
+                );
+                return Err(blocked(BlockReason::MissingCaBundle, message));
+            };
+            let ca_version = map.metadata.resource_version.unwrap_or_default();
+            return Ok(format!("{version}|{ca_version}"));
+        }
+        Backend::Pvc(_) | Backend::Nfs(_) | Backend::Remote(_) => {}
+    }
+    Ok(version)
+}
+
+/// Blocks with `reason` if the PVC is missing or terminating.
+pub async fn require_pvc<R>(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+    reason: R,
+) -> Result<(), StartError<R>> {
+    let api = ctx.api::<PartialObjectMeta<PersistentVolumeClaim>>(namespace);
+    let pvc = find(&api, name).await?;
+    if pvc.is_some_and(|pvc| pvc.metadata.deletion_timestamp.is_none()) {
+        return Ok(());
+    }
+    let message = format!("PersistentVolumeClaim {namespace}/{name} does not exist. Create it.");
+    Err(blocked(reason, message))
+}
+
+/// The Secret values that a mover reads. Deliberately not `Debug`, so that it cannot be logged.
+#[derive(Default)]
+pub struct Credentials {
+    /// The password under its default key, and the backend's keys.
+    pub data: BTreeMap<String, ByteString>,
+    /// `namespace/name` of each Secret.
+    pub sources: BTreeSet<String>,
+    /// The concatenated resourceVersions.
+    version: String,
+}
+
+impl Credentials {
+    pub async fn read(
+        ctx: &Context,
+        repository: &RepositoryView,
+        namespace: &str,
+    ) -> Result<Self, StartError> {
+        let (mut all, api) = (Self::default(), ctx.api(namespace));
+        let password = &repository.spec.encryption.password_secret_ref;
+        let mut data = all.load(&api, &password.name, &[&password.key]).await?;
+        let value = data.remove(&password.key).unwrap_or_default();
+        all.data.insert(names::PASSWORD_KEY.to_owned(), value);
+        if let Backend::Remote(remote) = Backend::of(repository) {
+            let mut data = all.load(&api, &remote.secret, remote.required_keys).await?;
+            for key in [remote.required_keys, remote.optional_keys].concat() {
+                all.data.extend(data.remove_entry(key));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Reads a Secret that must have a value for each required key, and notes its name and version.
+    async fn load(
+        &mut self,
+        api: &Api<Secret>,
+        name: &str,
+        required: &[&str],
+    ) -> Result<BTreeMap<String, ByteString>, StartError> {
+        let source = format!("{}/{name}", api.namespace().unwrap_or_default());
+        let missing = |message| Err(blocked(BlockReason::MissingCredentialsSecret, message));
+        let secret = match find(api, name).await {
+            Ok(Some(secret)) => secret,
+            Ok(None) => {
+                let keys = required.join(" and ");
+                return missing(format!("Secret {source} does not exist. Create it with {keys}."));
+            }
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                let cause = status.message.trim_end_matches('.');
+                return missing(format!(
+                    "The operator may not read Secret {source}: {cause}. Check the Helm value rbac.secrets."
+                ));
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let data = secret.data.unwrap_or_default();
+        if let Some(key) = required
+            .iter()
+            .find(|k| data.get(**k).is_none_or(|v| v.0.is_empty()))
+        {
+            let message = format!("Secret {source} has no key {key}, or its value is empty. Add it.");
+            return Err(blocked(BlockReason::MissingCredentialsKey, message));
+        }
+        self.version.extend(secret.metadata.resource_version);
+        self.sources.insert(source);
+        Ok(data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::http::StatusCode;
+    use serde_json::{Value, json};
+
+    async fn load(code: u16, body: Value) -> Result<Result<String, BlockReason>, Error> {
+        let response = (StatusCode::from_u16(code).unwrap(), axum::Json(body));
+        let router = axum::Router::new().fallback(move || async move { response });
+        let api = Api::namespaced(kube::Client::new(router, "a"), "a");
+        let mut credentials = Credentials::default();
+        let loaded = StartError::split(credentials.load(&api, "s", &["k"]).await)?;
+        Ok(loaded.map(|_| credentials.version).map_err(|b| b.reason))
+    }
+
+    #[tokio::test]
+    async fn forbidden_secret_counts_as_missing_but_an_outage_is_an_error() {
+        let status = |code: u16, reason: &str| json!({ "status": "Failure", "reason": reason, "code": code });
+        let secret = |value| json!({ "metadata": { "resourceVersion": "7" }, "data": { "k": value } });
+        assert_eq!(load(200, secret("eA==")).await.unwrap(), Ok("7".into()));
+        assert_eq!(
+            load(200, secret("")).await.unwrap(),
+            Err(BlockReason::MissingCredentialsKey)
+        );
+        for (code, reason) in [(403, "Forbidden"), (404, "NotFound")] {
+            assert_eq!(
+                load(code, status(code, reason)).await.unwrap(),
+                Err(BlockReason::MissingCredentialsSecret)
+            );
+        }
+        assert!(load(500, status(500, "InternalError")).await.is_err());
+    }
+}

@@ -1,0 +1,366 @@
+//! Prometheus metrics for backups, restores, deletions and repository health.
+//!
+//! Names match Kopiur's, so existing dashboards keep working. To bound cardinality, no label identifies a
+//! single Snapshot.
+
+mod labels;
+
+use crate::runtime::metrics::Metrics;
+pub use labels::{
+    BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult, MemberOutcome,
+    ProbeOutcome, RepositoryKind,
+};
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::Histogram;
+use std::sync::Arc;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByNamespace {
+    namespace: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Deletion {
+    namespace: String,
+    outcome: DeletionOutcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByBatchOutcome {
+    outcome: BatchOutcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByMemberOutcome {
+    outcome: MemberOutcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByRepository {
+    repo_kind: RepositoryKind,
+    repo_name: String,
+}
+
+impl ByRepository {
+    fn of(kind: RepositoryKind, name: &str) -> Self {
+        Self {
+            repo_kind: kind,
+            repo_name: name.to_owned(),
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByPolicy {
+    namespace: String,
+    policy: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct Completed {
+    result: BackupResult,
+    namespace: String,
+    policy: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByResult {
+    result: BackupResult,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByProbeOutcome {
+    outcome: ProbeOutcome,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct MaintenanceRun {
+    repo_kind: RepositoryKind,
+    repo_name: String,
+    mode: MaintenanceMode,
+    result: MaintenanceResult,
+}
+
+/// Upper bounds of a restore's duration in seconds.
+const RESTORE_SECONDS: [f64; 8] = [5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0, 86_400.0];
+
+fn restore_durations() -> Histogram {
+    Histogram::new(RESTORE_SECONDS)
+}
+
+/// The metrics of the backup controllers.
+pub struct BackupMetrics {
+    /// The registry and the metrics common to all controllers.
+    pub runtime: Arc<Metrics>,
+    deletions: Family<Deletion, Counter>,
+    cascade_retained: Family<ByNamespace, Counter>,
+    policy_cascade_retained: Family<ByNamespace, Counter>,
+    deletion_failures: Family<ByNamespace, Counter>,
+    orphaned: Family<ByNamespace, Counter>,
+    batch_jobs: Family<ByBatchOutcome, Counter>,
+    batch_members: Family<ByMemberOutcome, Counter>,
+    reappeared: Family<ByRepository, Counter>,
+    pending: Family<ByRepository, Gauge>,
+    held: Family<ByRepository, Gauge>,
+    completed: Family<Completed, Counter>,
+    last_backup: Family<ByPolicy, Gauge>,
+    restores: Family<ByResult, Histogram, fn() -> Histogram>,
+    scheduled: Counter,
+    probe_failures: Family<ByProbeOutcome, Counter>,
+    backend_failures: Family<ByRepository, Gauge>,
+    backend_unavailable: Family<ByRepository, Gauge>,
+    maintenance_runs: Family<MaintenanceRun, Counter>,
+    maintenance_reclaimed: Family<ByRepository, Gauge>,
+    maintenance_configured: Family<ByRepository, Gauge>,
+}
+
+impl BackupMetrics {
+    /// Registers the metrics.
+    #[must_use]
+    pub fn new(runtime: Arc<Metrics>) -> Self {
+        Self {
+            deletions: runtime.metric(
+                "kopiur_snapshot_deletions",
+                "Deleted Snapshot objects, by what happened to their data",
+            ),
+            cascade_retained: runtime.metric(
+                "kopiur_snapshots_cascade_retained",
+                "Snapshots kept in the repository although their schedule was deleted",
+            ),
+            policy_cascade_retained: runtime.metric(
+                "kopiur_snapshots_policy_cascade_retained",
+                "Snapshots kept in the repository although their policy was deleted",
+            ),
+            deletion_failures: runtime.metric(
+                "kopiur_snapshot_deletion_failures",
+                "Attempts to delete a snapshot that were not confirmed",
+            ),
+            orphaned: runtime.metric(
+                "kopiur_orphaned_snapshots",
+                "Snapshot objects deleted without contacting the repository, leaving their data behind",
+            ),
+            batch_jobs: runtime.metric("kopiur_snapshot_delete_batch_jobs", "Finished batch delete Jobs"),
+            batch_members: runtime.metric(
+                "kopiur_snapshot_delete_batch_members",
+                "Snapshots processed by batch delete Jobs",
+            ),
+            reappeared: runtime.metric(
+                "kopiur_deleted_snapshots_reappeared",
+                "Snapshots that reappeared in the repository after their deletion was confirmed",
+            ),
+            pending: runtime.leader_gauge(
+                "kopiur_snapshot_deletions_pending_external",
+                "Terminating Snapshots waiting for approval or for a delete Job",
+            ),
+            held: runtime.leader_gauge(
+                "kopiur_snapshot_deletions_held",
+                "Snapshot deletions held by mass-deletion protection",
+            ),
+            completed: runtime.metric("kopiur_snapshots_completed", "Finished backups, by result"),
+            last_backup: runtime.leader_gauge(
+                "kopiur_policy_last_backup_success_timestamp_seconds",
+                "Unix time at which a policy's last successful backup finished",
+            ),
+            restores: runtime.register(
+                "kopiur_restore_duration_seconds",
+                "Duration of restores, by result",
+                Family::new_with_constructor(restore_durations as fn() -> _),
+            ),
+            scheduled: runtime.metric(
+                "kopiur_schedule_snapshots_created",
+                "Snapshots created by schedules",
+            ),
+            probe_failures: runtime.metric(
+                "kopiur_repository_health_probe_failures",
+                "Failed repository health probes",
+            ),
+            backend_failures: runtime.leader_gauge(
+                "kopiur_repository_consecutive_backend_failures",
+                "Consecutive failed connections to the repository",
+            ),
+            backend_unavailable: runtime.leader_gauge(
+                "kopiur_repository_breaker_open",
+                "1 while a repository that was connected is degraded or failed",
+            ),
+            maintenance_runs: runtime.metric("kopiur_maintenance_runs", "Finished maintenance runs"),
+            maintenance_reclaimed: runtime.leader_gauge(
+                "kopiur_maintenance_last_reclaimed_bytes",
+                "Bytes of storage that the last maintenance run freed",
+            ),
+            maintenance_configured: runtime.leader_gauge(
+                "kopiur_repository_maintenance_configured",
+                "1 if a Maintenance object covers the repository",
+            ),
+            runtime,
+        }
+    }
+
+    /// Counts a deleted Snapshot, in the general counter and in the one for its outcome.
+    pub fn deletion(&self, namespace: &str, outcome: DeletionOutcome) {
+        let labels = ByNamespace {
+            namespace: namespace.to_owned(),
+        };
+        match outcome {
+            DeletionOutcome::Deleted | DeletionOutcome::Retained => {}
+            DeletionOutcome::Orphaned => _ = self.orphaned.get_or_create(&labels).inc(),
+            DeletionOutcome::CascadeRetained => _ = self.cascade_retained.get_or_create(&labels).inc(),
+            DeletionOutcome::PolicyCascadeRetained => {
+                _ = self.policy_cascade_retained.get_or_create(&labels).inc();
+            }
+        }
+        self.deletions
+            .get_or_create(&Deletion {
+                namespace: labels.namespace,
+                outcome,
+            })
+            .inc();
+    }
+
+    /// Counts a deletion attempt that was not confirmed.
+    pub fn deletion_failed(&self, namespace: &str) {
+        self.deletion_failures
+            .get_or_create(&ByNamespace {
+                namespace: namespace.to_owned(),
+            })
+            .inc();
+    }
+
+    /// Counts a finished delete Job.
+    pub fn batch_job(&self, outcome: BatchOutcome) {
+        self.batch_jobs.get_or_create(&ByBatchOutcome { outcome }).inc();
+    }
+
+    /// Counts snapshots processed by a delete Job.
+    pub fn batch_members(&self, outcome: MemberOutcome, members: u64) {
+        self.batch_members
+            .get_or_create(&ByMemberOutcome { outcome })
+            .inc_by(members);
+    }
+
+    /// Counts deleted snapshots that reappeared.
+    pub fn reappeared(&self, kind: RepositoryKind, name: &str, snapshots: u64) {
+        let labels = ByRepository::of(kind, name);
+        self.reappeared.get_or_create(&labels).inc_by(snapshots);
+    }
+
+    /// Sets the numbers of pending and held deletions of a repository object.
+    pub fn wave(&self, kind: RepositoryKind, name: &str, pending: usize, held: usize) {
+        let labels = ByRepository::of(kind, name);
+        let value = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+        self.pending.get_or_create(&labels).set(value(pending));
+        self.held.get_or_create(&labels).set(value(held));
+    }
+
+    /// Removes the gauges of a deleted repository object.
+    pub fn forget_repository(&self, kind: RepositoryKind, name: &str) {
+        let labels = ByRepository::of(kind, name);
+        self.pending.remove(&labels);
+        self.held.remove(&labels);
+        self.backend_failures.remove(&labels);
+        self.backend_unavailable.remove(&labels);
+        self.maintenance_reclaimed.remove(&labels);
+        self.maintenance_configured.remove(&labels);
+    }
+
+    /// Counts a failed probe. `failures` is the consecutive count; `open` means the repository is degraded or
+    /// failed.
+    pub fn probe_failed(
+        &self,
+        kind: RepositoryKind,
+        name: &str,
+        outcome: ProbeOutcome,
+        failures: u32,
+        open: bool,
+    ) {
+        self.probe_failures
+            .get_or_create(&ByProbeOutcome { outcome })
+            .inc();
+        self.backend(kind, name, failures, open);
+    }
+
+    /// Resets the failure gauges.
+    pub fn probe_succeeded(&self, kind: RepositoryKind, name: &str) {
+        self.backend(kind, name, 0, false);
+    }
+
+    fn backend(&self, kind: RepositoryKind, name: &str, failures: u32, open: bool) {
+        let labels = ByRepository::of(kind, name);
+        self.backend_failures
+            .get_or_create(&labels)
+            .set(i64::from(failures));
+        self.backend_unavailable
+            .get_or_create(&labels)
+            .set(i64::from(open));
+    }
+
+    /// Counts a maintenance run. `freed` is in bytes.
+    pub fn maintained(
+        &self,
+        kind: RepositoryKind,
+        name: &str,
+        mode: MaintenanceMode,
+        result: MaintenanceResult,
+        freed: Option<u64>,
+    ) {
+        let run = MaintenanceRun {
+            repo_kind: kind,
+            repo_name: name.to_owned(),
+            mode,
+            result,
+        };
+        self.maintenance_runs.get_or_create(&run).inc();
+        if let Some(freed) = freed {
+            let labels = ByRepository::of(kind, name);
+            let bytes = i64::try_from(freed).unwrap_or(i64::MAX);
+            self.maintenance_reclaimed.get_or_create(&labels).set(bytes);
+        }
+    }
+
+    /// Sets whether a Maintenance covers the repository object.
+    pub fn maintenance_configured(&self, kind: RepositoryKind, name: &str, configured: bool) {
+        let labels = ByRepository::of(kind, name);
+        self.maintenance_configured
+            .get_or_create(&labels)
+            .set(i64::from(configured));
+    }
+
+    /// Counts a finished backup.
+    pub fn backup(&self, result: BackupResult, namespace: &str, policy: &str) {
+        self.completed
+            .get_or_create(&Completed {
+                result,
+                namespace: namespace.to_owned(),
+                policy: policy.to_owned(),
+            })
+            .inc();
+    }
+
+    /// Sets the time of a policy's last successful backup. `None` removes the series.
+    pub fn last_backup(&self, namespace: &str, policy: &str, at: Option<jiff::Timestamp>) {
+        let labels = ByPolicy {
+            namespace: namespace.to_owned(),
+            policy: policy.to_owned(),
+        };
+        if let Some(at) = at {
+            self.last_backup.get_or_create(&labels).set(at.as_second());
+        } else {
+            self.last_backup.remove(&labels);
+        }
+    }
+
+    /// Records the duration of a finished restore.
+    pub fn restored(&self, result: BackupResult, seconds: f64) {
+        self.restores.get_or_create(&ByResult { result }).observe(seconds);
+    }
+
+    /// A schedule created a Snapshot.
+    pub fn scheduled(&self) {
+        self.scheduled.inc();
+    }
+}
+
+#[cfg(test)]
+mod tests;

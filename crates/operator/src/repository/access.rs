@@ -1,0 +1,112 @@
+//! Decides which namespaces may use a repository, and reads its connection timeout and health probe settings.
+
+use crate::cache::Cache;
+use crate::cache::keys::RepositoryKey;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::runtime::write::{WriteError, ignore_gone};
+use holdfast_api::repository::{AllowedNamespaces, OnProbeFailure, RepositoryPhase};
+use holdfast_api::{ClusterRepository, Repository, names};
+use holdfast_core::health::{self, Probe};
+use jiff::{SignedDuration, Timestamp};
+use kube::Api;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Whether `spec.allowedNamespaces` matches a namespace. Matches nothing unless exactly one field is set.
+#[must_use]
+pub fn allows(allowed: &AllowedNamespaces, name: &str, labels: &BTreeMap<String, String>) -> bool {
+    match (&allowed.list, &allowed.selector, allowed.all) {
+        (Some(list), None, None) => list.iter().any(|n| n == name),
+        (None, Some(selector), None) => selector.selects(labels),
+        (None, None, Some(all)) => all,
+        _ => false,
+    }
+}
+
+/// Checks that `namespace` may use the repository. The error is a message for a condition.
+pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) -> Result<(), String> {
+    let labels = cache.namespace_view(namespace).map(|n| n.labels);
+    let cause = match &view.allowed {
+        None if view.key.namespace() == Some(namespace) => return Ok(()),
+        Some(allowed) if allows(allowed, namespace, &labels.unwrap_or_default()) => return Ok(()),
+        None => "a Repository can only be used from its own namespace",
+        Some(_) => "the namespace is not in its spec.allowedNamespaces",
+    };
+    Err(format!(
+        "Namespace {namespace} may not use {}: {cause}.",
+        view.key
+    ))
+}
+
+/// Whether the repository has connected before, has a valid spec and has not failed. It may be degraded.
+#[must_use]
+pub fn is_initialized(view: &RepositoryView) -> bool {
+    let failed = view.status.phase == Some(RepositoryPhase::Failed);
+    view.unique_id().is_some() && !failed && view.spec_errors.is_empty()
+}
+
+/// Requests a health probe, at most once a minute. A request that hits a write conflict is dropped.
+pub async fn request_probe(ctx: &Context, key: &RepositoryKey, now: Timestamp) -> Result<(), Error> {
+    let Some(view) = ctx.cache.repository(key) else {
+        return Ok(());
+    };
+    let last = view.annotation(names::REVERIFY_REQUESTED_AT);
+    let last: Option<Timestamp> = last.and_then(|at| at.parse().ok());
+    if last.is_some_and(|at| at <= now && now.duration_since(at) < SignedDuration::from_mins(1)) {
+        return Ok(());
+    }
+    let patch = json!({ "metadata": { "annotations": { names::REVERIFY_REQUESTED_AT: now.to_string() } } });
+    let version = view.metadata.resource_version.as_deref().unwrap_or_default();
+    let written = if let Some(namespace) = key.namespace() {
+        let api = ctx.api::<Repository>(namespace);
+        ignore_gone(ctx.writer.patch(&api, key.name(), version, patch).await)
+    } else {
+        let api: Api<ClusterRepository> = Api::all(ctx.client.clone());
+        ignore_gone(ctx.writer.patch(&api, key.name(), version, patch).await)
+    };
+    match written {
+        Err(WriteError::Conflict) => Ok(()),
+        other => Ok(other?),
+    }
+}
+
+/// Returns `spec.health.probe` with defaults applied.
+#[must_use]
+pub fn probe(view: &RepositoryView) -> Probe {
+    let default = Probe::default();
+    let Some(spec) = view.spec.health.as_ref().and_then(|h| h.probe.as_ref()) else {
+        return default;
+    };
+    let interval = spec.interval.as_deref().and_then(holdfast_api::shared::duration);
+    Probe {
+        enabled: spec.enabled,
+        interval: interval.unwrap_or(default.interval),
+        threshold: spec.failure_threshold.unwrap_or(default.threshold),
+        degrades: match spec.on_failure {
+            OnProbeFailure::Degrade | OnProbeFailure::Unknown => true,
+            OnProbeFailure::Alert => false,
+        },
+    }
+}
+
+/// Deadline of the next connection attempt, in seconds.
+#[must_use]
+pub fn deadline(view: &RepositoryView) -> i64 {
+    let known = view.status.connection.as_ref().and_then(|c| c.deadline_seconds);
+    known.unwrap_or(health::FIRST_DEADLINE)
+}
+
+/// Extra seconds that a slow repository needs to connect, to be added to the deadline of other Jobs.
+#[must_use]
+pub fn slowness(view: &RepositoryView) -> i64 {
+    deadline(view).saturating_sub(health::FIRST_DEADLINE).max(0)
+}
+
+/// Looks up a referenced repository; `None` stands for an unknown kind. The error is a message for a condition.
+pub fn find(cache: &Cache, key: Option<&RepositoryKey>) -> Result<Arc<RepositoryView>, String> {
+    let key = key.ok_or("The repository reference must have kind Repository or ClusterRepository.")?;
+    let found = cache.repository(key);
+    found.ok_or_else(|| format!("{key} does not exist. Create it."))
+}

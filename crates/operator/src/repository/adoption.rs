@@ -1,0 +1,109 @@
+//! Pauses a SnapshotPolicy's retention while a repository scan creates Snapshot objects for the existing snapshots that
+//! the policy adopts, so that retention never evaluates only some of them (`docs/design.md` 3.7).
+//!
+//! The pause is recorded in the policy's status before the first object is created. It ends when all objects are in the
+//! cache, or after an hour; in that case the next prune needs a user's approval.
+
+use super::status::CONFLICT_ATTEMPTS;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::runtime::write::WriteError;
+use crate::runtime::{diff, read};
+use holdfast_api::SnapshotPolicy;
+use holdfast_api::policy::SnapshotPolicyStatus;
+use holdfast_api::shared::AdoptionMode;
+use jiff::{SignedDuration, Timestamp};
+
+/// Longer than any scan needs to create its objects.
+pub const TIMEOUT: SignedDuration = SignedDuration::from_hours(1);
+
+/// How an adoption ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// All objects were created.
+    Complete,
+    /// Some objects may be missing.
+    Partial,
+    /// No object was created, so retention continues unchanged.
+    NothingCreated,
+}
+
+/// The effective adoption mode: the policy's, else the repository's, else Adopt.
+#[must_use]
+pub fn mode(policy: &SnapshotPolicy, repository: &RepositoryView) -> AdoptionMode {
+    let default = repository.spec.catalog.as_ref().and_then(|c| c.adoption);
+    policy.spec.adoption.or(default).unwrap_or(AdoptionMode::Adopt)
+}
+
+/// Whether retention has been paused for [`TIMEOUT`] or longer.
+#[must_use]
+pub fn is_overdue(policy: &SnapshotPolicy, now: Timestamp) -> bool {
+    let adoption = policy.status.as_ref().and_then(|s| s.adoption.as_ref());
+    adoption
+        .and_then(|a| a.under_way)
+        .is_some_and(|since| since + TIMEOUT <= now)
+}
+
+/// Whether `latest` has the UID and generation of `planned` and is not terminating.
+#[must_use]
+pub fn is_unchanged(planned: &SnapshotPolicy, latest: &SnapshotPolicy) -> bool {
+    let (planned, latest) = (&planned.metadata, &latest.metadata);
+    planned.uid == latest.uid
+        && planned.generation == latest.generation
+        && latest.deletion_timestamp.is_none()
+}
+
+/// Pauses retention. Returns the policy as it was before, or `None` if it has changed and must not adopt.
+pub async fn begin(ctx: &Context, policy: &SnapshotPolicy) -> Result<Option<SnapshotPolicy>, Error> {
+    let unchanged = |latest: &SnapshotPolicy| is_unchanged(policy, latest);
+    update_policy(ctx, &ObjectKey::of(policy), unchanged, |status| {
+        let adoption = status.adoption.get_or_insert_default();
+        adoption.under_way.get_or_insert(ctx.clock.now());
+    })
+    .await
+}
+
+/// Resumes retention. If objects were created, retention re-evaluates everything, as after an edit of the policy.
+pub async fn finish(ctx: &Context, key: &ObjectKey, outcome: Outcome) -> Result<(), Error> {
+    let resume = |status: &mut SnapshotPolicyStatus| {
+        let adoption = status.adoption.get_or_insert_default();
+        if adoption.under_way.take().is_some() && outcome != Outcome::NothingCreated {
+            adoption.partial = outcome == Outcome::Partial;
+            adoption.last_adopted_at = Some(ctx.clock.now());
+            if let Some(retention) = &mut status.retention {
+                retention.completed_generation = None;
+            }
+        }
+    };
+    update_policy(ctx, key, |_| true, resume).await.map(drop)
+}
+
+/// Applies `change` to the policy's latest status, retrying on conflicts. Returns the policy as it was before, or `None`
+/// if it does not exist or fails `precondition`.
+pub async fn update_policy(
+    ctx: &Context,
+    key: &ObjectKey,
+    precondition: impl Fn(&SnapshotPolicy) -> bool,
+    change: impl Fn(&mut SnapshotPolicyStatus),
+) -> Result<Option<SnapshotPolicy>, Error> {
+    let api = ctx.api::<SnapshotPolicy>(&key.namespace);
+    for _ in 0..CONFLICT_ATTEMPTS {
+        let Some(policy) = read::find(&api, &key.name).await?.filter(&precondition) else {
+            return Ok(None);
+        };
+        let before = policy.status.clone().unwrap_or_default();
+        let mut after = before.clone();
+        change(&mut after);
+        let Some(patch) = diff::merge_patch(&before, &after) else {
+            return Ok(Some(policy));
+        };
+        match ctx.writer.update_status(&policy, patch).await {
+            Ok(_) => return Ok(Some(policy)),
+            Err(WriteError::Conflict) => {}
+            Err(WriteError::Gone) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Error::Conflict)
+}

@@ -1,0 +1,234 @@
+//! Suspends and resumes backup Jobs around a delete Job, for engines such as kopia where a concurrent backup can bring
+//! deleted snapshots back (`docs/design.md` 3.6).
+//!
+//! Running backups are waited for; only Jobs whose containers have not started are suspended. An annotation on the Job
+//! records the suspension, so that the Job is resumed even after an operator restart.
+
+use super::lease::DeletionLease;
+use super::lock::{self, Operation};
+use crate::cache::facts;
+use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::views::JobView;
+use crate::context::{Context, Error};
+use crate::runtime::write::WriteError;
+use holdfast_api::{conditions, names};
+use holdfast_core::deletion::silence::{self, Turn, Writers};
+use holdfast_core::reasons::BackupReason;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Condition reason of a backup that is waiting for a delete Job.
+pub const DEFERRED: &str = BackupReason::DeletionsRunning.as_str();
+/// How long to wait for the pods of suspended Jobs to terminate.
+const STOP_POLLS: u32 = 20;
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The backups of one repository whose deletions need exclusive access.
+#[derive(Clone, Copy)]
+pub struct Backups<'a> {
+    ctx: &'a Context,
+    unique_id: &'a str,
+}
+
+impl<'a> Backups<'a> {
+    /// Returns `None` if backups and deletions may overlap on this repository.
+    #[must_use]
+    pub fn of(ctx: &'a Context, key: &'a QueueKey) -> Option<Self> {
+        let QueueKey::Physical(unique_id) = key else {
+            return None;
+        };
+        lock::has_exclusive_deletes(ctx, unique_id).then_some(Self { ctx, unique_id })
+    }
+
+    /// The unfinished backup Jobs in the cache.
+    #[must_use]
+    pub fn cached(self) -> Vec<Arc<JobView>> {
+        self.ctx
+            .cache
+            .jobs(|job| lock::is_running(job, self.unique_id, Operation::Backup))
+    }
+
+    /// The unfinished backup Jobs on the API server.
+    pub async fn list(self) -> Result<Vec<Arc<JobView>>, Error> {
+        let mut jobs = lock::unfinished_jobs(self.ctx, None, Operation::Backup).await?;
+        jobs.retain(|job| lock::is_running(job, self.unique_id, Operation::Backup));
+        Ok(jobs)
+    }
+
+    /// Counts the Jobs by state for the deletion plan.
+    pub async fn summarize(self, jobs: Vec<Arc<JobView>>, lease: &DeletionLease) -> Result<Writers, Error> {
+        let suspended = jobs
+            .iter()
+            .filter(|job| job.is_stopped() && job.is_suspended_for_batch())
+            .count();
+        let (running, not_started) = self.classify(jobs).await?;
+        Ok(Writers {
+            running,
+            not_started: not_started.len(),
+            suspended,
+            queued: self.deferred().len(),
+            waiting_since: lease.waiting_since(),
+            batch_ended: lease.job_finished_at(),
+        })
+    }
+
+    /// Returns the number of Jobs that may be running, including those being stopped, and the Jobs that have not started.
+    async fn classify(self, mut jobs: Vec<Arc<JobView>>) -> Result<(usize, Vec<Arc<JobView>>), Error> {
+        jobs.retain(|job| !job.is_stopped());
+        let (mut running, mut not_started) = (0, Vec::new());
+        for job in jobs {
+            let status = job.status.clone().unwrap_or_default();
+            let has_run = status.ready > 0 || status.failed > 0 || status.succeeded > 0;
+            if has_run
+                || job.spec.suspend == Some(true)
+                || facts::started(&job, &lock::pods(&self.ctx.client, &job).await?)
+            {
+                running += 1;
+            } else {
+                not_started.push(job);
+            }
+        }
+        Ok((running, not_started))
+    }
+
+    /// Suspends the Jobs that have not started. Returns whether the delete Job may be created: no backup can be writing,
+    /// or the wait has timed out. The caller holds the repository lock.
+    pub async fn suspend(self, writers: &Writers, now: Timestamp) -> Result<bool, Error> {
+        if writers.not_started == 0 {
+            return Ok(true);
+        }
+        let may_delete = |running| {
+            let writers = Writers {
+                running,
+                ..writers.clone()
+            };
+            running == 0 || silence::turn(&writers, now) == Turn::BesideWriters
+        };
+        // A container may have started since the plan was made.
+        let (mut running, jobs) = self.classify(self.list().await?).await?;
+        if !may_delete(running) {
+            return Ok(false);
+        }
+        for job in &jobs {
+            tracing::info!(job = %job.key(), "suspending a backup Job until the delete Job has finished");
+            running += usize::from(!set_suspended(self.ctx, job, Some(now)).await?);
+        }
+        Ok(may_delete(running) && may_delete(self.wait_until_stopped(jobs).await?))
+    }
+
+    /// Returns the number of Jobs that may still have a pod after the wait.
+    async fn wait_until_stopped(self, mut jobs: Vec<Arc<JobView>>) -> Result<usize, Error> {
+        for _ in 0..STOP_POLLS {
+            for job in std::mem::take(&mut jobs) {
+                let latest = lock::get_job(self.ctx, &job.key()).await?;
+                if latest.is_some_and(|j| j.uid() == job.uid() && !j.is_terminal() && !j.is_stopped()) {
+                    jobs.push(job);
+                }
+            }
+            if jobs.is_empty() {
+                break;
+            }
+            tokio::time::sleep(STOP_POLL_INTERVAL).await;
+        }
+        Ok(jobs.len())
+    }
+
+    /// Resumes suspended Jobs; the caller ensures that no delete Job is running. While the next one is waiting, Jobs that
+    /// are still stopping stay suspended, or the wait would never end. Returns false if an update must be retried.
+    pub async fn resume(self, delete_is_waiting: bool) -> Result<bool, Error> {
+        let mut done = true;
+        for job in self.cached() {
+            let name = job.annotation(names::WORKS_FOR).unwrap_or_default();
+            let snapshot = self
+                .ctx
+                .cache
+                .snapshot(&ObjectKey::new(job.key().namespace, name));
+            let cancelled = snapshot.is_some_and(|view| view.metadata.deletion_timestamp.is_some());
+            if job.is_suspended_for_batch() && !cancelled && (!delete_is_waiting || job.is_stopped()) {
+                tracing::info!(job = %job.key(), "resuming a backup Job");
+                done &= set_suspended(self.ctx, &job, None).await?;
+            }
+        }
+        Ok(done)
+    }
+
+    /// Resumes suspended Jobs under the repository lock. Returns false if a delete Job is running or an update failed.
+    pub async fn try_resume(self) -> Result<bool, Error> {
+        if !self.cached().iter().any(|job| job.is_suspended_for_batch()) {
+            return Ok(true);
+        }
+        match lock::acquire_by_id(self.ctx, self.unique_id, true, Operation::Backup).await? {
+            Ok(_guard) => self.resume(false).await,
+            Err(_) => Ok(false),
+        }
+    }
+
+    /// Applies [`clear_stale_suspension`] to every Job.
+    pub async fn clear_stale_suspensions(self) -> Result<bool, Error> {
+        let mut done = true;
+        for job in self.cached() {
+            done &= clear_stale_suspension(self.ctx, &job).await?;
+        }
+        Ok(done)
+    }
+
+    /// Snapshots whose backup Job was not created because a delete Job was running.
+    #[must_use]
+    pub fn deferred(self) -> Vec<ObjectKey> {
+        let mut snapshots = self.ctx.cache.unfinished_of(&lock::queue(self.unique_id));
+        snapshots.retain(|view| {
+            let status = view.status.as_ref();
+            let ready = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
+            ready.is_some_and(|c| c.reason == DEFERRED) && self.ctx.cache.jobs_of_snapshot(view).is_empty()
+        });
+        snapshots.iter().map(|view| view.key()).collect()
+    }
+}
+
+/// Resumes suspended Jobs whose Repository object was deleted, because no reconcile covers them.
+pub async fn resume_orphaned(ctx: &Context) -> Result<(), Error> {
+    let jobs = ctx.cache.jobs(JobView::is_suspended_for_batch);
+    let ids: std::collections::BTreeSet<_> = jobs
+        .iter()
+        .filter_map(|job| job.annotation(names::WRITES_TO))
+        .collect();
+    for unique_id in ids {
+        if !lock::has_exclusive_deletes(ctx, unique_id) {
+            Backups { ctx, unique_id }.try_resume().await?;
+        }
+    }
+    Ok(())
+}
+
+/// Removes the suspension annotation from a Job that a user has resumed, so that the operator does not undo a later
+/// suspension by the user. Returns false if the update must be retried.
+pub async fn clear_stale_suspension(ctx: &Context, job: &JobView) -> Result<bool, Error> {
+    if job.spec.suspend == Some(true) || job.annotation(names::SUSPENDED_AT).is_none() {
+        return Ok(true);
+    }
+    let patch = json!({ "metadata": { "annotations": { names::SUSPENDED_AT: null } } });
+    try_patch(ctx, job, patch).await
+}
+
+async fn set_suspended(ctx: &Context, job: &JobView, since: Option<Timestamp>) -> Result<bool, Error> {
+    let patch = json!({
+        "metadata": { "annotations": { names::SUSPENDED_AT: since } },
+        "spec": { "suspend": since.is_some() },
+    });
+    try_patch(ctx, job, patch).await
+}
+
+/// Returns false instead of an API error, so that one Job cannot block the others.
+async fn try_patch(ctx: &Context, job: &JobView, patch: Value) -> Result<bool, Error> {
+    match ctx.writer.update(job, patch).await {
+        Ok(_) | Err(WriteError::Gone) => Ok(true),
+        Err(WriteError::Conflict) => Ok(false),
+        Err(WriteError::NotLeader) => Err(Error::NotLeader),
+        Err(WriteError::Api(error)) => {
+            tracing::warn!(job = %job.key(), %error, "cannot suspend or resume a backup Job; will retry");
+            Ok(false)
+        }
+    }
+}

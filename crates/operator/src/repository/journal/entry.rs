@@ -1,0 +1,465 @@
+//! The record kept for a snapshot whose Snapshot object was deleted while its data was retained, and the
+//! rules for merging and expiring such records.
+//!
+//! An unreadable entry counts as Retain and pinned. If two entries describe one snapshot, the stricter wins.
+//! An entry expires only when a Snapshot object records the snapshot again, or two scans a day apart do not
+//! list it.
+
+use crate::cache::naming::short_hash;
+use crate::cache::views::SnapshotView;
+use holdfast_api::names;
+use holdfast_api::shared::DeletionPolicy;
+use holdfast_protocol::chunks::ListedSnapshot;
+use holdfast_protocol::work::Source;
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use std::collections::{BTreeMap, HashSet};
+
+/// How long a snapshot must be unlisted before its entry expires.
+const MISSING_FOR: SignedDuration = SignedDuration::from_hours(24);
+/// Tolerated skew between the operator's clock (entries) and the API server's (scan start).
+const CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(10);
+
+/// The settings of a deleted Snapshot object whose data was retained.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Entry {
+    /// The deletion policy; Retain if cleanup was skipped or the prune was cancelled.
+    pub policy: DeletionPolicy,
+    /// `spec.pin`.
+    #[serde(default)]
+    pub pinned: bool,
+    /// UID of the SnapshotPolicy at the time of deletion.
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "under")]
+    pub policy_uid: Option<String>,
+    /// UID of the Snapshot object.
+    #[serde(rename = "of")]
+    pub snapshot_uid: String,
+    /// When the entry was written. Earlier scans cannot expire it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
+    /// Identifies the snapshot if its ID changes; see [`fingerprint`].
+    #[serde(default, skip_serializing_if = "Option::is_none", rename = "taken")]
+    pub fingerprint: Option<String>,
+    /// Start of the first scan that did not list the snapshot.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_since: Option<Timestamp>,
+}
+
+impl Entry {
+    /// Parses an entry. Invalid JSON yields the most protective settings.
+    pub fn parse(text: &str) -> Self {
+        serde_json::from_str(text).unwrap_or(Self {
+            policy: DeletionPolicy::Retain,
+            pinned: true,
+            policy_uid: None,
+            snapshot_uid: String::new(),
+            at: None,
+            fingerprint: None,
+            missing_since: None,
+        })
+    }
+
+    /// Whether both entries have the same object and settings, ignoring timestamps.
+    pub fn has_same_settings(&self, other: &Self) -> bool {
+        (self.policy, self.pinned) == (other.policy, other.pinned)
+            && (&self.policy_uid, &self.snapshot_uid) == (&other.policy_uid, &other.snapshot_uid)
+    }
+
+    /// Merges two entries for one snapshot, keeping the stricter settings and the newer UIDs.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let (older, newer) = if self.at <= other.at {
+            (self, other)
+        } else {
+            (other, self)
+        };
+        Self {
+            policy: stricter(older.policy, newer.policy),
+            pinned: older.pinned || newer.pinned,
+            policy_uid: newer.policy_uid.or(older.policy_uid),
+            snapshot_uid: newer.snapshot_uid,
+            // If either age is unknown, so is the result's.
+            at: older.at.and(newer.at),
+            fingerprint: newer.fingerprint.or(older.fingerprint),
+            missing_since: None,
+        }
+    }
+
+    pub(super) fn merge_into(self, entries: &mut BTreeMap<String, Self>, key: &str) {
+        let merged = match entries.remove(key) {
+            Some(other) => other.merge(self),
+            None => self,
+        };
+        entries.insert(key.to_owned(), merged);
+    }
+
+    /// Whether the entry is known to predate `than`.
+    #[must_use]
+    pub fn is_older(&self, than: Timestamp) -> bool {
+        self.at.is_some_and(|at| at < than)
+    }
+}
+
+/// Returns the deletion policy that protects data more.
+#[must_use]
+pub fn stricter(first: DeletionPolicy, other: DeletionPolicy) -> DeletionPolicy {
+    let rank = |policy: DeletionPolicy| match policy {
+        DeletionPolicy::Delete => 0,
+        DeletionPolicy::Orphan => 1,
+        DeletionPolicy::Retain => 2,
+        DeletionPolicy::Unknown => 3,
+    };
+    if rank(first) >= rank(other) { first } else { other }
+}
+
+/// All journal entries that apply to one repository.
+#[derive(Debug, Default)]
+pub struct Entries {
+    /// This repository's ConfigMaps.
+    pub(super) maps: Vec<ConfigMap>,
+    /// ConfigMaps for snapshots whose repository is unknown.
+    pub(super) unknown: Vec<ConfigMap>,
+    entries: BTreeMap<String, Entry>,
+    /// Entries by fingerprint.
+    fingerprints: BTreeMap<String, Entry>,
+}
+
+impl Entries {
+    /// Parses the ConfigMaps, ignoring those of other repositories.
+    pub fn parse(mut maps: Vec<ConfigMap>, unique_id: &str) -> Self {
+        let mut take = |unique_id| -> Vec<_> {
+            let label = short_hash(unique_id);
+            let matches = |map: &mut ConfigMap| map.labels().get(names::KEPT_MEMORY_LABEL) == Some(&label);
+            maps.extract_if(.., matches).collect()
+        };
+        let (maps, unknown) = (take(unique_id), take(""));
+        let (mut entries, mut fingerprints) = (BTreeMap::new(), BTreeMap::new());
+        for (key, text) in maps.iter().chain(&unknown).flat_map(|map| &map.data).flatten() {
+            Entry::parse(text).merge_into(&mut entries, key);
+        }
+        for entry in entries.values() {
+            if let Some(fingerprint) = &entry.fingerprint {
+                entry.clone().merge_into(&mut fingerprints, fingerprint);
+            }
+        }
+        Self {
+            maps,
+            unknown,
+            entries,
+            fingerprints,
+        }
+    }
+
+    /// Returns the sorted names of this repository's ConfigMaps.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        let mut names: Vec<String> = self.maps.iter().map(ResourceExt::name_any).collect();
+        names.sort();
+        names
+    }
+
+    /// Looks up a snapshot by ID and by fingerprint.
+    #[must_use]
+    pub fn get(&self, listed: &ListedSnapshot) -> Option<Entry> {
+        let own = self.entries.get(data_key(&listed.snapshot_id).as_str());
+        let same = self
+            .fingerprints
+            .get(&fingerprint(&listed.source, listed.start_time));
+        match (own, same) {
+            (Some(own), Some(same)) => Some(own.clone().merge(same.clone())),
+            (first, other) => first.or(other).cloned(),
+        }
+    }
+}
+
+/// Converts a snapshot ID to a valid ConfigMap key.
+#[must_use]
+pub fn data_key(id: &str) -> String {
+    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+    if !id.is_empty() && id.len() <= 253 && id.chars().all(fits) {
+        return id.to_owned();
+    }
+    Sha256::digest(id).iter().map(|b| format!("{b:02x}")).collect()
+}
+
+/// Hashes a snapshot's source and start time. Uses whole seconds because other operators record no fractions.
+#[must_use]
+pub fn fingerprint(source: &Source, start: Timestamp) -> String {
+    let Source {
+        username,
+        hostname,
+        path,
+    } = source;
+    let text = format!("{username}\0{hostname}\0{path}\0{}", start.as_second());
+    Sha256::digest(text)
+        .iter()
+        .take(8)
+        .map(|b| format!("{b:02x}"))
+        .collect()
+}
+
+/// The [`fingerprint`] of an object's snapshot.
+#[must_use]
+pub fn fingerprint_of(view: &SnapshotView) -> Option<String> {
+    let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
+    Some(fingerprint(&view.source()?, start))
+}
+
+/// A set of snapshots, by ConfigMap key and by fingerprint.
+#[derive(Debug, Default)]
+pub struct SnapshotSet {
+    ids: HashSet<String>,
+    fingerprints: HashSet<String>,
+}
+
+impl SnapshotSet {
+    /// The snapshots in a listing.
+    #[must_use]
+    pub fn listed(listing: &[ListedSnapshot]) -> Self {
+        let fingerprints = listing
+            .iter()
+            .map(|item| fingerprint(&item.source, item.start_time));
+        Self {
+            ids: listing.iter().map(|item| data_key(&item.snapshot_id)).collect(),
+            fingerprints: fingerprints.collect(),
+        }
+    }
+
+    /// The snapshots recorded by these objects.
+    #[must_use]
+    pub fn recorded<'a>(objects: impl Iterator<Item = &'a SnapshotView> + Clone) -> Self {
+        Self {
+            ids: objects
+                .clone()
+                .filter_map(|item| item.snapshot_id().map(data_key))
+                .collect(),
+            fingerprints: objects.filter_map(fingerprint_of).collect(),
+        }
+    }
+
+    /// Every key in the ConfigMaps.
+    #[must_use]
+    pub fn all_keys(maps: &[ConfigMap]) -> Self {
+        let keys = maps.iter().filter_map(|map| map.data.as_ref()).flatten();
+        Self {
+            ids: keys.map(|(key, _)| key.clone()).collect(),
+            fingerprints: HashSet::new(),
+        }
+    }
+
+    fn has_fingerprint(&self, entry: &Entry) -> bool {
+        entry
+            .fingerprint
+            .as_ref()
+            .is_some_and(|fingerprint| self.fingerprints.contains(fingerprint))
+    }
+}
+
+/// The change to an entry after a scan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Expiry {
+    Keep,
+    Remove,
+    Update(Box<Entry>),
+}
+
+/// Decides whether an entry expires. One absence is not enough: a rolled-back bucket or a lagging replica can
+/// miss a snapshot temporarily.
+#[must_use]
+pub fn expiry(
+    key: &str,
+    entry: &Entry,
+    listed: &SnapshotSet,
+    recorded: &SnapshotSet,
+    started: Timestamp,
+) -> Expiry {
+    let is_listed = listed.ids.contains(key);
+    if started
+        .checked_sub(CLOCK_SKEW)
+        .is_ok_and(|started| !entry.is_older(started))
+    {
+        return Expiry::Keep;
+    }
+    if recorded.ids.contains(key) || (!is_listed && recorded.has_fingerprint(entry)) {
+        return Expiry::Remove;
+    }
+    let missing = |since: Option<Timestamp>| {
+        Expiry::Update(Box::new(Entry {
+            missing_since: since,
+            ..entry.clone()
+        }))
+    };
+    match (is_listed || listed.has_fingerprint(entry), entry.missing_since) {
+        (true, None) => Expiry::Keep,
+        (true, Some(_)) => missing(None),
+        (false, None) => missing(Some(started)),
+        (false, Some(since)) if started.duration_since(since) >= MISSING_FOR => Expiry::Remove,
+        (false, Some(_)) => Expiry::Keep,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn listed(id: &str, start: i64) -> ListedSnapshot {
+        ListedSnapshot {
+            snapshot_id: id.to_owned(),
+            source: Source {
+                username: "u".into(),
+                hostname: "h".into(),
+                path: "/p".into(),
+            },
+            start_time: Timestamp::from_second(start).unwrap(),
+            size_bytes: None,
+            cluster: None,
+            snapshot_uid: None,
+            pinned: false,
+            pin_is_ours: false,
+            partial: false,
+        }
+    }
+
+    #[test]
+    fn unreadable_entry_is_retained_and_pinned() {
+        let kept = Entry::parse("{}");
+        assert_eq!((kept.policy, kept.pinned), (DeletionPolicy::Retain, true));
+        let entry = Entry {
+            policy: DeletionPolicy::Orphan,
+            pinned: false,
+            policy_uid: Some("p".into()),
+            snapshot_uid: "s".into(),
+            at: Some(Timestamp::UNIX_EPOCH),
+            fingerprint: Some("t".into()),
+            missing_since: Some(Timestamp::UNIX_EPOCH),
+        };
+        assert_eq!(Entry::parse(&serde_json::to_string(&entry).unwrap()), entry);
+    }
+
+    #[test]
+    fn stored_field_names_are_stable() {
+        let stored = json!({ "policy": "Delete", "pinned": false, "under": "p", "of": "s", "taken": "t" });
+        assert_eq!(json!(Entry::parse(&stored.to_string())), stored);
+    }
+
+    #[test]
+    fn stricter_entry_wins() {
+        let entry = |policy, pinned, policy_uid: &str, at: i64| Entry {
+            policy,
+            pinned,
+            policy_uid: Some(policy_uid.to_owned()),
+            snapshot_uid: policy_uid.to_owned(),
+            at: Timestamp::from_second(at).ok(),
+            fingerprint: None,
+            missing_since: None,
+        };
+        let strict = entry(DeletionPolicy::Retain, true, "old", 1);
+        let loose = entry(DeletionPolicy::Delete, false, "new", 2);
+        for maps in [[&strict, &loose], [&loose, &strict]] {
+            let maps = maps.map(|entry| ConfigMap {
+                metadata: serde_json::from_value(
+                    json!({ "labels": { names::KEPT_MEMORY_LABEL: short_hash("id") } }),
+                )
+                .unwrap(),
+                data: Some([("x".to_owned(), serde_json::to_string(entry).unwrap())].into()),
+                ..ConfigMap::default()
+            });
+            let parse = Entries::parse(maps.to_vec(), "id");
+            let both = parse.get(&listed("x", 1)).unwrap();
+            assert_eq!((both.policy, both.pinned), (DeletionPolicy::Retain, true));
+            assert_eq!(both.policy_uid.as_deref(), Some("new"));
+        }
+        let all = [
+            DeletionPolicy::Delete,
+            DeletionPolicy::Orphan,
+            DeletionPolicy::Retain,
+            DeletionPolicy::Unknown,
+        ];
+        for (n, first) in all.iter().enumerate() {
+            for (m, other) in all.iter().enumerate() {
+                assert_eq!(stricter(*first, *other), all[n.max(m)]);
+            }
+        }
+    }
+
+    #[test]
+    fn entry_of_unknown_age_is_never_older() {
+        let at = |second: i64| Timestamp::from_second(second).unwrap();
+        let mut entry = Entry::parse("{}");
+        assert!(!entry.is_older(at(1)));
+        entry.at = Some(at(5));
+        assert!(entry.is_older(at(6)) && !entry.is_older(at(5)) && !entry.is_older(at(4)));
+    }
+
+    #[test]
+    fn entry_expires_when_recorded_again_or_unlisted_for_a_day() {
+        let day = 86_400;
+        let at = |second: i64| Timestamp::from_second(second).unwrap();
+        let of = |listing: &[ListedSnapshot]| SnapshotSet::listed(listing);
+        let entry = |missing: Option<i64>| Entry {
+            fingerprint: Some(fingerprint(&listed("x", 1).source, at(1))),
+            at: Some(at(10 - 600)),
+            missing_since: missing.map(at),
+            ..Entry::parse("{}")
+        };
+        let updated = |missing| Expiry::Update(Box::new(entry(missing)));
+        let none = SnapshotSet::default();
+        let decide = |missing, listed: &SnapshotSet, recorded: &SnapshotSet, started: i64| {
+            expiry("x", &entry(missing), listed, recorded, at(started))
+        };
+        let (same, renamed) = (of(&[listed("x", 1)]), of(&[listed("y", 1)]));
+        let both = of(&[listed("x", 1), listed("y", 1)]);
+        assert_eq!(
+            decide(None, &none, &none, 10),
+            Expiry::Keep,
+            "the scan predates the entry"
+        );
+        assert_eq!(decide(None, &same, &same, 20), Expiry::Remove);
+        assert_eq!(
+            decide(None, &renamed, &renamed, 20),
+            Expiry::Remove,
+            "under its new id"
+        );
+        assert_eq!(
+            decide(None, &both, &renamed, 20),
+            Expiry::Keep,
+            "a different snapshot from the same second"
+        );
+        for seen in [&same, &renamed] {
+            assert_eq!(decide(None, seen, &none, 20), Expiry::Keep);
+            assert_eq!(decide(Some(15), seen, &none, 20), updated(None));
+        }
+        assert_eq!(decide(None, &none, &none, 20), updated(Some(20)));
+        assert_eq!(decide(Some(20), &none, &none, 20 + day - 1), Expiry::Keep);
+        assert_eq!(decide(Some(20), &none, &none, 20 + day), Expiry::Remove);
+    }
+
+    #[test]
+    fn fingerprint_depends_on_source_and_start_second() {
+        let first = listed("x", 7);
+        let later = ListedSnapshot {
+            start_time: Timestamp::from_millisecond(7_999).unwrap(),
+            ..first.clone()
+        };
+        assert_eq!(
+            fingerprint(&first.source, first.start_time),
+            fingerprint(&later.source, later.start_time)
+        );
+        let next = Timestamp::from_second(8).unwrap();
+        assert_ne!(
+            fingerprint(&first.source, first.start_time),
+            fingerprint(&first.source, next)
+        );
+        let mut other = first.source.clone();
+        other.path = "/q".into();
+        assert_ne!(
+            fingerprint(&first.source, first.start_time),
+            fingerprint(&other, first.start_time)
+        );
+    }
+}

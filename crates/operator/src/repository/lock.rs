@@ -1,0 +1,280 @@
+//! Prevents conflicting Jobs (backup, pin, maintenance, delete) from starting on the same repository
+//! (`docs/design.md` 3.6). The table of conflicts is [`holdfast_core::lock::rule`].
+//!
+//! A running Job is itself the durable lock. An in-process mutex per repository covers only the time between looking
+//! for conflicting Jobs on the API server and creating the new Job, so that of two contenders the second sees the first.
+
+use super::lease::DeletionLease;
+use crate::cache::keys::{ObjectKey, QueueKey};
+use crate::cache::views::{JobView, RepositoryView};
+use crate::context::{Context, Error};
+use crate::runtime::read;
+use holdfast_api::names;
+use holdfast_api::repository::Engine;
+use holdfast_core::deletion::names::repository_label;
+pub use holdfast_core::lock::Operation;
+use holdfast_core::lock::{Rule, needs_lock, rule};
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::api::{Api, ListParams};
+use std::collections::HashMap;
+use std::sync::{Arc, PoisonError};
+use tokio::sync::{Mutex, OwnedMutexGuard};
+
+/// The mutexes of all repositories, by unique ID.
+#[derive(Default)]
+pub struct Locks {
+    repositories: std::sync::Mutex<HashMap<String, Arc<Mutex<()>>>>,
+    /// Serializes counting and creating delete Jobs under the cluster-wide limit. Taken after a repository's lock.
+    pub delete_job_limit: Mutex<()>,
+}
+
+impl Locks {
+    async fn lock(&self, unique_id: &str) -> OwnedMutexGuard<()> {
+        let mutex = {
+            let mut all = self.repositories.lock().unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(all.entry(unique_id.to_owned()).or_default())
+        };
+        mutex.lock_owned().await
+    }
+}
+
+/// Permission to create a Job. Hold it until the create request has returned.
+#[must_use]
+pub struct Guard {
+    _mutex: Option<OwnedMutexGuard<()>>,
+}
+
+/// The operation that must finish first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blocker {
+    /// The kind of operation.
+    pub operation: Operation,
+    /// For messages, such as `Job apps/nightly` or `pod nightly-x7k2p`.
+    pub holder: String,
+}
+
+/// Locks the repository for starting `operation`, or returns the operation to wait for.
+pub async fn acquire(
+    ctx: &Context,
+    repository: &RepositoryView,
+    operation: Operation,
+) -> Result<Result<Guard, Blocker>, Error> {
+    let unique_id = repository.unique_id().unwrap_or_default();
+    let exclusive = is_exclusive(ctx, repository) || has_exclusive_deletes(ctx, unique_id);
+    acquire_by_id(ctx, unique_id, exclusive, operation).await
+}
+
+pub(super) async fn acquire_by_id(
+    ctx: &Context,
+    unique_id: &str,
+    exclusive: bool,
+    starting: Operation,
+) -> Result<Result<Guard, Blocker>, Error> {
+    if !needs_lock(starting, exclusive) {
+        return Ok(Ok(Guard { _mutex: None }));
+    }
+    let mutex = ctx.locks.lock(unique_id).await;
+    for operation in Operation::ALL {
+        let holder = match rule(starting, operation, exclusive) {
+            Rule::Overlap | Rule::WaitWithTimeout => None,
+            Rule::Wait => running(ctx, unique_id, operation).await?,
+            Rule::Yield => is_deleting(ctx, unique_id)
+                .await?
+                .then(|| "a delete Job".to_owned()),
+            Rule::WaitIfSameSnapshot => pin_of_pending_deletion(ctx, unique_id).await?,
+        };
+        if let Some(holder) = holder {
+            return Ok(Err(Blocker { operation, holder }));
+        }
+    }
+    Ok(Ok(Guard { _mutex: Some(mutex) }))
+}
+
+/// Whether deleting from this repository is safe only while nothing else writes to it.
+#[must_use]
+pub fn has_exclusive_deletes(ctx: &Context, unique_id: &str) -> bool {
+    let repositories = ctx.cache.repositories_of(&queue(unique_id));
+    repositories.iter().any(|view| is_exclusive(ctx, view))
+}
+
+pub(super) fn is_exclusive(ctx: &Context, view: &RepositoryView) -> bool {
+    engine_is_exclusive(view.spec.engine) || ctx.settings.needs_silence
+}
+
+/// Mirrors the engine crate, which the operator does not link. An unknown engine is assumed to be exclusive.
+fn engine_is_exclusive(engine: Engine) -> bool {
+    engine != Engine::Restic
+}
+
+pub(super) fn queue(unique_id: &str) -> QueueKey {
+    QueueKey::Physical(unique_id.to_owned())
+}
+
+/// Returns the operation's label value and the annotation that holds the repository's unique ID.
+fn markers(operation: Operation) -> (&'static str, &'static str) {
+    match operation {
+        Operation::Delete => (names::OP_DELETE_BATCH, names::DELETE_UNIQUE_ID),
+        Operation::Maintenance => (names::OP_MAINTENANCE, names::MAINTAINS),
+        Operation::Pin => (names::OP_PIN, names::PINS_IN),
+        Operation::Backup => (names::OP_BACKUP, names::WRITES_TO),
+    }
+}
+
+/// Whether the Job is an unfinished `operation` on this repository.
+#[must_use]
+pub fn is_running(job: &JobView, unique_id: &str, operation: Operation) -> bool {
+    let (label, annotation) = markers(operation);
+    job.label(names::OP_LABEL) == Some(label)
+        && job.annotation(annotation) == Some(unique_id)
+        && !job.is_terminal()
+}
+
+/// Describes a Job or pod that is running `operation` on this repository. Absence is confirmed with the API server.
+pub async fn running(ctx: &Context, unique_id: &str, operation: Operation) -> Result<Option<String>, Error> {
+    let matches = |job: &JobView| is_running(job, unique_id, operation);
+    let find = |jobs: Vec<Arc<JobView>>| jobs.iter().find(|job| matches(job)).map(|job| describe(job));
+    match operation {
+        Operation::Backup | Operation::Pin => Ok(find(unfinished_jobs(ctx, None, operation).await?)),
+        Operation::Delete => {
+            if let Some(job) = find(ctx.cache.batch_jobs()) {
+                return Ok(Some(job));
+            }
+            // The Lease names a new delete Job before the cache has it.
+            let Some(key) = DeletionLease::read(ctx, unique_id).await?.job() else {
+                return Ok(None);
+            };
+            let job = get_job(ctx, &key).await?;
+            Ok(job.filter(|job| !job.is_terminal()).as_ref().map(describe))
+        }
+        Operation::Maintenance => {
+            if let Some(job) = find(ctx.cache.jobs(matches)) {
+                return Ok(Some(job));
+            }
+            for view in ctx.cache.repositories_of(&queue(unique_id)) {
+                let namespace = view.job_namespace(&ctx.settings.namespace);
+                if let Some(job) = find(unfinished_jobs(ctx, Some(namespace), operation).await?) {
+                    return Ok(Some(job));
+                }
+                if let Some(pod) =
+                    unfinished_pod(ctx, &view, operation, names::MAINTENANCE_REPO_LABEL).await?
+                {
+                    return Ok(Some(format!("pod {}", pod.name_any())));
+                }
+            }
+            Ok(None)
+        }
+    }
+}
+
+fn describe(job: &JobView) -> String {
+    format!("Job {}", job.key())
+}
+
+/// Whether a delete Job is running on this repository or waiting to start.
+pub async fn is_deleting(ctx: &Context, unique_id: &str) -> Result<bool, Error> {
+    if running(ctx, unique_id, Operation::Delete).await?.is_some() {
+        return Ok(true);
+    }
+    // The Lease can still record a wait after the last pending deletion is gone.
+    Ok(has_pending_deletions(ctx, &queue(unique_id))
+        && DeletionLease::read(ctx, unique_id)
+            .await?
+            .waiting_since()
+            .is_some())
+}
+
+/// Whether the repository has terminating Snapshots, or deleted snapshots that have reappeared.
+#[must_use]
+pub fn has_pending_deletions(ctx: &Context, queue: &QueueKey) -> bool {
+    let repositories = ctx.cache.repositories_of(queue);
+    !ctx.cache.pending(queue).is_empty() || repositories.iter().any(|r| r.protection().reappeared.is_some())
+}
+
+/// A pin Job is recorded in the Snapshot's status before it is created. If the cache misses that update, assigning the
+/// Snapshot to a delete Job fails with a conflict.
+async fn pin_of_pending_deletion(ctx: &Context, unique_id: &str) -> Result<Option<String>, Error> {
+    for pending in ctx.cache.pending(&queue(unique_id)) {
+        let view = pending.snapshot;
+        if let Some(name) = view.status.as_ref().and_then(|s| s.pin.as_ref()?.job.as_ref())
+            && let Some(job) = get_job(ctx, &ObjectKey::new(view.key().namespace, name)).await?
+            && is_running(&job, unique_id, Operation::Pin)
+        {
+            return Ok(Some(describe(&job)));
+        }
+    }
+    Ok(None)
+}
+
+/// Reads a Job, bypassing the cache.
+pub async fn get_job(ctx: &Context, key: &ObjectKey) -> Result<Option<JobView>, Error> {
+    Ok(read::find(&ctx.api(&key.namespace), &key.name).await?)
+}
+
+/// Lists the unfinished Jobs of an operation in one namespace or in all, bypassing the cache.
+pub async fn unfinished_jobs(
+    ctx: &Context,
+    namespace: Option<&str>,
+    operation: Operation,
+) -> Result<Vec<Arc<JobView>>, Error> {
+    let api: Api<JobView> = namespace.map_or_else(|| Api::all(ctx.client.clone()), |name| ctx.api(name));
+    let selector = format!("{}={}", names::OP_LABEL, markers(operation).0);
+    let mut jobs = read::list(&api, &ListParams::default().labels(&selector)).await?;
+    jobs.retain(|job| !job.is_terminal());
+    Ok(jobs.into_iter().map(Arc::new).collect())
+}
+
+/// Finds an unfinished pod of an operation, even if its Job was deleted. `label` is the label that names the repository.
+pub async fn unfinished_pod(
+    ctx: &Context,
+    repository: &RepositoryView,
+    operation: Operation,
+    label: &str,
+) -> Result<Option<Pod>, Error> {
+    let api = ctx.api::<Pod>(repository.job_namespace(&ctx.settings.namespace));
+    let value = repository_label(&repository.key);
+    let selector = format!("{}={},{label}={value}", names::OP_LABEL, markers(operation).0);
+    let pods = list_pods(&api, &selector).await?;
+    Ok(pods.into_iter().find(|pod| {
+        let phase = pod.status.as_ref().and_then(|s| s.phase.as_deref());
+        !matches!(phase, Some("Succeeded" | "Failed"))
+    }))
+}
+
+/// Lists the pods that the Job controls. The label alone is not trusted because any pod can carry it.
+pub async fn pods(client: &kube::Client, job: &JobView) -> Result<Vec<Pod>, kube::Error> {
+    let api: Api<Pod> = Api::namespaced(client.clone(), &job.key().namespace);
+    let selector = format!("batch.kubernetes.io/controller-uid={}", job.uid());
+    let mut pods = list_pods(&api, &selector).await?;
+    pods.retain(|pod| {
+        pod.owner_references().iter().any(|owner| {
+            let is_job = owner.kind == "Job" && owner.api_version.starts_with("batch/");
+            is_job && owner.controller == Some(true) && owner.uid == job.uid()
+        })
+    });
+    Ok(pods)
+}
+
+/// Fails on an undecodable pod instead of skipping it, because the pod may be running.
+async fn list_pods(api: &Api<Pod>, selector: &str) -> Result<Vec<Pod>, kube::Error> {
+    let pods = read::list_decoded(api, &ListParams::default().labels(selector)).await?;
+    pods.into_iter().map(|pod| pod.into_object()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_engine::Engine as _;
+    use holdfast_engine::kopia::Kopia;
+    use holdfast_engine::restic::Restic;
+
+    #[test]
+    fn exclusive_deletes_match_the_engines() {
+        assert_eq!(
+            engine_is_exclusive(Engine::Kopia),
+            Kopia::default().deletes_need_silence()
+        );
+        assert_eq!(engine_is_exclusive(Engine::Restic), Restic.deletes_need_silence());
+        assert!(engine_is_exclusive(Engine::Unknown));
+    }
+}

@@ -1,0 +1,36 @@
+//! Deletes Snapshot objects on the operator's own initiative, first recording the cause in the `pruned-by` annotation.
+//!
+//! Mass-deletion protection uses the annotation to distinguish these deletions from external ones (`docs/design.md` 3.7).
+
+use crate::cache::views::SnapshotView;
+use crate::context::Context;
+use crate::runtime::write::WriteError;
+use holdfast_api::names::{PRUNED_AT, PRUNED_BY, PRUNED_KEPT};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+/// The patch that sets the prune annotations. `kept` lists the snapshot IDs that retention keeps instead.
+#[must_use]
+pub fn annotations(cause: &str, kept: Option<&str>, at: Timestamp) -> Value {
+    json!({ "metadata": { "annotations": { PRUNED_BY: cause, PRUNED_AT: at, PRUNED_KEPT: kept } } })
+}
+
+/// Removes the prune annotations.
+pub async fn unmark(ctx: &Context, view: &SnapshotView) -> Result<SnapshotView, WriteError> {
+    let annotations = json!({ PRUNED_BY: null, PRUNED_AT: null, PRUNED_KEPT: null });
+    let patch = json!({ "metadata": { "annotations": annotations } });
+    ctx.writer.update(view, patch).await
+}
+
+/// Annotates and deletes a Snapshot. Fails with a conflict if it is modified before either step.
+pub async fn delete(
+    ctx: &Context,
+    view: &SnapshotView,
+    cause: &str,
+    kept: Option<&str>,
+) -> Result<(), WriteError> {
+    // The annotation expires, so read the clock for each Snapshot rather than once per reconcile.
+    let patch = annotations(cause, kept, ctx.clock.now());
+    let annotated = ctx.writer.update(view, patch).await?;
+    ctx.writer.delete_unchanged(&annotated).await
+}

@@ -1,0 +1,148 @@
+//! Updates the parts of a Snapshot's status that mirror the repository: the snapshot ID, whether the snapshot is
+//! pinned, and whether it has vanished. Backup Jobs, pin Jobs and repository scans all report these facts.
+
+use crate::cache::views::{SnapshotStatusView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::runtime::condition_set::ConditionSet;
+use crate::runtime::diff;
+use holdfast_api::conditions::{self, PINNED, VANISHED};
+use holdfast_api::snapshot::PinStatus;
+use holdfast_core::pins::{PinReason, Seen};
+use jiff::Timestamp;
+
+/// Patches the status if `change` modifies it, and returns a conflict if `view` is stale.
+pub async fn update(
+    ctx: &Context,
+    view: &SnapshotView,
+    change: impl FnOnce(&mut SnapshotStatusView),
+) -> Result<(), Error> {
+    let before = view.status.clone().unwrap_or_default();
+    let mut status = before.clone();
+    change(&mut status);
+    if let Some(patch) = diff::merge_patch(&before, &status) {
+        ctx.writer.update_status(view, patch).await?;
+    }
+    Ok(())
+}
+
+/// Like [`update`], for changes that only affect conditions.
+pub async fn update_conditions(
+    ctx: &Context,
+    view: &SnapshotView,
+    now: Timestamp,
+    change: impl FnOnce(&mut ConditionSet<'_>),
+) -> Result<(), Error> {
+    update(ctx, view, |status| {
+        change(&mut ConditionSet::new(
+            &mut status.conditions,
+            &view.metadata,
+            now,
+        ));
+    })
+    .await
+}
+
+/// Sets the `Vanished` condition: the snapshot is no longer in the repository.
+pub async fn mark_vanished(
+    ctx: &Context,
+    view: &SnapshotView,
+    message: &str,
+    emit_event: bool,
+    now: Timestamp,
+) -> Result<(), Error> {
+    update_conditions(ctx, view, now, |c| c.set(VANISHED, true, "NotListed", message)).await?;
+    if emit_event {
+        ctx.events
+            .warn(view, "SnapshotVanished", message, "CheckRepository")
+            .await;
+    }
+    Ok(())
+}
+
+/// Sets the `Vanished` condition to False if it is True.
+pub fn listed_again(status: &mut SnapshotStatusView, generation: Option<i64>, now: Timestamp) {
+    let list = &mut status.conditions;
+    if conditions::is_true(list, VANISHED) {
+        let message = "The snapshot is in the repository again and counts toward retention.";
+        conditions::set(list, VANISHED, false, "Listed", message, generation, now);
+    }
+}
+
+/// Returns `status.pin`.
+#[must_use]
+pub fn pin_status(view: &SnapshotView) -> Option<&PinStatus> {
+    view.status.as_ref()?.pin.as_ref()
+}
+
+/// The pin state that was last read from the repository.
+#[must_use]
+pub fn observed_pin(view: &SnapshotView) -> Seen {
+    Seen {
+        pinned: view.status.as_ref().and_then(|s| s.pinned) == Some(true),
+        ours: pin_status(view).is_some_and(|pin| pin.ours),
+    }
+}
+
+/// Records the snapshot ID and pin state read at `read_at`. A condition that reports a failed pin Job is kept.
+pub fn record_pin(
+    status: &mut SnapshotStatusView,
+    id: &str,
+    observed: Seen,
+    read_at: Timestamp,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    if let Some(snapshot) = status.snapshot.as_mut() {
+        id.clone_into(&mut snapshot.kopia_snapshot_id);
+    }
+    status.pinned = Some(observed.pinned);
+    let pin = status.pin.get_or_insert_default();
+    pin.ours = observed.ours;
+    pin.read_at = Some(read_at);
+    pin.result_lost_at = None;
+    if pin.last_error.is_none() {
+        set_pinned(status, PinReason::of(observed), "", generation, now);
+    }
+}
+
+/// When the result of a pin Job was lost. The snapshot may have had a different ID since then.
+#[must_use]
+pub fn pin_result_lost_at(view: &SnapshotView) -> Option<Timestamp> {
+    pin_status(view)?.result_lost_at
+}
+
+/// Whether the recorded pin state predates a scan, and no pin Job could be changing the snapshot ID.
+#[must_use]
+pub fn pin_is_older_than(view: &SnapshotView, scan_start: Timestamp) -> bool {
+    let older = |at: Option<Timestamp>| at.is_none_or(|at| at < scan_start);
+    pin_status(view).is_none_or(|pin| pin.job.is_none() && older(pin.read_at) && older(pin.result_lost_at))
+}
+
+/// Sets the `Pinned` condition. `detail` is the message for reasons that have no fixed one.
+pub fn set_pinned(
+    status: &mut SnapshotStatusView,
+    reason: PinReason,
+    detail: &str,
+    generation: Option<i64>,
+    now: Timestamp,
+) {
+    let list = &mut status.conditions;
+    let (pinned, message) = match reason {
+        PinReason::Pinned => (
+            true,
+            "The snapshot is pinned in the repository, so retention never prunes it.",
+        ),
+        PinReason::PinnedInRepository => (
+            true,
+            "The snapshot was pinned outside Holdfast, so retention never prunes it. To unpin it, use the \
+             kopia or restic CLI.",
+        ),
+        PinReason::NotPinned => (false, "The snapshot is not pinned in the repository."),
+        PinReason::PinJobFailed | PinReason::SharedSnapshot => (false, detail),
+        PinReason::PinJobRunning => {
+            conditions::set_unknown(list, PINNED, reason.as_str(), detail, generation, now);
+            return;
+        }
+    };
+    conditions::set(list, PINNED, pinned, reason.as_str(), message, generation, now);
+}

@@ -1,0 +1,65 @@
+//! Sets status conditions with the object's generation and the current time filled in.
+
+use holdfast_api::conditions::{self, Kstatus};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
+
+/// Which of the three kstatus conditions is True.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    /// The object has reached its desired state.
+    Ready,
+    /// The controller is working or waiting.
+    Reconciling,
+    /// A user has to act.
+    Stalled,
+    /// None of them.
+    Suspended,
+}
+
+/// The conditions of one object during a status update.
+pub struct ConditionSet<'a> {
+    list: &'a mut Vec<Condition>,
+    generation: Option<i64>,
+    now: Timestamp,
+}
+
+impl<'a> ConditionSet<'a> {
+    /// Wraps the conditions of the object with this metadata.
+    pub fn new(list: &'a mut Vec<Condition>, metadata: &ObjectMeta, now: Timestamp) -> Self {
+        let generation = metadata.generation;
+        Self {
+            list,
+            generation,
+            now,
+        }
+    }
+
+    /// Adds or updates a condition.
+    pub fn set(&mut self, kind: &str, status: bool, reason: &str, message: &str) {
+        conditions::set(
+            self.list,
+            kind,
+            status,
+            reason,
+            message,
+            self.generation,
+            self.now,
+        );
+    }
+
+    /// Removes a condition.
+    pub fn clear(&mut self, kind: &str) {
+        conditions::clear(self.list, kind);
+    }
+
+    /// Sets `Ready`, `Reconciling` and `Stalled` with one reason and message.
+    pub fn set_state(&mut self, state: State, reason: &str, message: &str) {
+        let all = Kstatus {
+            ready: state == State::Ready,
+            reconciling: state == State::Reconciling,
+            stalled: state == State::Stalled,
+        };
+        all.set(self.list, reason, message, self.generation, self.now);
+    }
+}

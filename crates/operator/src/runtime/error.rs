@@ -1,0 +1,75 @@
+//! The error type that all reconcilers return.
+
+use super::leader::NotLeader;
+use super::metrics::ErrorClass;
+use super::write::WriteError;
+
+/// Why a reconcile failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// This replica is not the leader.
+    #[error("not the leader")]
+    NotLeader,
+    /// The object was modified or deleted since it was read.
+    #[error("the object was modified since it was read")]
+    Conflict,
+    /// An API request failed.
+    #[error("API request failed: {0}")]
+    Api(#[source] Box<kube::Error>),
+    /// A Job or another object could not be built.
+    #[error(transparent)]
+    Build(Box<dyn std::error::Error + Send + Sync>),
+}
+
+impl Error {
+    /// Class for the metric.
+    #[must_use]
+    pub fn class(&self) -> ErrorClass {
+        match self {
+            Self::NotLeader | Self::Conflict | Self::Api(_) => ErrorClass::Transient,
+            Self::Build(_) => ErrorClass::Terminal,
+        }
+    }
+
+    /// Whether the API server rejected this particular object, for example in an admission webhook. Work on
+    /// other objects can continue.
+    #[must_use]
+    pub fn is_rejection(&self) -> bool {
+        match self {
+            Self::Api(error) => matches!(
+                error.as_ref(),
+                kube::Error::Api(status) if (400..500).contains(&status.code)
+                    && !matches!(status.code, 401 | 404 | 408 | 409 | 429)
+            ),
+            Self::NotLeader | Self::Conflict | Self::Build(_) => false,
+        }
+    }
+}
+
+impl From<NotLeader> for Error {
+    fn from(_: NotLeader) -> Self {
+        Self::NotLeader
+    }
+}
+
+impl From<kube::Error> for Error {
+    fn from(error: kube::Error) -> Self {
+        Self::from(WriteError::from(error))
+    }
+}
+
+impl From<WriteError> for Error {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::NotLeader => Self::NotLeader,
+            WriteError::Conflict | WriteError::Gone => Self::Conflict,
+            WriteError::Api(error) => Self::Api(Box::new(error)),
+        }
+    }
+}
+
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Build(error.into())
+    }
+}

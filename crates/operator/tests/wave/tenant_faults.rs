@@ -1,0 +1,155 @@
+//! Tests that a tenant's Leases, field managers and malformed objects do not stop work on other objects.
+
+use crate::server::Server;
+use crate::story::{Story, snapshot_path, watching};
+use axum::http::Method;
+use holdfast_api::names;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::runtime::clock::Clock;
+use holdfast_operator::runtime::foreign::{self, Foreign};
+use holdfast_operator::runtime::write::WriteError;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+/// Valid for the API server, but out of range for `jiff`.
+const OUT_OF_RANGE: &str = "9999-12-31T23:59:59Z";
+
+pub fn set_manager(object: &mut Value, manager: &str, time: &str) {
+    object["metadata"]["managedFields"] =
+        json!([{ "manager": manager, "operation": "Update", "time": time }]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lease_counts_only_in_a_trusted_namespace() {
+    for (namespace, pauses) in [("tenant", false), ("trusted", true), ("own", true)] {
+        let story = Story::new(10);
+        let path = |ns| format!("/apis/coordination.k8s.io/v1/namespaces/{ns}/leases/kopiur-leader");
+        let lease = |ns| crate::foreign::lease(ns, Timestamp::now());
+        story.server.put(&path(namespace), lease(namespace));
+        let mut malformed = lease("other");
+        malformed["spec"]["renewTime"] = json!(OUT_OF_RANGE);
+        story.server.put(&path("other"), malformed);
+        let state = Foreign::unknown();
+        let own = ("own".to_owned(), names::LEADER_LEASE.to_owned());
+        let poll = foreign::run(
+            story.server.client(),
+            state.clone(),
+            own,
+            vec!["trusted".to_owned()],
+            Clock::system(),
+            CancellationToken::new(),
+        );
+        let _ = tokio::time::timeout(Duration::from_secs(1), poll).await;
+        let named = state
+            .alive()
+            .map(|why| why.contains(&format!("{namespace}/kopiur-leader")));
+        assert_eq!(named, pauses.then_some(true), "{namespace}");
+    }
+}
+
+#[tokio::test]
+async fn foreign_field_manager_delays_only_that_deletion_and_it_still_counts() {
+    for threshold in [10, 2] {
+        let story = Story::new(threshold);
+        story.snapshot("a", json!({}));
+        story.snapshot("b", json!({}));
+        let now = Timestamp::now().to_string();
+        story
+            .server
+            .edit(&snapshot_path("a"), |s| set_manager(s, "kopiur-x", &now));
+        story.reconcile().await;
+        let members = story
+            .job()
+            .map(|(_, job)| job["metadata"]["annotations"][names::DELETE_MEMBERS].clone());
+        let b = story.server.get(&snapshot_path("b")).unwrap();
+        assert_eq!(members, (threshold == 10).then(|| b["metadata"]["uid"].clone()));
+    }
+}
+
+#[tokio::test]
+async fn malformed_managed_fields_do_not_block_deletions() {
+    let story = Story::new(10);
+    story.snapshot("a", json!({}));
+    story.snapshot("poison", json!({}));
+    story
+        .server
+        .edit(&snapshot_path("poison"), |s| set_manager(s, "x", OUT_OF_RANGE));
+    story.reconcile().await;
+    assert!(story.job().is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn malformed_objects_break_neither_the_initial_list_nor_the_watch() {
+    let server = Server::watched(Clock::system(), 0);
+    let create = |round: &str| {
+        for variant in ["metadata", "spec", "valid"] {
+            let name = format!("{round}-{variant}");
+            let mut object = json!({ "metadata": { "name": name, "namespace": "backup", "uid": name } });
+            match variant {
+                "metadata" => set_manager(&mut object, "x", OUT_OF_RANGE),
+                "spec" => object["spec"] = json!({ "pin": "not a boolean" }),
+                _ => {}
+            }
+            server.put(&snapshot_path(&name), object);
+        }
+    };
+    create("listed");
+    let (ctx, _watches) = watching(server.client());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(ctx.cache.is_synced());
+    create("watched");
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    let events = server.writes(&Method::POST, "/events");
+    for round in ["listed", "watched"] {
+        let key = |variant| ObjectKey::new("backup", format!("{round}-{variant}"));
+        let cached = ["metadata", "spec", "valid"].map(|v| ctx.cache.snapshot(&key(v)).is_some());
+        assert_eq!(cached, [true, false, true], "{round}");
+        let event = events
+            .iter()
+            .find(|e| e.body["regarding"]["name"] == key("spec").name);
+        assert_eq!(event.unwrap().body["reason"], "UndecodableObject");
+    }
+}
+
+#[tokio::test]
+async fn writer_sends_nothing_after_leadership_is_lost() {
+    let story = Story::new(10);
+    story.snapshot("a", json!({}));
+    let (writer, api) = (&story.ctx.writer, story.ctx.api("backup"));
+    let view = &*story.ctx.cache.snapshot(&ObjectKey::new("backup", "a")).unwrap();
+    story.ctx.leadership.lapse();
+    for result in [
+        writer.create(&api, view).await.map(drop),
+        writer.replace(&api, view).await.map(drop),
+        writer.update(view, json!({})).await.map(drop),
+        writer.update_status(view, json!({})).await.map(drop),
+        writer.apply_status(&api, "a", "test", json!({})).await.map(drop),
+        writer.remove_finalizer(view, names::FINALIZER).await,
+        writer.delete_unchanged(view).await,
+    ] {
+        assert!(matches!(result, Err(WriteError::NotLeader)), "{result:?}");
+    }
+    for method in [Method::POST, Method::PUT, Method::PATCH, Method::DELETE] {
+        assert!(story.server.writes(&method, "").is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn undecodable_deletion_blocks_only_repositories_it_could_belong_to() {
+    for (namespace, blocks) in [("backup", true), ("outsider", false)] {
+        let story = Story::new(10);
+        story.snapshot("a", json!({}));
+        let mut object = story.server.get(&snapshot_path("a")).unwrap();
+        for (field, value) in [("namespace", namespace), ("name", "bad"), ("uid", "bad")] {
+            object["metadata"][field] = json!(value);
+        }
+        object["spec"]["pin"] = json!("not a boolean");
+        story
+            .server
+            .put(&snapshot_path("bad").replace("backup", namespace), object);
+        story.reconcile().await;
+        assert_eq!(story.job().is_none(), blocks, "{namespace}");
+    }
+}

@@ -1,0 +1,170 @@
+//! Checks the dependency rules between the operator's modules.
+//!
+//! - Imports go one way: `controllers`, `jobs`, `repository`, `runtime`. No controller imports another.
+//! - The quota code and the backup code share only `runtime` and `settings`.
+//! - Only `runtime` builds write requests, so that every write passes its leadership check.
+//! - The kubectl plugin does not depend on the operator crate.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+
+use super::purity::{no_such_dependency, sources};
+
+/// The backup layers, lowest first. Each may import those before it.
+const LAYERS: &[&str] = &[
+    "runtime",
+    "cache",
+    "metrics",
+    "settings",
+    "context",
+    "repository",
+    "jobs",
+    "controllers",
+];
+/// Modules that start all controllers.
+const WIRING: &[&str] = &["worker", "watch"];
+/// Aggregate types whose fields are defined in a higher layer.
+const EXCEPTIONS: &[(&str, &str)] = &[
+    ("context", "repository::lock::Locks"),
+    ("settings", "quota::settings"),
+];
+const WRITE_TYPES: &[&str] = &["PostParams", "PatchParams", "DeleteParams"];
+
+/// Fails with a list of all violations.
+pub fn layers_are_respected(workspace: &Path) -> Result<()> {
+    check_operator(workspace)?;
+    no_such_dependency(workspace, "kubectl-holdfast", &["holdfast-operator"])
+}
+
+fn check_operator(workspace: &Path) -> Result<()> {
+    let root = workspace.join("crates/operator/src");
+    let (mut files, mut found) = (Vec::new(), Vec::new());
+    sources(&root, &mut files)?;
+    for file in files {
+        let name = file.strip_prefix(&root)?.to_string_lossy();
+        found.extend(violations(&name, &fs::read_to_string(&file)?));
+    }
+    ensure!(
+        found.is_empty(),
+        "move shared code to a lower layer, and write through runtime::write::Writer:\n{}",
+        found.join("\n")
+    );
+    Ok(())
+}
+
+fn violations(file: &str, source: &str) -> Vec<String> {
+    let module = file.trim_end_matches(".rs").trim_end_matches("/mod");
+    let module: Vec<&str> = module.split('/').collect();
+    // `super` has another meaning in an inline test module.
+    let source = source.split("\nmod tests {").next().unwrap_or_default();
+    let lines = source.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let code = lines.collect::<Vec<_>>().join("\n");
+    let forbidden = |path: &String| {
+        let writes = path.split("::").any(|name| WRITE_TYPES.contains(&name));
+        (writes && module[0] != "runtime") || resolve(&module, path).is_some_and(|to| !allowed(&module, &to))
+    };
+    let found = paths(&code).into_iter().filter(forbidden);
+    found.map(|path| format!("{file} uses {path}")).collect()
+}
+
+/// Returns every path in `code`, with `a::{b, c}` expanded.
+fn paths(code: &str) -> Vec<String> {
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '_' && c != ':';
+    let (mut prefixes, mut paths) = (Vec::<String>::new(), Vec::new());
+    for token in code.split_inclusive(is_separator) {
+        let name = token.trim_end_matches(is_separator);
+        let path = prefixes.last().cloned().unwrap_or_default() + name;
+        if token.ends_with("::{") {
+            prefixes.push(path);
+        } else if !name.is_empty() {
+            paths.push(path);
+        }
+        if token.ends_with('}') {
+            prefixes.pop();
+        }
+    }
+    paths
+}
+
+/// Makes a path relative to the crate root. Returns `None` for local and external paths.
+fn resolve<'a>(module: &[&'a str], path: &'a str) -> Option<Vec<&'a str>> {
+    let (first, rest) = path.split_once("::")?;
+    let mut resolved = match first {
+        "crate" => Vec::new(),
+        "holdfast_cache" => vec!["cache"],
+        "super" => module.split_last()?.1.to_vec(),
+        _ => return None,
+    };
+    for name in rest.split("::") {
+        if name == "super" {
+            resolved.pop();
+        } else {
+            resolved.push(name);
+        }
+    }
+    Some(resolved)
+}
+
+fn allowed(from: &[&str], to: &[&str]) -> bool {
+    let rank = |name| LAYERS.iter().position(|layer| layer == name);
+    let excepted = |(module, path): &(&str, &str)| from == [*module] && to.join("::").starts_with(path);
+    match (from, to) {
+        _ if EXCEPTIONS.iter().any(excepted) => true,
+        (["lib" | "main"], _) => true,
+        (["controllers", own, ..], ["controllers", rest @ ..]) => {
+            WIRING.contains(own) || rest.first() == Some(own)
+        }
+        (["quota", ..], [target, ..]) => ["quota", "runtime", "settings"].contains(target),
+        ([own, ..], [target, ..]) => rank(target).is_some() && rank(target) <= rank(own),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operator_follows_the_rules() -> Result<()> {
+        check_operator(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))
+    }
+
+    #[test]
+    fn violations_are_found() {
+        for (file, source) in [
+            ("runtime/a.rs", "use crate::quota::A;"),
+            ("runtime/a.rs", "use holdfast_cache::Cache;"),
+            ("repository/a.rs", "fn f() { crate::jobs::start() }"),
+            ("jobs/a.rs", "use crate::{runtime::{a, b},\n controllers::pin};"),
+            ("jobs/a.rs", "use crate::quota;"),
+            ("quota/a.rs", "use crate::context::Error;"),
+            ("controllers/pin/mod.rs", "use super::policy;"),
+            ("controllers/pin/a.rs", "use super::super::policy::f;"),
+            ("controllers/pin/a.rs", "use crate::controllers;"),
+            ("controllers/pin/a.rs", "use kube::api::{Api, PatchParams};"),
+            ("unlisted.rs", "use crate::runtime;"),
+        ] {
+            assert_eq!(violations(file, source).len(), 1, "{file}: {source}");
+        }
+    }
+
+    #[test]
+    fn downward_imports_and_comments_are_allowed() {
+        for (file, source) in [
+            (
+                "controllers/pin/a.rs",
+                "use super::b; use crate::{jobs, runtime::*};",
+            ),
+            ("controllers/worker.rs", "use super::{pin, policy};"),
+            ("quota/a.rs", "pub(crate) use crate::runtime::Error;"),
+            (
+                "runtime/a.rs",
+                "/// See [`crate::jobs`].\nuse kube::api::PostParams;",
+            ),
+        ] {
+            assert_eq!(violations(file, source), Vec::<String>::new());
+        }
+    }
+}
