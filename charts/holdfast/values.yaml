@@ -86,6 +86,7 @@ securityContext:
 
 podAnnotations: {}
 podLabels: {}
+extraEnv: []
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []

@@ -113,6 +113,9 @@ spec:
               value: {{ .Values.logging.level | quote }}
             - name: KOPIUR_LOG_FORMAT
               value: {{ .Values.logging.format | quote }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           ports:
             - name: http
               containerPort: 8081

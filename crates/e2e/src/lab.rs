@@ -2,6 +2,7 @@
 //!
 //! **Promises.** Nothing is guessed: the mover's image is the one that the installed operator uses.
 
+use crate::tier::Timers;
 use anyhow::{Context, Result};
 use holdfast_api::names;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -12,6 +13,7 @@ use kube::core::gvk::GroupVersionKind;
 use kube::discovery::ApiResource;
 use kube::{Client, Config, Resource};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,6 +38,8 @@ pub struct Lab {
     pub mover_image: String,
     /// An image with a shell.
     pub tools_image: String,
+    /// The operator's timers at the time of connecting.
+    pub timers: Timers,
     note: Note,
 }
 
@@ -63,14 +67,17 @@ impl Lab {
                 kubeconfig.display()
             )
         })?;
-        let mover_image = deployment
+        let env: BTreeMap<String, String> = deployment
             .spec
             .and_then(|s| s.template.spec)
             .into_iter()
             .flat_map(|pod| pod.containers)
             .flat_map(|container| container.env.unwrap_or_default())
-            .find(|variable| variable.name == "HOLDFAST_MOVER_IMAGE")
-            .and_then(|variable| variable.value)
+            .filter_map(|variable| Some((variable.name, variable.value?)))
+            .collect();
+        let mover_image = env
+            .get("HOLDFAST_MOVER_IMAGE")
+            .cloned()
             .context("the operator's Deployment names no HOLDFAST_MOVER_IMAGE")?;
         Ok(Self {
             client,
@@ -78,6 +85,7 @@ impl Lab {
             cluster: system.metadata.uid.unwrap_or_default(),
             mover_image,
             tools_image: tools_image.to_owned(),
+            timers: Timers::from_env(&env)?,
             note: Arc::new(|_| {}),
         })
     }
@@ -87,19 +95,9 @@ impl Lab {
     ///
     /// # Errors
     /// When there is a kubeconfig and its cluster cannot be used.
-    pub async fn for_test(test: &str) -> Result<Option<Self>> {
-        let kubeconfig = match std::env::var_os("HOLDFAST_E2E_KUBECONFIG").filter(|v| !v.is_empty()) {
-            Some(path) => PathBuf::from(path),
-            None => {
-                let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/cluster/kubeconfig");
-                if !own.exists() {
-                    eprintln!(
-                        "skipped: {test}: no cluster; run `cargo xtask cluster up` and `cargo xtask deploy`, or set HOLDFAST_E2E_KUBECONFIG"
-                    );
-                    return Ok(None);
-                }
-                own
-            }
+    pub async fn for_test() -> Result<Option<Self>> {
+        let Some(kubeconfig) = test_kubeconfig() else {
+            return Ok(None);
         };
         let tools = std::env::var("HOLDFAST_E2E_TOOLS_IMAGE").unwrap_or_else(|_| TOOLS_IMAGE.to_owned());
         Self::open(&kubeconfig, &tools).await.map(Some)
@@ -180,4 +178,14 @@ impl Lab {
     {
         Api::namespaced(self.client.clone(), namespace)
     }
+}
+
+/// Returns `HOLDFAST_E2E_KUBECONFIG`, or reports the calling test as skipped if it is unset.
+#[must_use]
+pub fn test_kubeconfig() -> Option<PathBuf> {
+    let path = std::env::var_os("HOLDFAST_E2E_KUBECONFIG").filter(|path| !path.is_empty());
+    if path.is_none() {
+        println!("skipped: no cluster (HOLDFAST_E2E_KUBECONFIG is not set)");
+    }
+    path.map(PathBuf::from)
 }

@@ -21,6 +21,7 @@ pub mod restores;
 pub mod scenario;
 pub mod seed;
 pub mod standin;
+pub mod tier;
 pub mod wait;
 
 pub use lab::Lab;

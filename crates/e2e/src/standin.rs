@@ -18,10 +18,10 @@ use crate::{Lab, pods, scenario};
 
 /// The image with both programs that the local cluster's node has.
 pub const IMAGE: &str = "localhost/holdfast-testkit:dev";
-/// The image to use: of `HOLDFAST_E2E_STANDIN_IMAGE`, else [`IMAGE`].
+/// The image to use: of `HOLDFAST_E2E_TESTKIT_IMAGE`, else [`IMAGE`].
 #[must_use]
 pub fn image() -> String {
-    std::env::var("HOLDFAST_E2E_STANDIN_IMAGE").unwrap_or_else(|_| IMAGE.to_owned())
+    std::env::var("HOLDFAST_E2E_TESTKIT_IMAGE").unwrap_or_else(|_| IMAGE.to_owned())
 }
 
 /// The bucket that everything goes into.

@@ -26,6 +26,16 @@ pub struct Settings {
     /// Most batch delete Jobs alive in the cluster at once; 0 is no cap.
     #[arg(long, env = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS", default_value_t = 0)]
     pub max_concurrent_delete_jobs: u32,
+    /// Seconds a Snapshot deletion waits so that related deletions share one Job. A shorter window lets a
+    /// slow mass deletion start before it reaches the repository's threshold.
+    #[arg(long, env = "HOLDFAST_BATCH_WINDOW_SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    pub batch_window_seconds: u32,
+    /// Seconds a delete Job may take to start a container before the Job is replaced.
+    #[arg(long, env = "HOLDFAST_DELETE_START_TIMEOUT_SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    pub delete_start_timeout_seconds: u32,
+    /// Minimum seconds between deleting a Snapshot whose data is retained and rescanning its repository.
+    #[arg(long, env = "HOLDFAST_SCAN_DELAY_SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=400))]
+    pub scan_delay_seconds: u32,
     /// Stops every deletion from every repository (for use after restoring etcd or a bucket).
     #[arg(long, env = "HOLDFAST_DELETIONS_PAUSED", default_value_t = false, action = clap::ArgAction::Set)]
     pub deletions_paused: bool,

@@ -58,8 +58,6 @@ struct Limits {
     data_path: data_path::Limits,
 }
 
-pub use self::wave::build;
-
 /// Runs `cargo xtask bench`.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;

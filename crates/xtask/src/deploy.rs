@@ -132,7 +132,7 @@ pub fn build_standin(workspace: &Path, prefix: &str) -> Result<Image> {
 pub fn build_programs(workspace: &Path, step: &Step, names: &[&str], how: &[&str]) -> Result<Vec<PathBuf>> {
     let mut command = checks::cargo();
     command
-        .args(["build", "--workspace", "--examples"])
+        .args(["build", "--workspace"])
         .args(names.iter().map(|name| format!("--bin={name}")))
         .args(how)
         .arg("--message-format=json-render-diagnostics")
@@ -162,8 +162,8 @@ pub fn load(running: &Running, images: &Images) -> Result<()> {
             running.paths.name
         );
     }
-    image::load(&running.paths, &images.operator)?;
-    image::load(&running.paths, &images.mover)?;
+    image::load(running, &images.operator)?;
+    image::load(running, &images.mover)?;
     step.done("loaded");
     Ok(())
 }
@@ -185,7 +185,12 @@ pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[Stri
         .arg("--set-string=image.pullPolicy=IfNotPresent")
         .args(["--wait", "--timeout=180s"]);
     for setting in set {
-        command.arg("--set").arg(setting);
+        let is_json = setting
+            .split_once('=')
+            .is_some_and(|(_, value)| value.starts_with('['));
+        command
+            .arg(if is_json { "--set-json" } else { "--set" })
+            .arg(setting);
     }
     sh::run("install the chart holdfast", &mut command).with_context(|| {
         format!(

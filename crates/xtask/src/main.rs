@@ -5,20 +5,16 @@
 
 mod bench;
 mod checks;
-mod cluster;
 mod demo;
 mod deploy;
 mod generate;
-mod image;
 mod mutants;
-mod paths;
-mod progress;
-mod sh;
 mod test;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use holdfast_devcluster::{self as cluster, image, paths, progress, sh};
 
 /// Development commands of Holdfast.
 #[derive(Debug, Parser)]

@@ -1,317 +1,339 @@
-//! `cargo xtask test`: everything that is checked before a change goes in, in stages.
+//! `cargo xtask test`: runs lints, unit tests and cluster tests in stages, grouped into three tiers.
 //!
-//! Promise: a stage that fails does not keep the others from running, the cluster is taken down whatever happens,
-//! everything skipped is named with its reason, and the last line of standard output is
-//! `N passed, N failed, N skipped`. The exit code is 0 only if something ran and nothing failed.
-//!
-//! To add a stage, add a line to [`stages::STAGES`] and the function it names.
+//! A failed stage does not stop independent stages. The last line of standard output is
+//! `N passed, N failed, N skipped`, and the exit code is 0 only if something ran and nothing failed.
+//! To add a stage, add an entry to [`stages::STAGES`].
 
-mod cargo;
 mod chart;
 mod control_planes;
 mod interrupt;
-mod programs;
 mod report;
+mod results;
+mod runner;
 mod stages;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
-use std::sync::OnceLock;
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Instant;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
+use clap::builder::PossibleValuesParser;
 
-use self::programs::Programs;
 use self::report::{Outcome, Report};
-use self::stages::{INSTALLED, Needs, STAGES, Stage};
+use self::runner::Runner;
+use self::stages::{INSTALL, Needs, Phase, STAGES, Stage, Tier};
+use crate::cluster::preflight;
 use crate::progress::say;
-use crate::{checks, cluster, paths, sh};
+use crate::{checks, cluster, paths};
 
 /// Arguments of `cargo xtask test`.
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct Args {
-    /// Only what needs no cluster.
-    #[arg(long)]
+    /// Run only lints and fast tests, without a cluster.
+    #[arg(long, conflicts_with_all = ["full", "only", "kubeconfig"])]
     quick: bool,
-    /// Only these stages, by name.
-    #[arg(long = "only", value_name = "STAGE")]
+    /// Use full sizes, production timers and every Kubernetes version; add the demos and benchmarks.
+    #[arg(long)]
+    full: bool,
+    /// Run only these stages, from any tier, and the stages they depend on.
+    #[arg(long, value_name = "STAGE", value_delimiter = ',', value_parser = PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name)))]
     only: Vec<String>,
-    /// Use this cluster instead of bringing one up; Holdfast is installed in it and stays.
-    #[arg(long, requires = "image_prefix", conflicts_with = "quick")]
+    /// Run only tests whose name contains one of these strings, such as `restore::`.
+    #[arg(requires = "only")]
+    filter: Vec<String>,
+    /// Reuse the test cluster if it is running, and leave it running.
+    #[arg(long)]
+    keep: bool,
+    /// Kubernetes minor version. Default: the oldest; with --full, the newest cluster and all control planes.
+    #[arg(long, value_parser = cluster::MINORS)]
+    kubernetes: Option<String>,
+    /// Install Holdfast into this cluster instead of starting a local one.
+    #[arg(long, requires = "image_prefix")]
     kubeconfig: Option<PathBuf>,
-    /// Which control planes the stage `control planes` runs on: `ends` (the oldest and the newest supported),
-    /// `all`, or one minor version as in 1.36.
-    #[arg(long, default_value = "ends", value_parser = control_planes::Versions::parse, conflicts_with = "quick")]
-    kubernetes: control_planes::Versions,
-    /// Registry and path of the images for that cluster, as in registry.example/team.
+    /// Image registry and path for that cluster, such as registry.example/team.
     #[arg(long, requires = "kubeconfig")]
     image_prefix: Option<String>,
 }
 
-/// The cluster of the tests; a developer's own has another name.
+impl Args {
+    /// The requested stages and their dependencies.
+    fn stages(&self, root: bool) -> Vec<&'static Stage> {
+        let requested = |stage: &Stage| match &self.only[..] {
+            [] => self.full || stage.tier != Tier::Full,
+            only => only.iter().any(|name| name == stage.name),
+        };
+        let required = |name: &str| {
+            STAGES.iter().any(|stage| {
+                requested(stage)
+                    && self.skip_reason(stage, root).is_none()
+                    && stage.dependencies().contains(&name)
+            })
+        };
+        STAGES
+            .iter()
+            .filter(|stage| requested(stage) || required(stage.name))
+            .collect()
+    }
+
+    fn skip_reason(&self, stage: &Stage, root: bool) -> Option<&'static str> {
+        let external = self.kubeconfig.is_some();
+        if stage.tier == Tier::Quick {
+            None
+        } else if self.quick {
+            Some("not in the quick tier")
+        } else if external && stage.needs == Needs::OwnCluster {
+            Some("--kubeconfig: no local cluster is started")
+        } else if !root && !external && (self.only.is_empty() || stage.uses_cluster()) {
+            Some("not root, so only the quick tier runs")
+        } else {
+            None
+        }
+    }
+
+    /// The Kubernetes minor version of the test cluster.
+    fn minor(&self) -> &str {
+        let default = if self.full {
+            cluster::MINORS[0]
+        } else {
+            cluster::DEFAULT_MINOR
+        };
+        self.kubernetes.as_deref().unwrap_or(default)
+    }
+
+    /// Kubeconfig and image prefix of an external cluster.
+    fn external(&self) -> Option<(&PathBuf, &String)> {
+        self.kubeconfig.as_ref().zip(self.image_prefix.as_ref())
+    }
+}
+
+/// Name of the test cluster, distinct from the developer's default cluster.
 const CLUSTER: &str = "test";
 
-/// What the stages share.
-struct Context {
+/// State shared by all stages.
+struct Context<'a> {
+    args: &'a Args,
     workspace: PathBuf,
     logs: PathBuf,
-    quick: bool,
-    /// What the stage `control planes` runs on.
-    versions: control_planes::Versions,
-    /// The cluster of someone else to use, and its images' prefix.
-    other: Option<(PathBuf, String)>,
-    /// What cargo built, once a stage has asked.
-    programs: OnceLock<Programs>,
+    /// Set by the `build` stage.
+    runner: OnceLock<Runner>,
+    report: Mutex<Report>,
 }
 
 /// Runs `cargo xtask test`.
 pub fn run(args: &Args) -> Result<ExitCode> {
-    for name in &args.only {
-        if !STAGES.iter().any(|stage| stage.name == name) {
-            let names: Vec<&str> = STAGES.iter().map(|stage| stage.name).collect();
-            bail!("there is no stage {name:?}: use one of {}", names.join(", "));
-        }
-    }
+    let started = Instant::now();
     let workspace = paths::workspace()?;
     let context = Context {
+        args,
         logs: workspace.join("target/test"),
         workspace,
-        quick: args.quick,
-        versions: args.kubernetes.clone(),
-        other: args.kubeconfig.clone().zip(args.image_prefix.clone()),
-        programs: OnceLock::new(),
+        runner: OnceLock::new(),
+        report: Mutex::default(),
     };
-    let started = Instant::now();
-    let mut report = Report::default();
-    let stages: Vec<&Stage> = STAGES
-        .iter()
-        .filter(|stage| is_wanted(stage, &args.only))
-        .collect();
-    // Taken down when this function ends, however it does, and when the program is told to end. A run without it leaves it
-    // alone: it is another run's, beside this one.
-    let installs =
-        stages.iter().any(|stage| stage.name == INSTALLED) && !args.quick && context.other.is_none();
-    let cluster = installs.then(|| Down(&context.workspace));
-    if installs {
-        interrupt::watch(context.workspace.clone());
-    }
-    // What only computes has the processor while others wait for the cluster; what measures time comes after all else.
-    let (quiet, stages): (Vec<&Stage>, Vec<&Stage>) =
-        stages.into_iter().partition(|stage| stage.needs == Needs::Quiet);
-    let (computing, in_order): (Vec<&Stage>, Vec<&Stage>) = stages
-        .into_iter()
-        .partition(|stage| installs && stage.needs == Needs::Processor);
-    std::thread::scope(|scope| {
-        let mut computing = Some(computing);
-        let mut beside = None;
-        for stage in in_order {
-            if stage.needs == Needs::Holdfast
-                && let Some(stages) = computing.take()
-            {
-                beside = Some(scope.spawn(|| in_idle_time(stages, &context)));
-            }
-            // What the demo does within seconds has to come within seconds.
-            if stage.name.starts_with("demo")
-                && let Some(running) = beside.take()
-            {
-                for (name, outcome, time) in ended(running) {
-                    report.add(name, outcome, time);
-                }
-            }
-            in_turn(stage, &context, &mut report);
+    std::fs::create_dir_all(&context.logs)?;
+    let root = preflight::is_root();
+    let mut stages = Vec::new();
+    for stage in args.stages(root) {
+        match args.skip_reason(stage, root) {
+            Some(reason) => context.record(stage, Outcome::skip(stage.name, reason), Instant::now()),
+            None => stages.push(stage),
         }
-        // None: no stage waited, or they have ended.
-        let rest = beside.map_or_else(
-            || in_idle_time(computing.take().unwrap_or_default(), &context),
-            ended,
-        );
-        for (name, outcome, time) in rest {
-            report.add(name, outcome, time);
-        }
-    });
-    drop(cluster);
-    for stage in quiet {
-        in_turn(stage, &context, &mut report);
     }
+    let local = args.kubeconfig.is_none();
+    if local && stages.iter().any(|stage| stage.uses_cluster()) {
+        preflight::check(&context.workspace, Some(args.minor()))?;
+    }
+    // Delete only clusters that this run uses: another run may be using the others.
+    let mut clusters = Vec::new();
+    if local && !args.keep && stages.iter().any(|stage| stage.name == INSTALL) {
+        clusters.push(CLUSTER.to_owned());
+    }
+    if stages.iter().any(|stage| stage.phase == Phase::ControlPlane) {
+        clusters.extend(control_planes::minors(args).into_iter().map(control_planes::name));
+    }
+    interrupt::watch(context.workspace.clone(), clusters.clone());
+    context.run_all(&stages, Cleanup(&context.workspace, &clusters));
+
+    let report = context.report();
+    std::fs::write(context.logs.join("results.tsv"), report.to_tsv())?;
     print!("\n{}", report.render(started.elapsed()));
-    Ok(if report.good() {
+    Ok(if report.succeeded() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     })
 }
 
-/// Runs a stage, or says why not.
-fn in_turn(stage: &Stage, context: &Context, report: &mut Report) {
-    let (outcome, time) = match why_not(stage, context, report) {
-        Some(reason) => (Outcome::skip(stage.name, reason), Duration::ZERO),
-        None => timed(stage, context),
-    };
-    say(report.add(stage.name, outcome, time));
-}
-
-/// Runs a stage; its error is a failure.
-fn timed(stage: &Stage, context: &Context) -> (Outcome, Duration) {
-    say(format!("== {}", stage.name));
-    let started = Instant::now();
-    let outcome = (stage.run)(context).unwrap_or_else(|error| {
-        say(format!("{error:#}"));
-        Outcome {
-            failed: vec![format!("{error:#}")],
-            ..Outcome::default()
-        }
-    });
-    (outcome, started.elapsed())
-}
-
-/// Runs stages one after another, whenever nothing else wants the processor.
-fn in_idle_time(stages: Vec<&Stage>, context: &Context) -> Vec<(&'static str, Outcome, Duration)> {
-    // On Linux it is this thread's alone, and what it starts has it too.
-    if let Err(error) = rustix::process::nice(19) {
-        say(format!("what only computes runs as all else does: {error}"));
+impl Context<'_> {
+    fn run_all(&self, stages: &[&Stage], cleanup: Cleanup) {
+        let run = |phase| {
+            stages
+                .iter()
+                .filter(|stage| stage.phase == phase)
+                .for_each(|stage| self.run_stage(stage))
+        };
+        run(Phase::First);
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                // On Linux this affects only the calling thread and its child processes.
+                if let Err(error) = rustix::process::nice(19) {
+                    say(format!(
+                        "warning: cannot lower the priority of background stages: {error}"
+                    ));
+                }
+                run(Phase::Background);
+            });
+            run(Phase::Parallel);
+            scope.spawn(|| run(Phase::ControlPlane));
+            run(Phase::Serial);
+        });
+        run(Phase::Exclusive);
+        drop(cleanup);
+        run(Phase::Last);
     }
-    let each = stages.into_iter().map(|stage| {
-        let (outcome, time) = timed(stage, context);
-        (stage.name, outcome, time)
-    });
-    each.collect()
-}
 
-/// Whether a stage runs: all do, or those that are named, and what these need.
-fn is_wanted(stage: &Stage, only: &[String]) -> bool {
-    only.is_empty()
-        || only.iter().any(|name| name == stage.name)
-        || (stage.name == INSTALLED && wants_holdfast(only))
-}
-
-fn wants_holdfast(only: &[String]) -> bool {
-    STAGES
-        .iter()
-        .any(|stage| stage.needs == Needs::Holdfast && only.iter().any(|name| name == stage.name))
-}
-
-/// What a thread answers, or its panic.
-fn ended<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {
-    match thread.join() {
-        Ok(answer) => answer,
-        Err(panic) => std::panic::resume_unwind(panic),
+    fn run_stage(&self, stage: &Stage) {
+        let started = Instant::now();
+        let outcome = match self.failed_dependency(stage) {
+            Some(name) => Outcome::skip(stage.name, format!("stage {name} failed")),
+            None => {
+                say(format!("== {}", stage.name));
+                (stage.run)(self).unwrap_or_else(|error| Outcome::of(stage.name, Err(error)))
+            }
+        };
+        self.record(stage, outcome, started);
     }
-}
 
-fn why_not(stage: &Stage, context: &Context, report: &Report) -> Option<&'static str> {
-    match stage.needs {
-        Needs::Nothing | Needs::Processor => None,
-        Needs::Clusters | Needs::Installing | Needs::Holdfast if context.quick => Some("--quick: no cluster"),
-        Needs::Quiet if context.quick => Some("--quick: takes long"),
-        Needs::Clusters if context.other.is_some() => Some("--kubeconfig: another cluster is used"),
-        Needs::Clusters | Needs::Installing | Needs::Quiet => None,
-        Needs::Holdfast if report.passed(INSTALLED) => None,
-        Needs::Holdfast => Some("Holdfast could not be installed"),
+    fn failed_dependency(&self, stage: &Stage) -> Option<&'static str> {
+        stage
+            .dependencies()
+            .iter()
+            .copied()
+            .find(|name| !self.report().passed(name))
     }
-}
 
-/// Takes the cluster of the tests down when dropped.
-struct Down<'a>(&'a Path);
-
-impl Drop for Down<'_> {
-    fn drop(&mut self) {
-        // Nothing to do without a cluster, and nothing said either.
-        if paths::ClusterPaths::new(self.0, CLUSTER).is_ok_and(|paths| paths.data.exists())
-            && let Err(error) = cluster::down(self.0, CLUSTER)
-        {
-            say(format!(
-                "the cluster of the tests is still there: {error:#}; try `cargo xtask cluster down --name {CLUSTER}`"
-            ));
-        }
+    fn record(&self, stage: &Stage, outcome: Outcome, started: Instant) {
+        say(self.report().add(stage.name, outcome, started.elapsed()));
     }
-}
 
-impl Context {
+    fn report(&self) -> MutexGuard<'_, Report> {
+        self.report.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn runner(&self) -> Result<&Runner> {
+        self.runner
+            .get()
+            .ok_or_else(|| anyhow::anyhow!("the test binaries are not built"))
+    }
+
     fn cargo(&self) -> Command {
         let mut command = checks::cargo();
         command.current_dir(&self.workspace);
         command
     }
 
-    /// Every program of the workspace, built when it is asked for first.
-    fn programs(&self) -> Result<&Programs> {
-        if let Some(programs) = self.programs.get() {
-            return Ok(programs);
-        }
-        let built = Programs::build(self)?;
-        Ok(self.programs.get_or_init(|| built))
-    }
-
     fn log(&self, name: &str) -> PathBuf {
         self.logs.join(format!("{name}.log"))
     }
+}
 
-    /// Runs a cargo command that either works or does not, and shows its output if not.
-    fn works(&self, name: &str, command: &mut Command) -> Result<Outcome> {
-        let log = self.log(name);
-        if cargo::stream(name, &log, command, |_| {})? {
-            return Ok(Outcome::ok());
+/// Joins a thread and propagates its panic.
+pub fn join<T>(thread: std::thread::ScopedJoinHandle<'_, T>) -> T {
+    thread
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// Deletes the named clusters of a workspace, if they exist, when dropped.
+struct Cleanup<'a>(&'a Path, &'a [String]);
+
+impl Drop for Cleanup<'_> {
+    fn drop(&mut self) {
+        let Self(workspace, names) = *self;
+        for name in names {
+            if paths::ClusterPaths::new(workspace, name).is_ok_and(|paths| paths.data.exists()) {
+                drop(cluster::Ended { workspace, name });
+            }
         }
-        cargo::show_failures(&log);
-        bail!("{name} failed, see {}", log.display())
-    }
-
-    /// Why the cargo subcommand `name` cannot be run, if so.
-    fn missing(&self, name: &str) -> Option<String> {
-        let there = sh::succeeds(self.cargo().args([name, "--version"]));
-        (!there).then(|| format!("cargo {name} is not installed: get it with `rustup component add`"))
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::stages::BUILD;
     use super::*;
 
-    fn context(quick: bool, other: bool) -> Context {
-        Context {
-            workspace: PathBuf::new(),
-            logs: PathBuf::new(),
-            quick,
-            versions: control_planes::Versions::Ends,
-            other: other.then(|| (PathBuf::new(), String::new())),
-            programs: OnceLock::new(),
-        }
-    }
-
-    /// Stages that say why they do not run, in a run in which nothing has passed yet.
-    fn left_out(context: &Context) -> Vec<(&'static str, &'static str)> {
-        let report = Report::default();
-        STAGES
-            .iter()
-            .filter_map(|stage| Some((stage.name, why_not(stage, context, &report)?)))
+    fn running(args: &Args, root: bool) -> Vec<&'static str> {
+        let stages = args.stages(root).into_iter();
+        stages
+            .filter(|stage| args.skip_reason(stage, root).is_none())
+            .map(|stage| stage.name)
             .collect()
     }
 
     #[test]
-    fn quick_needs_no_cluster_and_says_what_it_leaves_out() {
-        let left_out = left_out(&context(true, false));
-        let needing: Vec<&str> = STAGES
-            .iter()
-            .filter(|stage| !matches!(stage.needs, Needs::Nothing | Needs::Processor))
-            .map(|stage| stage.name)
-            .collect();
-        assert_eq!(
-            left_out.iter().map(|(name, _)| *name).collect::<Vec<_>>(),
-            needing
+    fn quick_tier_needs_no_cluster_and_is_the_default_without_root() {
+        let quick = running(
+            &Args {
+                quick: true,
+                ..Args::default()
+            },
+            true,
         );
-        assert!(left_out.iter().all(|(_, why)| why.contains("--quick")));
+        assert!(quick.contains(&"unit"));
+        assert!(
+            STAGES
+                .iter()
+                .all(|stage| !stage.uses_cluster() || !quick.contains(&stage.name))
+        );
+        assert_eq!(running(&Args::default(), false), quick);
     }
 
     #[test]
-    fn another_cluster_is_installed_into_and_nothing_is_brought_up_beside_it() {
-        let left_out = left_out(&context(false, true));
-        assert!(left_out.contains(&("two clusters", "--kubeconfig: another cluster is used")));
-        assert!(left_out.iter().all(|(name, _)| *name != INSTALLED));
+    fn full_tier_runs_every_stage() {
+        assert_eq!(
+            running(
+                &Args {
+                    full: true,
+                    ..Args::default()
+                },
+                true
+            )
+            .len(),
+            STAGES.len()
+        );
     }
 
     #[test]
-    fn without_holdfast_its_stages_say_so() {
-        let left_out = left_out(&context(false, false));
-        assert!(left_out.contains(&("end to end", "Holdfast could not be installed")));
+    fn external_cluster_is_used_without_starting_a_local_one() {
+        let stages = running(
+            &Args {
+                full: true,
+                kubeconfig: Some(PathBuf::new()),
+                ..Args::default()
+            },
+            false,
+        );
+        assert!(stages.contains(&INSTALL) && !stages.contains(&"two-clusters"));
+    }
+
+    #[test]
+    fn stage_pulls_in_its_dependencies_and_is_skipped_if_one_fails() {
+        let args = Args {
+            only: vec!["e2e".into()],
+            ..Args::default()
+        };
+        assert_eq!(running(&args, true), [BUILD, INSTALL, "e2e"]);
+        let context = Context {
+            args: &args,
+            workspace: PathBuf::new(),
+            logs: PathBuf::new(),
+            runner: OnceLock::new(),
+            report: Mutex::default(),
+        };
+        let stages = args.stages(true);
+        context.record(stages[0], Outcome::of(BUILD, Ok(())), Instant::now());
+        assert_eq!(context.failed_dependency(stages[2]), Some(INSTALL));
     }
 }

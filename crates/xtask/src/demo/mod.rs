@@ -26,10 +26,16 @@ use crate::cluster::{self, Options};
 use crate::deploy;
 use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
-use crate::progress::{say, seconds};
+use crate::progress::{Step, say, seconds};
 
 /// The demo's namespace.
 const NAMESPACE: &str = "holdfast-demo";
+const BINARIES: [&str; 4] = [
+    "holdfast-operator",
+    "holdfast-mover",
+    "holdfast-testkit",
+    "kubectl-holdfast",
+];
 
 /// Arguments of `cargo xtask demo`.
 #[derive(Clone, Debug, clap::Args)]
@@ -154,16 +160,25 @@ pub fn run(args: &Args) -> Result<()> {
 /// Brings up the cluster and installs Holdfast in it.
 fn set_up(workspace: &Path, args: &Args) -> Result<Place> {
     let Some(kubeconfig) = &args.kubeconfig else {
-        let running = cluster::up(&Options {
+        cluster::preflight::check(workspace, None)?;
+        let options = Options {
             workspace: workspace.to_path_buf(),
             name: args.name.clone(),
             minor: None,
             control_plane_only: false,
+        };
+        // Starting the cluster is mostly downloading and waiting, so compile at the same time.
+        let running = std::thread::scope(|scope| {
+            let starting = scope.spawn(|| cluster::helm(workspace).and_then(|_| cluster::up(&options)));
+            let step = Step::start("building Holdfast");
+            deploy::build_programs(workspace, &step, &BINARIES, &[])?;
+            step.done("built");
+            crate::test::join(starting)
         })?;
         let images = deploy::build_images(workspace, "localhost")?;
         let standin = deploy::build_standin(workspace, "localhost")?;
         deploy::load(&running, &images)?;
-        image::load(&running.paths, &standin)?;
+        image::load(&running, &standin)?;
         deploy::install(workspace, &running.kubeconfig(), &images, &settings())?;
         return Ok(Place {
             kubeconfig: running.kubeconfig(),

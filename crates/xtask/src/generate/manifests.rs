@@ -62,11 +62,11 @@ pub const SHOWN: &[(&str, Shown)] = &[
     ),
     (
         "11",
-        Shown::OnCluster("crates/e2e/tests/manifests_of_people.rs::schedule_with_jitter_runs"),
+        Shown::OnCluster("crates/e2e/tests/e2e/manifests.rs::schedule_with_jitter_runs"),
     ),
     (
         "12",
-        Shown::OnCluster("crates/e2e/tests/manifests_of_people.rs::selector_fans_out"),
+        Shown::OnCluster("crates/e2e/tests/e2e/manifests.rs::selector_fans_out"),
     ),
     (
         "14",
@@ -78,7 +78,7 @@ pub const SHOWN: &[(&str, Shown)] = &[
     ),
     (
         "15",
-        Shown::OnCluster("crates/e2e/tests/manifests_of_people.rs::external_maintenance_runs"),
+        Shown::OnCluster("crates/e2e/tests/e2e/manifests.rs::external_maintenance_runs"),
     ),
 ];
 
@@ -107,7 +107,7 @@ What this release does with manifests that were written for the interface it is 
   storage class; what it leads to is stored, and reviewed whenever it changes.
 - *Refused*: the API server refuses the object, in these words, and nothing is lost: the object that is there already
   stays as it is. Where something is stored, it is what the file leads to when it is changed as the words say. That a
-  real API server says these words is a test of `crates/e2e/tests/refuses_bad_input.rs`.
+  real API server says these words is a test of `crates/e2e/tests/e2e/validation.rs`.
 
 What is stored is in `{STORED}`, written by the tests of `crates/operator/tests/wave/manifests.rs`: the
 Job of a backup to a repository, of its first connection (`bootstrap`), or of a restore, with the operator in the namespace

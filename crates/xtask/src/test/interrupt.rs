@@ -1,21 +1,19 @@
-//! What happens when the tests are told to end before they have.
-//!
-//! Promise: on SIGINT and SIGTERM the cluster of the tests is taken down before the program ends.
+//! Deletes the test clusters when the test run receives SIGINT or SIGTERM.
 
 use std::path::PathBuf;
 
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Down;
+use super::Cleanup;
 use crate::progress::say;
 
-/// Waits for the signals in a thread of its own; without one the program runs as before.
-pub fn watch(workspace: PathBuf) {
+/// Handles the signals on a background thread.
+pub fn watch(workspace: PathBuf, clusters: Vec<String>) {
     std::thread::spawn(move || {
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
             return;
         };
-        let told = runtime.block_on(async {
+        let received = runtime.block_on(async {
             let mut interrupt = signal(SignalKind::interrupt())?;
             let mut terminate = signal(SignalKind::terminate())?;
             tokio::select! {
@@ -24,9 +22,9 @@ pub fn watch(workspace: PathBuf) {
             }
             std::io::Result::Ok(())
         });
-        if told.is_ok() {
-            say("told to end: taking the cluster of the tests down");
-            drop(Down(&workspace));
+        if received.is_ok() {
+            say("interrupted: cleaning up");
+            drop(Cleanup(&workspace, &clusters));
             std::process::exit(130);
         }
     });

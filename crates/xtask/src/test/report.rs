@@ -1,162 +1,213 @@
-//! What the stages found, and how it is told.
+//! Collects the results of all test stages and renders the summary.
 //!
-//! Promise: nothing is skipped without its name and reason, and the last line counts every test of every stage.
+//! A test counts as skipped only if no stage ran it. The summary groups skipped tests by reason;
+//! `target/test/results.tsv` lists every test with its duration.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
 
 use crate::progress::seconds;
 
-/// A test or check that did not run, and why.
+/// Limits the summary to one screen. Each stage prints all its failures when it finishes.
+const MAX_FAILURES_SHOWN: usize = 10;
+
+/// How a test ended; failures and skips carry a reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Skipped {
-    /// Which.
-    pub name: String,
-    /// Why.
-    pub reason: String,
+pub enum Status {
+    Passed,
+    Failed(String),
+    Skipped(String),
 }
 
-/// What one stage found.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outcome {
-    /// Tests and checks that passed.
-    pub passed: u64,
-    /// What failed, each with what it said.
-    pub failed: Vec<String>,
-    /// What did not run.
-    pub skipped: Vec<Skipped>,
+/// The result of one test or check.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TestResult {
+    /// Identifies the test across stages.
+    pub name: String,
+    pub status: Status,
+    /// Wall-clock time; 0 for checks, which are timed only as a stage.
+    pub seconds: f64,
 }
+
+/// The results of one stage.
+#[derive(Debug, Default)]
+pub struct Outcome(pub Vec<TestResult>);
 
 impl Outcome {
-    /// One check that passed.
-    pub fn ok() -> Self {
-        Self {
-            passed: 1,
-            ..Self::default()
-        }
+    /// The outcome of a stage that consists of a single check.
+    pub fn of(name: &str, result: anyhow::Result<()>) -> Self {
+        let mut outcome = Self::default();
+        outcome.check(name, result);
+        outcome
     }
 
-    /// A stage that did not run as a whole.
-    pub fn skip(name: &str, reason: impl Into<String>) -> Self {
-        Self {
-            skipped: vec![Skipped {
-                name: name.to_owned(),
-                reason: reason.into(),
-            }],
-            ..Self::default()
-        }
+    /// The outcome of a stage that did not run.
+    pub fn skip(stage: &str, reason: impl Into<String>) -> Self {
+        Self(vec![TestResult {
+            name: stage.to_owned(),
+            status: Status::Skipped(reason.into()),
+            seconds: 0.0,
+        }])
     }
 
-    /// Counts what another run of the same stage came to.
-    pub fn add(&mut self, other: Self) {
-        self.passed += other.passed;
-        self.failed.extend(other.failed);
-        self.skipped.extend(other.skipped);
-    }
-
-    /// Counts one more check.
+    /// Records the result of a check.
     pub fn check(&mut self, name: &str, result: anyhow::Result<()>) {
-        match result {
-            Ok(()) => self.passed += 1,
-            Err(error) => self.failed.push(format!("{name}: {error:#}")),
-        }
+        let status = result.map_or_else(|error| Status::Failed(format!("{error:#}")), |()| Status::Passed);
+        self.0.push(TestResult {
+            name: name.to_owned(),
+            status,
+            seconds: 0.0,
+        });
     }
 
-    /// The stage in a word.
-    fn word(&self) -> &'static str {
-        match (self.failed.is_empty(), self.passed) {
-            (false, _) => "FAILED",
-            (true, 0) => "skipped",
-            (true, _) => "ok",
-        }
-    }
-}
-
-/// All stages so far.
-#[derive(Debug, Default)]
-pub struct Report {
-    stages: Vec<(String, Outcome, Duration)>,
-}
-
-impl Report {
-    /// Adds a stage that has ended, and returns the line that says so.
-    pub fn add(&mut self, name: &str, outcome: Outcome, time: Duration) -> String {
-        let line = format!(
-            "{}: {name} ({} passed, {} failed, {} skipped, {})",
-            outcome.word(),
-            outcome.passed,
-            outcome.failed.len(),
-            outcome.skipped.len(),
-            seconds(time)
-        );
-        self.stages.push((name.to_owned(), outcome, time));
-        line
+    /// Number of tests that passed.
+    pub fn passed(&self) -> usize {
+        self.0.iter().filter(|test| test.status == Status::Passed).count()
     }
 
-    /// Whether nothing failed and something ran.
-    pub fn good(&self) -> bool {
-        let (passed, failed, _) = self.totals();
-        failed == 0 && passed > 0
-    }
-
-    /// Whether the stage `name` ran and found nothing wrong.
-    pub fn passed(&self, name: &str) -> bool {
-        self.stages
-            .iter()
-            .any(|(stage, outcome, _)| stage == name && outcome.failed.is_empty() && outcome.passed > 0)
-    }
-
-    fn totals(&self) -> (u64, usize, usize) {
-        self.stages.iter().fold((0, 0, 0), |(p, f, s), (_, outcome, _)| {
-            (
-                p + outcome.passed,
-                f + outcome.failed.len(),
-                s + outcome.skipped.len(),
-            )
+    /// Name and reason of each failure.
+    pub fn failures(&self) -> impl Iterator<Item = String> {
+        self.0.iter().filter_map(|test| match &test.status {
+            Status::Failed(reason) => Some(format!("{}: {reason}", test.name)),
+            Status::Passed | Status::Skipped(_) => None,
         })
     }
 
-    /// The table, what failed, what was skipped, how long all of it `took`, and the last line.
-    pub fn render(&self, took: Duration) -> String {
+    fn label(&self) -> &'static str {
+        match (self.failures().count(), self.passed()) {
+            (0, 0) => "skipped",
+            (0, _) => "ok",
+            _ => "FAILED",
+        }
+    }
+}
+
+/// The finished stages.
+#[derive(Debug, Default)]
+pub struct Report {
+    stages: Vec<(&'static str, Outcome, Duration)>,
+}
+
+impl Report {
+    /// Records a finished stage and returns its progress message.
+    pub fn add(&mut self, stage: &'static str, outcome: Outcome, time: Duration) -> String {
+        let mut text = format!(
+            "{}: {stage} ({} passed, {})",
+            outcome.label(),
+            outcome.passed(),
+            seconds(time)
+        );
+        text.extend(outcome.failures().map(|failure| format!("\n  {failure}")));
+        self.stages.push((stage, outcome, time));
+        text
+    }
+
+    /// Whether something ran and nothing failed.
+    pub fn succeeded(&self) -> bool {
+        self.tests().any(|(_, test)| test.status == Status::Passed)
+            && !self
+                .tests()
+                .any(|(_, test)| matches!(test.status, Status::Failed(_)))
+    }
+
+    /// Whether the stage `name` ran without failures.
+    pub fn passed(&self, name: &str) -> bool {
+        self.stages
+            .iter()
+            .any(|(stage, outcome, _)| *stage == name && outcome.label() == "ok")
+    }
+
+    fn tests(&self) -> impl Iterator<Item = (&str, &TestResult)> {
+        self.stages
+            .iter()
+            .flat_map(|(stage, outcome, _)| outcome.0.iter().map(|test| (*stage, test)))
+    }
+
+    /// The tests that no stage ran, grouped by the last reason given.
+    fn skipped(&self) -> BTreeMap<&str, Vec<&str>> {
+        let (mut ran, mut reasons) = (BTreeSet::new(), BTreeMap::new());
+        for (_, test) in self.tests() {
+            if let Status::Skipped(reason) = &test.status {
+                reasons.insert(&test.name, reason);
+            } else {
+                ran.insert(&test.name);
+            }
+        }
+        let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (name, reason) in reasons.into_iter().filter(|(name, _)| !ran.contains(name)) {
+            groups.entry(reason).or_default().push(name);
+        }
+        groups
+    }
+
+    /// Every result as tab-separated values, slowest first.
+    pub fn to_tsv(&self) -> String {
+        let mut tests: Vec<_> = self.tests().collect();
+        tests.sort_by(|(_, a), (_, b)| b.seconds.total_cmp(&a.seconds));
+        let mut text = "seconds\tstage\ttest\tresult\n".to_owned();
+        text.extend(tests.iter().map(|(stage, test)| {
+            format!("{:.2}\t{stage}\t{}\t{:?}\n", test.seconds, test.name, test.status)
+        }));
+        text
+    }
+
+    /// Renders the summary, which ends with `N passed, N failed, N skipped`.
+    pub fn render(&self, total: Duration) -> String {
         let mut table = Table::new();
         table
             .load_style(presets::NOTHING)
-            .set_header(["stage", "result", "passed", "failed", "skipped", "time"]);
-        for (name, outcome, time) in &self.stages {
+            .set_header(["stage", "result", "passed", "failed", "time"]);
+        let (mut passed, mut skipped, mut failures) = (0, 0, Vec::new());
+        for (stage, outcome, time) in &self.stages {
             table.add_row([
-                name.clone(),
-                outcome.word().to_owned(),
-                outcome.passed.to_string(),
-                outcome.failed.len().to_string(),
-                outcome.skipped.len().to_string(),
-                seconds(*time),
+                *stage,
+                outcome.label(),
+                &outcome.passed().to_string(),
+                &outcome.failures().count().to_string(),
+                &seconds(*time),
             ]);
+            passed += outcome.passed();
+            failures.extend(
+                outcome
+                    .failures()
+                    .map(|failure| format!("FAILED in {stage}: {failure}")),
+            );
         }
         for column in table.column_iter_mut().skip(2) {
             column.set_cell_alignment(CellAlignment::Right);
         }
-        let mut text = format!("{}\n", table.trim_fmt());
-        for (name, outcome, _) in &self.stages {
-            for skipped in &outcome.skipped {
-                text.push_str(&format!(
-                    "\nskipped: {}: {} ({name})",
-                    skipped.name, skipped.reason
-                ));
-            }
+        let mut lines = vec![table.trim_fmt(), String::new()];
+        for (reason, names) in self.skipped() {
+            skipped += names.len();
+            lines.push(truncate(
+                &format!("{} skipped: {reason}: {}", names.len(), names.join(", ")),
+                140,
+            ));
         }
-        for (name, outcome, _) in &self.stages {
-            for failed in &outcome.failed {
-                text.push_str(&format!("\nFAILED in {name}: {failed}"));
-            }
-        }
-        let (passed, failed, skipped) = self.totals();
-        text.push_str(&format!(
-            "\n\nAll stages took {}.\n{passed} passed, {failed} failed, {skipped} skipped\n",
-            seconds(took)
+        lines.extend(
+            failures
+                .iter()
+                .take(MAX_FAILURES_SHOWN)
+                .map(|failure| truncate(failure, 300)),
+        );
+        lines.push(format!(
+            "Total: {} (stages overlap). Every result and duration: target/test/results.tsv",
+            seconds(total)
         ));
-        text
+        lines.push(format!(
+            "{passed} passed, {} failed, {skipped} skipped\n",
+            failures.len()
+        ));
+        lines.join("\n")
     }
+}
+
+/// Shortens `text` to a single line of at most `limit` characters.
+fn truncate(text: &str, limit: usize) -> String {
+    let line: String = text.chars().take_while(|c| *c != '\n').take(limit).collect();
+    if line == text { line } else { line + "…" }
 }
 
 #[cfg(test)]
@@ -164,32 +215,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_counts_everything_and_names_what_was_skipped() {
+    fn summary_counts_a_skip_only_if_no_stage_ran_the_test() {
         let mut report = Report::default();
-        let mut tests = Outcome {
-            passed: 41,
-            ..Outcome::skip("engine::kopia", "no kopia")
-        };
-        tests.check("lint", Err(anyhow::anyhow!("line 3 is wrong")));
-        tests.check("format", Ok(()));
-        report.add("tests", tests, Duration::from_secs(3));
-        report.add("cluster", Outcome::skip("cluster", "--quick"), Duration::ZERO);
-        let text = report.render(Duration::from_secs(3));
-        assert_eq!(text.lines().last(), Some("42 passed, 1 failed, 2 skipped"));
-        assert!(
-            text.contains("skipped: engine::kopia: no kopia (tests)"),
-            "{text}"
-        );
-        assert!(text.contains("FAILED in tests: lint: line 3 is wrong"), "{text}");
-        assert!(!report.good());
-        assert!(!report.passed("tests") && !report.passed("cluster"));
+        let mut unit = Outcome::skip("restore", "no cluster");
+        unit.check("lint", Err(anyhow::anyhow!("line 3 is wrong")));
+        report.add("unit", unit, Duration::ZERO);
+        report.add("e2e", Outcome::of("restore", Ok(())), Duration::ZERO);
+        for stage in ["a", "b"] {
+            report.add(stage, Outcome::skip("pin", "no kopia"), Duration::ZERO);
+        }
+        let text = report.render(Duration::ZERO);
+        assert_eq!(text.lines().last(), Some("1 passed, 1 failed, 1 skipped"));
+        assert!(text.contains("1 skipped: no kopia: pin"), "{text}");
+        assert!(text.contains("FAILED in unit: lint: line 3 is wrong"), "{text}");
+        assert!(!report.succeeded());
+        assert!(report.passed("e2e") && !report.passed("unit") && !report.passed("a"));
     }
 
     #[test]
-    fn a_run_of_nothing_is_not_good() {
-        assert!(!Report::default().good());
+    fn empty_run_fails() {
         let mut report = Report::default();
-        report.add("all", Outcome::skip("all", "asked to"), Duration::ZERO);
-        assert!(!report.good());
+        assert!(!report.succeeded());
+        report.add("all", Outcome::skip("all", "requested"), Duration::ZERO);
+        assert!(!report.succeeded());
     }
 }

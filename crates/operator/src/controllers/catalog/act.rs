@@ -248,7 +248,11 @@ pub async fn record(
 /// [`Error`].
 pub async fn ask(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> Result<(), Error> {
     let catalog = repository.status.catalog.as_ref();
-    let Some(scan) = due::put_off(catalog.and_then(|c| c.scan_due.as_ref()), now) else {
+    let Some(scan) = due::put_off(
+        catalog.and_then(|c| c.scan_due.as_ref()),
+        now,
+        ctx.settings.scan_delay_seconds,
+    ) else {
         return Ok(());
     };
     ctx.leadership.guard()?;

@@ -8,10 +8,6 @@ use holdfast_api::repository::{CatalogStatus, ScanDue};
 use holdfast_core::deletion::{OrphanReason, RetainReason, Verdict};
 use jiff::{SignedDuration, Timestamp};
 
-/// A scan comes no sooner than this after the last object went.
-const QUIET: SignedDuration = SignedDuration::from_secs(30);
-/// The due time is put off by this much, so that it is not written anew for each of many passes.
-const AHEAD: SignedDuration = SignedDuration::from_secs(45);
 /// A scan comes no later than this after the first object went.
 const LATEST: SignedDuration = SignedDuration::from_secs(600);
 /// When what a scan could not settle is looked at again.
@@ -76,21 +72,24 @@ pub fn keeps_data(verdict: Verdict) -> bool {
 /// The due time after data was kept at `now`; none if the recorded one is far enough ahead, or was put off for as
 /// long as it may be.
 #[must_use]
-pub fn put_off(recorded: Option<&ScanDue>, now: Timestamp) -> Option<ScanDue> {
+pub fn put_off(recorded: Option<&ScanDue>, now: Timestamp, delay_seconds: u32) -> Option<ScanDue> {
+    let delay = SignedDuration::from_secs(delay_seconds.into());
+    // The margin avoids a status write on every reconcile.
+    let ahead = delay + delay / 2;
     // A due time that has passed may be what a scan under way answers: it says nothing about what is kept now.
     let Some(due) = recorded.filter(|d| d.at > now) else {
         return Some(ScanDue {
             since: now,
-            at: now + AHEAD,
+            at: now + ahead,
         });
     };
     let latest = due.since + LATEST;
-    if due.at >= now + QUIET || due.at >= latest {
+    if due.at >= now + delay || due.at >= latest {
         return None;
     }
     Some(ScanDue {
         since: due.since,
-        at: (now + AHEAD).min(latest),
+        at: (now + ahead).min(latest),
     })
 }
 

@@ -451,7 +451,7 @@ fn what_stays_while_its_object_goes_asks_for_a_scan() {
 fn seven_hundred_released_over_a_minute_cost_one_scan_half_a_minute_after_the_last() {
     let (mut recorded, mut writes) = (None, 0);
     for n in 0..700 {
-        if let Some(put) = put_off(recorded.as_ref(), at(1_000 + n * 60 / 700)) {
+        if let Some(put) = put_off(recorded.as_ref(), at(1_000 + n * 60 / 700), 30) {
             recorded = Some(put);
             writes += 1;
         }
@@ -470,7 +470,7 @@ fn a_trickle_does_not_put_a_scan_off_for_ever() {
             scans += 1;
             recorded = None;
         }
-        if let Some(put) = put_off(recorded.as_ref(), at(second)) {
+        if let Some(put) = put_off(recorded.as_ref(), at(second), 30) {
             recorded = Some(put);
         }
     }
@@ -486,7 +486,7 @@ fn what_is_kept_while_a_scan_runs_is_not_answered_by_it() {
     };
     let whole = Ok(Settled::default());
     assert_eq!(ended(catalog.clone(), &request, &whole, at(70)).scan_due, None);
-    catalog.scan_due = put_off(catalog.scan_due.as_ref(), at(65));
+    catalog.scan_due = put_off(catalog.scan_due.as_ref(), at(65), 30);
     assert_eq!(
         ended(catalog, &request, &whole, at(70)).scan_due,
         Some(due(65, 110))

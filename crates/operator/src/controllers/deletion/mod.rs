@@ -256,6 +256,8 @@ fn settings(ctx: &Context) -> Settings {
         max_jobs: ctx.settings.max_concurrent_delete_jobs,
         paused: ctx.settings.deletions_paused,
         default_threshold: names::DEFAULT_THRESHOLD,
+        quiet_window: jiff::SignedDuration::from_secs(ctx.settings.batch_window_seconds.into()),
+        start_within: jiff::SignedDuration::from_secs(ctx.settings.delete_start_timeout_seconds.into()),
         ..Settings::default()
     }
 }

@@ -100,7 +100,11 @@ pub async fn kept(ctx: &Context, observed: &mut Observed, plan: &Plan, now: Time
             continue;
         };
         let catalog = view.status.catalog.as_ref();
-        let Some(scan) = due::put_off(catalog.and_then(|c| c.scan_due.as_ref()), now) else {
+        let Some(scan) = due::put_off(
+            catalog.and_then(|c| c.scan_due.as_ref()),
+            now,
+            ctx.settings.scan_delay_seconds,
+        ) else {
             continue;
         };
         let after = change(ctx, &view, |status| {

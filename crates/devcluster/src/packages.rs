@@ -1,0 +1,141 @@
+//! Debian packages that the cluster needs.
+//!
+//! Promise: what is missing is installed with apt-get, and none of it starts a service; where that
+//! is not possible, the error names the packages and the command.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use anyhow::{Context, Result, bail};
+
+use super::binaries::{adopt, component_dir};
+use crate::progress::Step;
+use crate::sh::{available, cmd, run, which};
+
+/// Packages and a file that each brings.
+const NODE: [(&str, &str); 4] = [
+    ("runc", "/usr/sbin/runc"),
+    ("containernetworking-plugins", "/usr/lib/cni/bridge"),
+    ("iptables", "/usr/sbin/iptables"),
+    ("conntrack", "/usr/sbin/conntrack"),
+];
+const ALWAYS: [(&str, &str); 2] = [("iproute2", "/sbin/ip"), ("util-linux", "/usr/bin/nsenter")];
+
+/// One apt-get at a time in this process; across processes dpkg's own lock is waited for.
+static APT: Mutex<()> = Mutex::new(());
+
+/// Lists the required packages that are not installed; `node` includes those needed to run pods.
+pub fn missing(node: bool) -> Vec<&'static str> {
+    let required = ALWAYS.iter().chain(if node { NODE.as_slice() } else { &[] });
+    required
+        .filter(|(_, file)| !Path::new(file).exists())
+        .map(|(package, _)| *package)
+        .collect()
+}
+
+/// Makes sure that the packages are there.
+pub fn ensure(node: bool) -> Result<()> {
+    let _one = APT.lock();
+    let missing = missing(node);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let list = missing.join(" ");
+    if !available("apt-get") {
+        bail!(
+            "these Debian packages are needed and there is no apt-get to install them: {list}; install what corresponds to them on this system"
+        );
+    }
+    let step = Step::start(format!("Debian packages {list}"));
+    let install = || {
+        let mut command = cmd(
+            "apt-get",
+            [
+                "install",
+                "-y",
+                "-qq",
+                "--no-install-recommends",
+                "-o=DPkg::Lock::Timeout=120",
+            ],
+        );
+        command.args(&missing).env("DEBIAN_FRONTEND", "noninteractive");
+        run(&format!("install the Debian packages {list}"), &mut command)
+    };
+    if install().is_err() {
+        step.note("apt-get update");
+        run("read the package lists", &mut cmd("apt-get", ["update", "-qq"]))?;
+        install().with_context(|| {
+            format!("the cluster needs them: `apt-get install {list}` by hand shows more")
+        })?;
+    }
+    step.done("installed");
+    Ok(())
+}
+
+/// The etcd program of Debian's package `etcd-server`.
+pub fn etcd() -> Result<PathBuf> {
+    binary("etcd-server", "usr/bin", "etcd")
+}
+
+/// The busybox program of Debian's package `busybox`.
+pub fn busybox() -> Result<PathBuf> {
+    binary("busybox", "bin", "busybox")
+}
+
+/// The restic program of Debian's package `restic`.
+pub fn restic() -> Result<PathBuf> {
+    binary("restic", "usr/bin", "restic")
+}
+
+/// Returns the binary `name` from a Debian package or, without apt-get, from `PATH`.
+fn binary(package: &str, directory: &str, name: &str) -> Result<PathBuf> {
+    if available("apt-get") {
+        return Ok(unpack(package, directory, &[name])?.join(name));
+    }
+    which(name).with_context(|| format!("{name} is not on PATH and apt-get is unavailable: install {name}"))
+}
+
+/// Extracts the binaries `names` from `directory` of a Debian package and returns their cache directory.
+///
+/// The package is not installed, because that could start a service or remove a conflicting package.
+pub fn unpack(package: &str, directory: &str, names: &[&str]) -> Result<PathBuf> {
+    let dir = component_dir(package, "debian")?;
+    if names.iter().all(|name| dir.join(name).exists()) {
+        return Ok(dir);
+    }
+    let _one = APT.lock();
+    let step = Step::start(package);
+    adopt(&dir, names, |temporary| {
+        let download = || {
+            let mut command = cmd(
+                "apt-get",
+                ["download", "-qq", "-o=APT::Sandbox::User=root", package],
+            );
+            run(
+                &format!("download Debian's {package}"),
+                command.current_dir(temporary),
+            )
+        };
+        if download().is_err() {
+            run("read the package lists", &mut cmd("apt-get", ["update", "-qq"]))?;
+            download().with_context(|| format!("configure an apt mirror that provides {package}"))?;
+        }
+        let archive = fs::read_dir(temporary)?
+            .flatten()
+            .map(|entry| entry.path())
+            .find(|path| path.extension().is_some_and(|extension| extension == "deb"))
+            .context("apt-get download left no package")?;
+        let tree = temporary.join("tree");
+        run(
+            &format!("unpack {package}"),
+            cmd("dpkg-deb", ["-x"]).arg(&archive).arg(&tree),
+        )?;
+        names.iter().try_for_each(|name| {
+            fs::rename(tree.join(directory).join(name), temporary.join(name))
+                .with_context(|| format!("the Debian package {package} does not contain {name}"))
+        })
+    })?;
+    step.done(format!("unpacked from Debian's {package}"));
+    Ok(dir)
+}

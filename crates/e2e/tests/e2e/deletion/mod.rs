@@ -1,0 +1,42 @@
+//! What protects data, on a real cluster: a file for each promise. All of it runs at once, each scenario in
+//! namespaces of its own; nothing here changes what others see.
+
+mod acknowledgement;
+mod breaker;
+mod exclusive_access;
+mod missing_dependency;
+mod namespace_cascade;
+mod namespace_deleted;
+mod policy_deleted;
+mod prune_during_hold;
+mod read_only_repository;
+mod rediscovery;
+mod restore_during_hold;
+mod running_backup;
+mod schedule_deleted;
+mod schedule_edited;
+mod schedule_orphaned;
+mod schedule_replaced;
+mod single;
+mod skip_cleanup;
+mod unschedulable_job;
+
+use anyhow::Result;
+use holdfast_e2e::jobs::Watch;
+use holdfast_e2e::{Lab, Scenario};
+
+/// Runs a scenario in a namespace with a repository, watched for batch Jobs. If it fails, the namespace stays to be
+/// looked at.
+async fn with(
+    name: &str,
+    threshold: Option<u32>,
+    scene: impl AsyncFnOnce(&Scenario, &Watch) -> Result<()>,
+) -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, name, threshold).await?;
+    let watch = Watch::start(&lab.client, &scenario.namespace).await?;
+    scene(&scenario, &watch).await?;
+    scenario.end().await
+}

@@ -1,0 +1,23 @@
+//! End-to-end tests against a real cluster with Holdfast installed.
+//!
+//! Run them with `cargo xtask test --only e2e --only e2e-serial`. They are skipped unless
+//! `HOLDFAST_E2E_KUBECONFIG` is set. Scenarios outside [`serial`] run in parallel, each in its own namespaces.
+
+mod authorization;
+mod backup;
+mod catalog_scan;
+mod cli;
+mod credential_projection;
+mod deletion;
+mod maintenance;
+mod manifests;
+mod pins;
+mod privileged_movers;
+mod quota;
+mod recovery;
+mod restore;
+mod s3;
+mod schedule;
+mod serial;
+mod source_volume;
+mod validation;

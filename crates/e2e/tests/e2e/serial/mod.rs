@@ -1,0 +1,10 @@
+//! Scenarios that need the whole cluster: they restart or reconfigure the operator, delete CRDs, or saturate
+//! the node. `.config/nextest.toml` runs each of them alone.
+
+mod deletion_race;
+mod job_limit;
+mod mass_prune;
+mod quota_concurrency;
+mod quota_outage;
+mod sigkill;
+mod uninstall;

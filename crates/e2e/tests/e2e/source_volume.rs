@@ -1,0 +1,103 @@
+//! A backup reads a volume on the node that has it, and changes nothing of it.
+
+use anyhow::{Context as _, Result};
+use holdfast_api::names;
+use holdfast_e2e::restores::folder;
+use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, REPOSITORY, Scenario, json};
+use holdfast_e2e::{Lab, Look, objects, pods, until};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kube::api::{Api, DeleteParams, ListParams};
+use serde_json::json;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
+use std::time::Duration;
+
+const PATIENCE: Duration = Duration::from_secs(240);
+
+#[tokio::test]
+async fn the_kubelet_gives_no_file_of_the_source_to_the_movers_group() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "untouched", None).await?;
+    let ns = &scenario.namespace;
+    let Some(data) = folder(&lab, ns, DATA_CLAIM).await? else {
+        eprintln!("skipped: the cluster's volumes are not on this machine");
+        return scenario.end().await;
+    };
+    let (root, file) = (data.join("notes"), data.join("notes/1.txt"));
+    for (path, mode) in [(&root, 0o755), (&file, 0o644)] {
+        chown(path, Some(999), Some(999))?;
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+    }
+    let seen = || [&root, &file].map(|path| fs::metadata(path).ok().map(|m| (m.gid(), m.mode() & 0o7777)));
+    let before = seen();
+    // The kubelet heeds fsGroup for a local volume as for a disk of a CSI driver, and not for a hostPath.
+    let any_node = json!({ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "Exists" }] });
+    lab.create(json!({
+        "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": ns },
+        "spec": {
+            "capacity": { "storage": "1Gi" }, "accessModes": ["ReadWriteOnce"], "storageClassName": ns,
+            "local": { "path": root }, "nodeAffinity": { "required": { "nodeSelectorTerms": [any_node] } },
+        },
+    }))
+    .await?;
+    let mut claim = objects::claim(ns, "disk");
+    claim["spec"]["storageClassName"] = json!(ns);
+    lab.create(claim).await?;
+    lab.create(objects::policy(ns, "disk", REPOSITORY, "disk", None))
+        .await?;
+    scenario.back_up("one", "disk").await?;
+    assert_eq!(seen(), before);
+
+    // That it would have: a pod whose mount alone is read-only.
+    let mut other = objects::shell_job(ns, "other", &lab.tools_image, &["disk".to_owned()], "true");
+    other["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
+    pods::run(&lab, other, PATIENCE).await?;
+    assert_ne!(seen(), before);
+    let volumes: Api<PersistentVolume> = Api::all(lab.client.clone());
+    volumes.delete(ns, &DeleteParams::default()).await?;
+    scenario.end().await
+}
+
+#[tokio::test]
+async fn the_mover_goes_where_the_application_is_and_follows_it() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "colocated", None).await?;
+    let ns = &scenario.namespace;
+    let pods: Api<Pod> = lab.api(ns);
+    let application = |name: &str, node: Option<&str>| {
+        let mut job = objects::shell_job(ns, name, &lab.tools_image, &[DATA_CLAIM.to_owned()], "sleep 900");
+        let mut spec = job["spec"]["template"]["spec"].take();
+        spec["nodeName"] = json!(node);
+        spec["terminationGracePeriodSeconds"] = json!(0);
+        lab.create(json!({ "apiVersion": "v1", "kind": "Pod", "metadata": job["metadata"], "spec": spec }))
+    };
+    application("before", Some("a-node-that-was-lost")).await?;
+    lab.create(objects::snapshot(ns, "one", POLICY)).await?;
+    let movers = ListParams::default().labels("batch.kubernetes.io/job-name=one");
+    until("a mover that no other node is given", PATIENCE, || async {
+        let said = json(&pods.list(&movers).await?.items)?[0]["status"]["conditions"].to_string();
+        Ok(if said.contains("Unschedulable") {
+            Look::Done(())
+        } else {
+            Look::Not(said)
+        })
+    })
+    .await?;
+
+    application("after", None).await?;
+    scenario.succeeded_within("one", PATIENCE).await?;
+    let node = pods
+        .get("after")
+        .await?
+        .spec
+        .and_then(|spec| spec.node_name)
+        .context("its node")?;
+    let job = json(&lab.api::<Job>(ns).get("one").await?)?;
+    assert_eq!(job["metadata"]["annotations"][names::SOURCE_NODE], node);
+    scenario.end().await
+}

@@ -1,3 +1,0 @@
-module holdfast.local/pause
-
-go 1.26.0
