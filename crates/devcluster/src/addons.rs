@@ -1,7 +1,6 @@
-//! What a cluster needs beside upstream's programs: volumes for claims, and names for Services.
+//! Runs the local cluster's add-ons: a hostPath volume provisioner and a DNS server for Services.
 //!
-//! Both run in one detached process of this program, in the cluster's network and on the host's
-//! files. Each goes on by itself when the other fails, and starts again when it fails itself.
+//! Both run in one detached process in the cluster's network namespace, and each restarts independently.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -14,16 +13,16 @@ use kube::{Client, Config};
 
 use super::{Running, dns, provisioner};
 
-/// Arguments of the process.
+/// Arguments of the add-on process.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// The administrator's kubeconfig.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// The folder of the volumes.
+    /// Directory that holds the volumes.
     #[arg(long)]
     volumes: PathBuf,
-    /// Where to answer DNS questions.
+    /// Listen address of the DNS server.
     #[arg(long)]
     dns: SocketAddr,
 }
@@ -34,10 +33,9 @@ pub fn start(running: &mut Running) -> Result<()> {
     let data = running.paths.data.clone();
     let volumes = data.join("volumes");
     fs::create_dir_all(&volumes)?;
-    // The kubeconfig outside the checkout, and a copy of this program: `target/` may be removed,
-    // and cargo may replace this program, while the cluster is there.
+    // Use nothing under `target/`: it may be rebuilt or removed while the cluster runs.
     let program = data.join("xtask");
-    fs::copy("/proc/self/exe", &program).context("this program cannot be copied")?;
+    fs::copy("/proc/self/exe", &program).context("cannot copy the xtask binary")?;
     let args = vec![
         "cluster".to_owned(),
         "addons".to_owned(),
@@ -48,7 +46,7 @@ pub fn start(running: &mut Running) -> Result<()> {
     running.start_in_net("addons", &program, args)
 }
 
-/// Serves until the process is ended.
+/// Serves until the process is killed.
 pub fn run(args: &Args) -> Result<()> {
     // Another provider may be installed already; either will do.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
@@ -58,8 +56,8 @@ pub fn run(args: &Args) -> Result<()> {
     runtime.block_on(async {
         let client = client(&args.kubeconfig).await?;
         tokio::join!(
-            again("volumes", || provisioner::serve(client.clone(), &args.volumes)),
-            again("names", || dns::serve(client.clone(), args.dns)),
+            restart_on_error("volumes", || provisioner::serve(client.clone(), &args.volumes)),
+            restart_on_error("names", || dns::serve(client.clone(), args.dns)),
         );
         Ok(())
     })
@@ -71,10 +69,10 @@ async fn client(kubeconfig: &Path) -> Result<Client> {
     Ok(Client::try_from(config)?)
 }
 
-async fn again<F: Future<Output = Result<()>>>(what: &str, serve: impl Fn() -> F) {
+async fn restart_on_error<F: Future<Output = Result<()>>>(name: &str, serve: impl Fn() -> F) {
     loop {
         if let Err(error) = serve().await {
-            eprintln!("{what}: {error:#}; trying again");
+            eprintln!("{name}: {error:#}; trying again");
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
     }

@@ -1,9 +1,8 @@
-//! Programs built from pinned Go modules, cached per version outside the checkout.
+//! Provides the third-party binaries for the local cluster and tests: prebuilt where available, otherwise
+//! built from the Go modules pinned under `dev/`.
 //!
-//! Promise: a program is either there in full or not at all (built beside, renamed into place),
-//! only those that are needed are built,
-//! and two builds of the same thing never run at once, across processes too. The versions are
-//! those of the go.mod files under `dev/`.
+//! Binaries are cached per version outside the checkout. Cache entries are locked and renamed into place, so
+//! concurrent commands never see a partial file.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,10 +10,10 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use crate::progress::Step;
-use crate::sh::{available, cmd, run_heard};
+use crate::sh::{available, cmd, run_streaming};
 use crate::{conda, packages, paths};
 
-/// Minor versions that can be brought up; the first is the default.
+/// Supported Kubernetes minor versions, newest first.
 pub const MINORS: [&str; 4] = ["1.37", "1.36", "1.35", "1.34"];
 /// The default minor version: the only supported one that conda-forge provides prebuilt.
 pub const DEFAULT_MINOR: &str = "1.34";
@@ -33,21 +32,20 @@ const CONTROL_PLANE: [&str; 4] = [
 const NODE: [&str; 2] = ["kubelet", "kube-proxy"];
 const CONTAINERD: [&str; 3] = ["containerd", "containerd-shim-runc-v2", "ctr"];
 
-/// The Kubernetes programs of one version.
+/// The binaries of one Kubernetes version.
 #[derive(Clone, Debug)]
 pub struct Kubernetes {
     /// The version, as in `1.37.2`.
     pub version: String,
-    /// The folder of its programs.
+    /// Directory that holds the binaries.
     pub dir: PathBuf,
 }
 
-/// The Kubernetes programs of the minor version `minor`, built if need be; those of a node too if
-/// `node`.
+/// Downloads or builds Kubernetes `minor`; `node` includes kubelet and kube-proxy.
 pub fn kubernetes(workspace: &Path, minor: &str, node: bool) -> Result<Kubernetes> {
     if !MINORS.contains(&minor) {
         bail!(
-            "Kubernetes {minor} is not pinned here: use one of {}",
+            "Kubernetes {minor} is not supported: use one of {}",
             MINORS.join(", ")
         );
     }
@@ -80,7 +78,7 @@ pub fn kubernetes(workspace: &Path, minor: &str, node: bool) -> Result<Kubernete
     Ok(Kubernetes { version, dir })
 }
 
-/// The folder with containerd, its shim and ctr.
+/// Returns the directory with containerd, its shim and ctr for the given Kubernetes version.
 pub fn containerd(workspace: &Path, kubernetes: &str) -> Result<PathBuf> {
     const MODULE: &str = "github.com/containerd/containerd/v2";
     // Debian ships containerd 1.x, which newer kubelets no longer support.
@@ -94,7 +92,7 @@ pub fn containerd(workspace: &Path, kubernetes: &str) -> Result<PathBuf> {
     build("containerd", &version, &module, &flags, &programs)
 }
 
-/// The helm program.
+/// Downloads or builds helm and returns its path.
 pub fn helm(workspace: &Path) -> Result<PathBuf> {
     if let Some(dir) = conda::fetch("helm", PREBUILT_HELM, &["kubernetes-helm"], &["helm"])? {
         return Ok(dir.join("helm"));
@@ -117,7 +115,7 @@ pub fn nextest() -> Result<PathBuf> {
     }
     let dir = component_dir(NAME, NEXTEST)?;
     let step = Step::start(format!("building {NAME} {NEXTEST}"));
-    adopt(&dir, &[NAME], |staging| {
+    populate(&dir, &[NAME], |staging| {
         let mut command = cmd(
             "cargo",
             [
@@ -130,7 +128,7 @@ pub fn nextest() -> Result<PathBuf> {
                 "--root",
             ],
         );
-        run_heard("build cargo-nextest", command.arg(staging), |line| {
+        run_streaming("build cargo-nextest", command.arg(staging), |line| {
             step.note(line.trim())
         })?;
         Ok(fs::rename(staging.join("bin").join(NAME), staging.join(NAME))?)
@@ -149,17 +147,15 @@ pub fn component_dir(component: &str, version: &str) -> Result<PathBuf> {
     Ok(paths::cache()?.join("bin").join(component).join(version))
 }
 
-/// Makes `files` of `dir` by filling a folder beside it and renaming each into place.
-///
-/// Nothing happens if they are all there.
-pub fn adopt(dir: &Path, files: &[&str], fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+/// Unless `dir` already has all `files`, calls `fill` on a staging directory and moves them into `dir`.
+pub fn populate(dir: &Path, files: &[&str], fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
     let complete = || files.iter().all(|file| dir.join(file).exists());
     if complete() {
         return Ok(());
     }
     fs::create_dir_all(dir).with_context(|| {
         format!(
-            "the cache {} cannot be made: set XDG_CACHE_HOME to a folder that can",
+            "cannot create the cache {}: set XDG_CACHE_HOME to a writable directory",
             dir.display()
         )
     })?;
@@ -186,24 +182,25 @@ fn build(component: &str, version: &str, module: &Path, flags: &str, packages: &
     let dir = component_dir(component, version)?;
     let missing: Vec<&String> = packages
         .iter()
-        .filter(|package| !dir.join(last(package)).exists())
+        .filter(|package| !dir.join(binary_name(package)).exists())
         .collect();
     if missing.is_empty() {
         return Ok(dir);
     }
-    let names: Vec<&str> = missing.iter().map(|package| last(package)).collect();
+    let names: Vec<&str> = missing.iter().map(|package| binary_name(package)).collect();
     if !available("go") {
         bail!(
             "{component} {version} is built from its Go module and there is no `go` on PATH: install Go 1.26 or newer"
         );
     }
     let step = Step::start(format!("building {component} {version}"));
-    step.note("waiting for another build of it");
-    adopt(&dir, &names, |temporary| {
+    step.note("waiting for a concurrent build");
+    populate(&dir, &names, |temporary| {
         step.note("downloading its modules");
         go_build(&step, module, flags, &missing, temporary).with_context(|| {
             format!(
-                "{component} {version} could not be built from {}; what was compiled stays in Go's cache, so running this again goes on from there",
+                "cannot build {component} {version} from {}; rerun the command to resume from Go's \
+                 build cache",
                 module.display()
             )
         })
@@ -212,13 +209,12 @@ fn build(component: &str, version: &str, module: &Path, flags: &str, packages: &
     Ok(dir)
 }
 
-/// The name of the program that a package becomes.
-fn last(package: &str) -> &str {
+fn binary_name(package: &str) -> &str {
     package.rsplit('/').next().unwrap_or(package)
 }
 
 fn go_build(step: &Step, module: &Path, flags: &str, packages: &[&String], out: &Path) -> Result<()> {
-    // -v names each package as it is compiled: that is the progress.
+    // -v prints each compiled package, which serves as progress.
     let mut command = cmd(
         "go",
         ["build", "-mod=readonly", "-trimpath", "-buildvcs=false", "-v"],
@@ -232,7 +228,7 @@ fn go_build(step: &Step, module: &Path, flags: &str, packages: &[&String], out: 
         .env("CGO_ENABLED", "0")
         .env("GOWORK", "off");
     let mut compiled = 0_usize;
-    run_heard("build it", &mut command, |line| {
+    run_streaming("build it", &mut command, |line| {
         if line.contains(' ') {
             step.note(line);
         } else {

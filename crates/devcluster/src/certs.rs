@@ -1,7 +1,4 @@
-//! Certificates and kubeconfigs.
-//!
-//! One authority per cluster signs the API server's certificate and one client certificate for
-//! each program and for the administrator. Everything lives and dies with the cluster.
+//! Generates the local cluster's CA, server and client certificates, and kubeconfigs.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -18,13 +15,13 @@ use rcgen::{
 use super::NODE;
 use crate::paths::ClusterPaths;
 
-/// The keys and certificates of a cluster, all under one folder.
+/// The directory of a cluster's keys and certificates.
 #[derive(Clone, Debug)]
 pub struct Pki {
     dir: PathBuf,
 }
 
-/// Who gets a client certificate: file name, common name, organisation.
+/// Client certificates: file name, common name, organisation.
 const CLIENTS: [(&str, &str, Option<&str>); 6] = [
     ("admin", "holdfast-admin", Some("system:masters")),
     (
@@ -40,15 +37,15 @@ const CLIENTS: [(&str, &str, Option<&str>); 6] = [
 const NODE_USER: &str = "system:node:holdfast";
 
 impl Pki {
-    /// Makes everything anew for an API server at `address`.
+    /// Generates all files for an API server at `address`.
     pub fn create(paths: &ClusterPaths, address: Ipv4Addr) -> Result<Self> {
         debug_assert!(NODE_USER.ends_with(NODE));
         let pki = Self {
             dir: paths.data.join("pki"),
         };
         fs::create_dir_all(&pki.dir)?;
-        pki.fill(address)
-            .context("the cluster's certificates could not be made")?;
+        pki.generate(address)
+            .context("cannot generate the cluster's certificates")?;
         for (name, _, _) in CLIENTS {
             let file = pki.kubeconfig(name);
             write_private(&file, &pki.kubeconfig_text(name, address)?)?;
@@ -58,19 +55,19 @@ impl Pki {
         Ok(pki)
     }
 
-    fn fill(&self, address: Ipv4Addr) -> Result<()> {
-        let mut authority = CertificateParams::new(Vec::<String>::new())?;
-        authority.distinguished_name = name("holdfast-cluster", None);
-        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        authority.key_usages = vec![
+    fn generate(&self, address: Ipv4Addr) -> Result<()> {
+        let mut ca = CertificateParams::new(Vec::<String>::new())?;
+        ca.distinguished_name = name("holdfast-cluster", None);
+        ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        ca.key_usages = vec![
             KeyUsagePurpose::KeyCertSign,
             KeyUsagePurpose::DigitalSignature,
             KeyUsagePurpose::CrlSign,
         ];
-        let authority_key = KeyPair::generate()?;
-        let certificate = authority.self_signed(&authority_key)?;
+        let ca_key = KeyPair::generate()?;
+        let certificate = ca.self_signed(&ca_key)?;
         write_private(&self.file("ca.crt"), &certificate.pem())?;
-        let issuer = Issuer::new(authority, authority_key);
+        let issuer = Issuer::new(ca, ca_key);
 
         let server_names = [
             "localhost",
@@ -108,7 +105,7 @@ impl Pki {
         write_private(&self.file(&format!("{file}.key")), &key.serialize_pem())
     }
 
-    /// The file `name` of the folder, as in `ca.crt` or `apiserver.key`.
+    /// Path of a file such as `ca.crt` or `apiserver.key`.
     pub fn file(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }

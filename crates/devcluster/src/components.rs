@@ -1,7 +1,4 @@
-//! One program of a running cluster, paused, resumed or started anew: what tests need to see a figure survive it.
-//!
-//! Promise: only a program on record in the cluster's state is touched, through a handle that cannot move to another
-//! process; a restarted one gets the arguments it had.
+//! Pauses, resumes or restarts a control plane component of a local cluster, for fault injection in tests.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -13,22 +10,21 @@ use rustix::process::Signal;
 use super::{Running, up};
 use crate::progress::say;
 
-/// What is done to a program.
+/// An operation on a component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum What {
-    /// Stopped where it stands (SIGSTOP).
+pub enum Operation {
+    /// Send SIGSTOP.
     Pause,
-    /// Goes on after a pause.
+    /// Send SIGCONT.
     Resume,
-    /// Killed without warning and started with the same arguments.
+    /// Send SIGKILL, then start again with the same arguments.
     Restart,
 }
 
-/// How long a killed program may take to be gone.
-const GONE_WITHIN: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Does `what` to the program `name` of the cluster `cluster`.
-pub fn act(workspace: &Path, cluster: &str, name: &str, what: What) -> Result<()> {
+/// Applies `operation` to the component `name`.
+pub fn apply(workspace: &Path, cluster: &str, name: &str, operation: Operation) -> Result<()> {
     let mut running = Running::open(workspace, cluster)?;
     let _lock = up::lock(&running.paths)?;
     let Some(at) = running
@@ -39,30 +35,28 @@ pub fn act(workspace: &Path, cluster: &str, name: &str, what: What) -> Result<()
     else {
         let names: Vec<&str> = running.state.processes.iter().map(|p| p.name.as_str()).collect();
         bail!(
-            "cluster {cluster} has no program {name}: use one of {}",
+            "cluster {cluster} has no component {name}: use one of {}",
             names.join(", ")
         );
     };
     let process = running.state.processes[at].clone();
-    match what {
-        What::Pause => process.signal(Signal::STOP),
-        What::Resume => process.signal(Signal::CONT),
-        What::Restart => {
+    match operation {
+        Operation::Pause => process.signal(Signal::STOP),
+        Operation::Resume => process.signal(Signal::CONT),
+        Operation::Restart => {
             if Path::new(&format!("/proc/{}/ns/mnt", process.pid)).read_link()?
                 != Path::new("/proc/self/ns/mnt").read_link()?
             {
-                bail!(
-                    "{name} runs on the node, in mounts of its own: only programs of the control plane are restarted"
-                );
+                bail!("cannot restart {name}: only control plane components can be restarted");
             }
             let (program, args) = command_line(process.pid)?;
             process.signal(Signal::KILL);
             let killed = Instant::now();
             while process.alive() {
-                if killed.elapsed() > GONE_WITHIN {
+                if killed.elapsed() > EXIT_TIMEOUT {
                     bail!(
                         "{name} is still there {} s after it was killed",
-                        GONE_WITHIN.as_secs()
+                        EXIT_TIMEOUT.as_secs()
                     );
                 }
                 std::thread::sleep(Duration::from_millis(50));
@@ -71,18 +65,18 @@ pub fn act(workspace: &Path, cluster: &str, name: &str, what: What) -> Result<()
             running.start_in_net(name, &program, args)?;
         }
     }
-    say(format!("cluster {cluster}: {name}: {what:?}").to_lowercase());
+    say(format!("cluster {cluster}: {name}: {operation:?}").to_lowercase());
     Ok(())
 }
 
-/// Program and arguments of a process; the programs that started it have replaced themselves with it.
+/// The executable and arguments of a process.
 fn command_line(pid: i32) -> Result<(PathBuf, Vec<String>)> {
     let path = format!("/proc/{pid}/cmdline");
     let bytes = std::fs::read(&path).with_context(|| format!("{path} cannot be read"))?;
-    let mut words = bytes
+    let mut args = bytes
         .split(|byte| *byte == 0)
         .filter(|word| !word.is_empty())
         .map(|word| String::from_utf8_lossy(word).into_owned());
-    let program = words.next().with_context(|| format!("{path} is empty"))?;
-    Ok((program.into(), words.collect()))
+    let program = args.next().with_context(|| format!("{path} is empty"))?;
+    Ok((program.into(), args.collect()))
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 
-use crate::binaries::{adopt, component_dir};
+use crate::binaries::{component_dir, populate};
 use crate::progress::{Step, say};
 use crate::sh::{available, cmd, run};
 
@@ -26,7 +26,7 @@ pub fn fetch(
         return Ok(None);
     }
     let step = Step::start(format!("{component} {version}"));
-    let download = adopt(&dir, binaries, |staging| {
+    let download = populate(&dir, binaries, |staging| {
         let prefix = staging.join("prefix");
         // These binaries link only against system libraries.
         let mut command = cmd("micromamba", ["create", "--yes", "--quiet", "--no-deps"]);

@@ -1,8 +1,7 @@
-//! etcd, API server, controller manager, scheduler.
+//! Starts the local cluster's etcd, API server, controller manager and scheduler.
 //!
-//! Settings are upstream's defaults, but for what makes tests quick (no fsync, quota resync every
-//! ten seconds, no leader election) or is needed to run in a namespace. The garbage collector
-//! keeps its own pace: it is part of what Holdfast is tested against.
+//! For speed, etcd does not fsync, quotas resync every ten seconds and leader election is off. The garbage
+//! collector keeps its default rate limits, because Holdfast is tested against its timing.
 
 use std::path::Path;
 use std::time::Duration;
@@ -15,10 +14,10 @@ use crate::sh::succeeds;
 
 /// The first address of the Service range: the API server's own Service.
 pub const KUBERNETES_SERVICE: &str = "10.96.0.1";
-/// The range of Service addresses, the same in every cluster: each has a network of its own.
+/// The Service CIDR. Clusters can share it because each has its own network namespace.
 pub const SERVICE_RANGE: &str = "10.96.0.0/16";
 
-/// Starts the control plane and waits until it answers.
+/// Starts the control plane and waits until it is ready.
 pub fn start(running: &mut Running, pki: &Pki, etcd: &Path) -> Result<()> {
     let step = running.step("control plane");
     step.note("etcd");
@@ -43,7 +42,7 @@ pub fn start(running: &mut Running, pki: &Pki, etcd: &Path) -> Result<()> {
     api_server(running, pki)?;
     controllers(running, pki)?;
     wait(running)?;
-    step.done(format!("Kubernetes {} answers", running.state.kubernetes));
+    step.done(format!("Kubernetes {} is ready", running.state.kubernetes));
     Ok(())
 }
 
@@ -92,13 +91,13 @@ fn controllers(running: &mut Running, pki: &Pki) -> Result<()> {
         "--use-service-account-credentials=true".into(),
         "--resource-quota-sync-period=10s".into(),
     ]);
-    // Both give up when the API server does not answer yet, so they start once it does.
+    // The controller manager and scheduler exit if the API server is not ready.
     let kubectl = running.kubernetes("kubectl");
     let kubeconfig = running.paths.kubeconfig();
     let needed: Vec<_> = running.state.processes.iter().collect();
     processes::wait_until(
         &running.paths,
-        "an answer of the API server",
+        "the API server",
         Duration::from_secs(120),
         &needed,
         || {
@@ -115,7 +114,7 @@ fn controllers(running: &mut Running, pki: &Pki) -> Result<()> {
     running.start_in_net("kube-scheduler", &program, common("kube-scheduler"))
 }
 
-/// Waits for what only a working controller manager makes.
+/// Waits for objects that the controller manager creates.
 fn wait(running: &Running) -> Result<()> {
     let needed: Vec<_> = running.state.processes.iter().collect();
     processes::wait_until(

@@ -1,8 +1,7 @@
-//! A small DNS server for the cluster: Services by name, nothing else.
+//! A minimal DNS server that resolves Service names in the local cluster.
 //!
-//! Promise: `<service>.<namespace>.svc.cluster.local` resolves to the Service's address, a
-//! headless one to its ready endpoints; every other name is answered at once with "no such name".
-//! There is nothing to forward to: the cluster has no way out.
+//! `<service>.<namespace>.svc.cluster.local` resolves to the ClusterIP, or to the ready endpoints of a
+//! headless Service. Any other name gets NXDOMAIN.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -18,10 +17,10 @@ use tokio::net::UdpSocket;
 const ZONE: [&str; 3] = ["svc", "cluster", "local"];
 const TYPE_A: u16 = 1;
 const TYPE_ANY: u16 = 255;
-const NO_SUCH_NAME: u8 = 3;
-const SECONDS_VALID: u32 = 5;
+const NXDOMAIN: u8 = 3;
+const TTL_SECONDS: u32 = 5;
 
-/// Answers questions at `listen` until it fails.
+/// Serves queries on `listen` until an error occurs.
 pub async fn serve(client: Client, listen: SocketAddr) -> Result<()> {
     let socket = UdpSocket::bind(listen)
         .await
@@ -104,12 +103,12 @@ fn ready(slices: &Store<EndpointSlice>, service: &str, namespace: &str) -> Vec<I
         .collect();
     found.sort_unstable();
     found.dedup();
-    // What fits into one plain datagram.
+    // Fit into one UDP datagram.
     found.truncate(20);
     found
 }
 
-/// The reply to `query`; none if it is no question at all.
+/// Builds the response to `query`, or `None` if the query is malformed.
 fn answer(query: &[u8], find: impl Fn(&[String]) -> Option<Vec<Ipv4Addr>>) -> Option<Vec<u8>> {
     let header = query.get(..12)?;
     let is_reply = header[2] & 0x80 != 0;
@@ -120,21 +119,21 @@ fn answer(query: &[u8], find: impl Fn(&[String]) -> Option<Vec<Ipv4Addr>>) -> Op
     let question = query.get(12..after + 4)?;
     let kind = u16::from_be_bytes([query[after], query[after + 1]]);
     let found = find(&name);
-    let code = if found.is_some() { 0 } else { NO_SUCH_NAME };
+    let code = if found.is_some() { 0 } else { NXDOMAIN };
     let wanted = matches!(kind, TYPE_A | TYPE_ANY);
     let found = found.filter(|_| wanted).unwrap_or_default();
     let mut reply = Vec::with_capacity(query.len() + 16 * found.len());
     reply.extend_from_slice(&header[..2]);
-    // A reply, with authority; recursion is said to be there, or some resolvers ask on.
+    // Set QR, AA and RA; without RA some resolvers try another server.
     reply.extend_from_slice(&[0x84 | (header[2] & 0x01), 0x80 | code]);
     reply.extend_from_slice(&[0, 1]);
     reply.extend_from_slice(&u16::try_from(found.len()).ok()?.to_be_bytes());
     reply.extend_from_slice(&[0; 4]);
     reply.extend_from_slice(question);
     for address in found {
-        // The name is that of the question, at byte 12.
+        // Compression pointer to the question's name at byte 12.
         reply.extend_from_slice(&[0xc0, 12, 0, 1, 0, 1]);
-        reply.extend_from_slice(&SECONDS_VALID.to_be_bytes());
+        reply.extend_from_slice(&TTL_SECONDS.to_be_bytes());
         reply.extend_from_slice(&[0, 4]);
         reply.extend_from_slice(&address.octets());
     }
@@ -149,7 +148,7 @@ fn read_name(message: &[u8], mut at: usize) -> Option<(Vec<String>, usize)> {
         at += 1;
         match length {
             0 => return Some((labels, at)),
-            // A pointer has no place in a question.
+            // Compression pointers are not valid in a question.
             64.. => return None,
             _ => {}
         }
@@ -180,22 +179,22 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_answered_with_its_address() {
+    fn service_resolves_to_cluster_ip() {
         let reply = answer(&question("S3.a.svc.cluster.local", TYPE_A), find).expect("a reply");
         assert_eq!(reply[..8], [7, 9, 0x85, 0x80, 0, 1, 0, 1]);
         assert_eq!(reply[reply.len() - 4..], [10, 96, 1, 2]);
     }
 
     #[test]
-    fn another_kind_of_record_is_empty_and_another_name_is_unknown() {
+    fn other_record_types_are_empty_and_other_names_are_nxdomain() {
         let reply = answer(&question("s3.a.svc.cluster.local", 28), find).expect("a reply");
         assert_eq!(reply[3..8], [0x80, 0, 1, 0, 0]);
         let reply = answer(&question("example.com", TYPE_A), find).expect("a reply");
-        assert_eq!(reply[3] & 0x0f, NO_SUCH_NAME);
+        assert_eq!(reply[3] & 0x0f, NXDOMAIN);
     }
 
     #[test]
-    fn nonsense_gets_no_reply() {
+    fn malformed_query_is_ignored() {
         assert!(answer(&[], find).is_none());
         assert!(answer(&[0; 12], find).is_none());
         let mut cut = question("s3.a", TYPE_A);

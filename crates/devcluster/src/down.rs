@@ -1,8 +1,7 @@
-//! Ending a cluster and removing what it left.
+//! Stops a local cluster and removes its processes, mounts, cgroups and files.
 //!
-//! Promise: only processes of this cluster's state file, its shims and its containers are ended;
-//! no folder is removed while anything is still mounted from it, because a recursive removal
-//! through a bind mount would delete what the mount shows.
+//! Only this cluster's processes are killed. Directories are removed only after unmounting, because a
+//! recursive delete through a bind mount would delete the mounted data.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,9 +16,7 @@ use super::{netns, sysctls, up};
 use crate::paths::ClusterPaths;
 use crate::sh::{cmd, succeeds};
 
-/// Ends everything of the cluster at `paths` and removes its files; safe if there is nothing.
-///
-/// Data of the cluster, volumes included, is gone after this.
+/// Deletes the cluster, including its volumes. Idempotent.
 pub fn clean(paths: &ClusterPaths) -> Result<()> {
     let state = State::load(paths)?;
     let mut ours: Vec<Process> = Vec::new();
@@ -27,7 +24,7 @@ pub fn clean(paths: &ClusterPaths) -> Result<()> {
         ours.extend(state.processes.iter().rev().cloned());
     }
     let mut left = processes::end(&ours, Duration::from_secs(1));
-    // Ending one may start another (a shim's last container), so look until nothing is found.
+    // A shim may start a container while being killed, so repeat until none is left.
     for _ in 0..5 {
         let strays = processes::strays(paths);
         if strays.is_empty() {
@@ -42,7 +39,8 @@ pub fn clean(paths: &ClusterPaths) -> Result<()> {
     if !left.is_empty() {
         let list: Vec<String> = left.iter().map(|p| format!("{} ({})", p.name, p.pid)).collect();
         bail!(
-            "these processes of the cluster could not be ended: {}; nothing was removed; look at them, then run `cargo xtask cluster down` again",
+            "cannot kill {}; no files were removed. Stop these processes, then rerun `cargo xtask \
+             cluster down`",
             list.join(", ")
         );
     }
@@ -90,7 +88,7 @@ fn remove_cgroups(containers: &BTreeSet<String>) {
         for id in containers {
             remove_cgroup(&parent.join(id));
         }
-        // Not removed while another cluster's containers are in it: the kernel refuses.
+        // Fails harmlessly while another cluster has containers.
         let _ = fs::remove_dir(parent);
     }
 }
@@ -117,7 +115,7 @@ fn cgroup_hierarchies() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The cgroups of this cluster's containers that are still there.
+/// The remaining cgroups of `containers`.
 pub fn cgroups_left(containers: &BTreeSet<String>) -> Vec<PathBuf> {
     cgroup_hierarchies()
         .into_iter()
@@ -126,8 +124,7 @@ pub fn cgroups_left(containers: &BTreeSet<String>) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Unmounts what is mounted from or onto the cluster's folders, and waits for other namespaces
-/// to let go of them.
+/// Unmounts the cluster's directories and waits until no mount namespace uses them.
 fn unmount(paths: &ClusterPaths) -> Result<()> {
     let started = Instant::now();
     loop {
@@ -142,7 +139,8 @@ fn unmount(paths: &ClusterPaths) -> Result<()> {
         }
         if started.elapsed() > Duration::from_secs(10) {
             bail!(
-                "still mounted: {}; the folders {} and {} were left alone, because removing them would reach through the mounts; unmount these, then run `cargo xtask cluster down` again",
+                "still mounted: {}; {} and {} were not removed. Unmount, then rerun `cargo xtask \
+                 cluster down`",
                 left.join(", "),
                 paths.data.display(),
                 paths.run.display()
@@ -152,7 +150,7 @@ fn unmount(paths: &ClusterPaths) -> Result<()> {
     }
 }
 
-/// Every mount of any process that shows a folder of the cluster, as `<process>:<target>`.
+/// Mounts of the cluster's directories in any mount namespace, as `<pid>:<target>`.
 pub fn mounts(paths: &ClusterPaths) -> Vec<String> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();

@@ -1,8 +1,7 @@
-//! Container images without a container engine.
+//! Builds container images without a container engine and loads them into a local cluster.
 //!
-//! An image is one layer in a docker-archive tar: a program, the libraries that `ldd` names, a
-//! user file and /tmp. Promise: the same files give the same bytes, and the tag of a program's
-//! image is the digest of its content, so a Deployment rolls exactly when the program changed.
+//! An image is a single-layer docker-archive with a binary and its shared libraries. Builds are reproducible
+//! and tagged by digest, so a Deployment rolls out exactly when the binary changes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -17,12 +16,12 @@ use crate::paths::{ClusterPaths, hex};
 use crate::sh::{cmd, run};
 use crate::{Running, binaries, packages};
 
-/// The image that holds a pod's namespaces.
+/// The pod sandbox image.
 pub const PAUSE: &str = "localhost/holdfast-pause:dev";
 /// A small image with a shell, for tests.
 pub const BUSYBOX: &str = "localhost/holdfast-busybox:dev";
-/// Where Debian keeps the certificates of public authorities.
-const AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// Debian's bundle of public CA certificates.
+const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The user of every image: a number, so that `runAsNonRoot` can be checked.
 const USER: u32 = 65532;
 
@@ -35,7 +34,7 @@ pub struct Image {
     pub archive: PathBuf,
 }
 
-/// What an image is made of.
+/// The files and entrypoint of an image.
 #[derive(Clone, Debug, Default)]
 pub struct Content {
     files: BTreeMap<String, Source>,
@@ -58,40 +57,40 @@ impl Content {
             .and_then(|name| name.to_str())
             .context("a program has a name")?;
         let mut content = Self::default();
-        let place = format!("usr/bin/{name}");
-        content.add_program(program, &place)?;
-        // What a client checks a server of the world against; one of a private authority is configured beside them.
-        let authorities = Path::new(AUTHORITIES);
-        if authorities.exists() {
-            let place = AUTHORITIES.trim_start_matches('/').to_owned();
+        let destination = format!("usr/bin/{name}");
+        content.add_program(program, &destination)?;
+        // Needed to verify public TLS endpoints.
+        let ca_bundle = Path::new(CA_BUNDLE);
+        if ca_bundle.exists() {
+            let destination = CA_BUNDLE.trim_start_matches('/').to_owned();
             content
                 .files
-                .insert(place, Source::File(authorities.to_path_buf(), 0o644));
+                .insert(destination, Source::File(ca_bundle.to_path_buf(), 0o644));
         }
-        content.entrypoint = vec![format!("/{place}")];
+        content.entrypoint = vec![format!("/{destination}")];
         Ok(content)
     }
 
-    /// Adds another program and its libraries at `place` (without a leading slash).
-    pub fn add_program(&mut self, program: &Path, place: &str) -> Result<()> {
+    /// Adds a binary at `destination` (no leading slash), with its shared libraries.
+    pub fn add_program(&mut self, program: &Path, destination: &str) -> Result<()> {
         for library in libraries(program)? {
-            let place = library.trim_start_matches('/').to_owned();
+            let destination = library.trim_start_matches('/').to_owned();
             self.files
-                .insert(place, Source::File(PathBuf::from(library), 0o755));
+                .insert(destination, Source::File(PathBuf::from(library), 0o755));
         }
         self.files
-            .insert(place.to_owned(), Source::File(program.to_path_buf(), 0o755));
+            .insert(destination.to_owned(), Source::File(program.to_path_buf(), 0o755));
         Ok(())
     }
 }
 
-/// Makes the image `repository` (with its registry) in `folder`; the tag is `tag`, or the digest.
-pub fn build(folder: &Path, repository: &str, tag: Option<&str>, content: &Content) -> Result<Image> {
-    fs::create_dir_all(folder)?;
+/// Builds the image `repository` in `directory`, tagged with `tag` or else its digest.
+pub fn build(directory: &Path, repository: &str, tag: Option<&str>, content: &Content) -> Result<Image> {
+    fs::create_dir_all(directory)?;
     let short = repository.rsplit('/').next().unwrap_or(repository);
-    let layer = folder.join(format!("{short}.layer"));
+    let layer = directory.join(format!("{short}.layer"));
     let digest =
-        write_layer(&layer, content).with_context(|| format!("the image {repository} could not be made"))?;
+        write_layer(&layer, content).with_context(|| format!("cannot build the image {repository}"))?;
     let config = serde_json::to_vec(&json!({
         "architecture": match std::env::consts::ARCH { "x86_64" => "amd64", "aarch64" => "arm64", other => other },
         "os": "linux",
@@ -100,7 +99,7 @@ pub fn build(folder: &Path, repository: &str, tag: Option<&str>, content: &Conte
             "Entrypoint": content.entrypoint,
             "User": format!("{USER}:{USER}"),
             "WorkingDir": "/",
-            // The mover needs the second; the Dockerfile says why.
+            // See the Dockerfile for why the mover needs MALLOC_ARENA_MAX.
             "Env": ["PATH=/usr/bin:/bin", "MALLOC_ARENA_MAX=2"],
         },
         "rootfs": {"type": "layers", "diff_ids": [format!("sha256:{digest}")]},
@@ -113,7 +112,7 @@ pub fn build(folder: &Path, repository: &str, tag: Option<&str>, content: &Conte
         "RepoTags": [reference],
         "Layers": [format!("{digest}.tar")],
     }]))?;
-    let archive = folder.join(format!("{short}.tar"));
+    let archive = directory.join(format!("{short}.tar"));
     let mut tar = tar::Builder::new(BufWriter::new(File::create(&archive)?));
     append(
         &mut tar,
@@ -142,7 +141,7 @@ pub fn build(folder: &Path, repository: &str, tag: Option<&str>, content: &Conte
     Ok(Image { reference, archive })
 }
 
-/// Loads `image` into the node of the cluster at `paths`; nothing happens if it is there.
+/// Loads `image` into the cluster's node unless it is already present.
 pub fn load(cluster: &Running, image: &Image) -> Result<()> {
     let paths = &cluster.paths;
     let address = format!("--address={}", paths.containerd_socket().display());
@@ -165,14 +164,14 @@ pub fn load(cluster: &Running, image: &Image) -> Result<()> {
 
 /// The images every node has: pause, and busybox for tests.
 pub fn node_images(paths: &ClusterPaths) -> Result<Vec<Image>> {
-    let folder = paths.data.join("images");
+    let directory = paths.data.join("images");
     let mut pause = Content::program(&packages::busybox()?)?;
     pause
         .entrypoint
         .extend(["sleep".to_owned(), i32::MAX.to_string()]);
     Ok(vec![
-        build(&folder, "localhost/holdfast-pause", Some("dev"), &pause)?,
-        tools(&folder, "localhost")?,
+        build(&directory, "localhost/holdfast-pause", Some("dev"), &pause)?,
+        tools(&directory, "localhost")?,
     ])
 }
 
@@ -181,8 +180,8 @@ pub fn tools_reference(prefix: &str) -> String {
     format!("{prefix}/holdfast-busybox:dev")
 }
 
-/// The image with a shell, `<prefix>/holdfast-busybox:dev`, in `folder`.
-pub fn tools(folder: &Path, prefix: &str) -> Result<Image> {
+/// Builds `<prefix>/holdfast-busybox:dev`, an image with a shell, in `directory`.
+pub fn tools(directory: &Path, prefix: &str) -> Result<Image> {
     let program = packages::busybox()?;
     let mut busybox = Content::program(&program)?;
     let applets = run("list busybox's programs", &mut cmd(&program, ["--list"]))?;
@@ -192,7 +191,7 @@ pub fn tools(folder: &Path, prefix: &str) -> Result<Image> {
     }
     busybox.entrypoint.clear();
     build(
-        folder,
+        directory,
         &format!("{prefix}/holdfast-busybox"),
         Some("dev"),
         &busybox,
@@ -242,9 +241,9 @@ fn write_layer(path: &Path, content: &Content) -> Result<String> {
         "etc/group".to_owned(),
         Source::Text(format!("root:x:0:\nnonroot:x:{USER}:\n")),
     );
-    let places: Vec<String> = entries.keys().cloned().collect();
-    for place in places {
-        for parent in Path::new(&place).ancestors().skip(1) {
+    let destinations: Vec<String> = entries.keys().cloned().collect();
+    for destination in destinations {
+        for parent in Path::new(&destination).ancestors().skip(1) {
             let parent = parent.to_string_lossy().into_owned();
             if !parent.is_empty() {
                 entries.entry(parent).or_insert(Source::Dir(0o755));
@@ -256,22 +255,22 @@ fn write_layer(path: &Path, content: &Content) -> Result<String> {
         inner: file,
         hash: Sha256::new(),
     });
-    for (place, source) in &entries {
+    for (destination, source) in &entries {
         match source {
             Source::File(from, mode) => {
-                // ldd may name a link: what it leads to is copied.
+                // Follows symlinks, which ldd may report.
                 let file = File::open(from).with_context(|| format!("{} cannot be read", from.display()))?;
                 let size = file.metadata()?.len();
-                append(&mut tar, place, *mode, size, BufReader::new(file))?;
+                append(&mut tar, destination, *mode, size, BufReader::new(file))?;
             }
-            Source::Text(text) => append(&mut tar, place, 0o644, text.len() as u64, text.as_bytes())?,
+            Source::Text(text) => append(&mut tar, destination, 0o644, text.len() as u64, text.as_bytes())?,
             Source::Link(target) => {
                 let mut header = header(tar::EntryType::Symlink, 0o777, 0);
-                tar.append_link(&mut header, place, target)?;
+                tar.append_link(&mut header, destination, target)?;
             }
             Source::Dir(mode) => {
                 let mut header = header(tar::EntryType::Directory, *mode, 0);
-                tar.append_data(&mut header, format!("{place}/"), io::empty())?;
+                tar.append_data(&mut header, format!("{destination}/"), io::empty())?;
             }
         }
     }
@@ -282,14 +281,14 @@ fn write_layer(path: &Path, content: &Content) -> Result<String> {
 
 fn append(
     tar: &mut tar::Builder<impl Write>,
-    place: &str,
+    destination: &str,
     mode: u32,
     size: u64,
     data: impl Read,
 ) -> Result<()> {
     let mut header = header(tar::EntryType::Regular, mode, size);
-    tar.append_data(&mut header, place, data)
-        .with_context(|| format!("{place} cannot be archived"))
+    tar.append_data(&mut header, destination, data)
+        .with_context(|| format!("{destination} cannot be archived"))
 }
 
 fn header(kind: tar::EntryType, mode: u32, size: u64) -> tar::Header {
@@ -325,14 +324,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ldd_names_paths() {
+    fn parses_ldd_output() {
         let text = "\tlinux-vdso.so.1 (0x1)\n\tlibc.so.6 => /lib/x/libc.so.6 (0x2)\n\t/lib64/ld.so (0x3)\n";
         assert_eq!(parse_ldd(text), ["/lib/x/libc.so.6", "/lib64/ld.so"]);
         assert!(parse_ldd("\tstatically linked\n").is_empty());
     }
 
     #[test]
-    fn the_same_program_gives_the_same_image() {
+    fn image_build_is_reproducible() {
         let dir = std::env::temp_dir().join(format!("holdfast-image-{}", std::process::id()));
         let program = std::env::current_exe().expect("this test");
         let content = Content::program(&program).expect("libraries");

@@ -1,9 +1,8 @@
-//! `cargo xtask cluster`: a real single-node Kubernetes cluster on this machine.
+//! Runs real single-node Kubernetes clusters on this host without a container engine (`cargo xtask cluster`),
+//! and builds container images for them.
 //!
-//! Promise: `up` gives a cluster whose node is Ready, with Services and dynamic volumes, and is
-//! safe to call again; `down` leaves nothing behind; clusters of other names and other checkouts
-//! are not disturbed, each lives in a network namespace of its own.
-//! Assumes Linux, root, a Go toolchain, and Debian (or what [`packages`] names already there).
+//! Each cluster has its own network namespace, Service DNS and dynamic volumes. Requires Linux, root, and
+//! micromamba or Go; see [`preflight`].
 
 mod addons;
 mod binaries;
@@ -39,7 +38,7 @@ use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, weed};
 pub use self::packages::restic;
-use self::processes::Place;
+use self::processes::Namespaces;
 pub use self::selftest::selftest;
 use self::state::State;
 pub use self::up::{Options, up};
@@ -58,7 +57,7 @@ pub struct Args {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Brings the cluster up; says so if it runs already.
+    /// Start the cluster unless it is already running.
     Up {
         /// Kubernetes minor version: 1.34 (the default), 1.35, 1.36 or 1.37.
         #[arg(long)]
@@ -70,31 +69,30 @@ enum Action {
         #[arg(long, default_value = DEFAULT_CLUSTER)]
         name: String,
     },
-    /// Ends the cluster and removes all of it, volumes included.
+    /// Delete the cluster, including its volumes.
     Down {
         /// Name of the cluster within this checkout.
         #[arg(long, default_value = DEFAULT_CLUSTER)]
         name: String,
-        /// Any cluster of this machine instead, by the id that `status` shows: for one whose
-        /// checkout is gone.
+        /// Select the cluster by the id shown by `status`, for example after its checkout was removed.
         #[arg(long, conflicts_with = "name")]
         id: Option<String>,
     },
-    /// Pauses, resumes or restarts one program of the control plane, as tests need it.
+    /// Pause, resume or restart a control plane component.
     Program {
-        /// Its name, as in `kube-controller-manager`.
+        /// Component name, such as `kube-controller-manager`.
         program: String,
-        /// What is done to it.
-        what: components::What,
+        /// The operation to apply.
+        operation: components::Operation,
         /// Name of the cluster within this checkout.
         #[arg(long, default_value = DEFAULT_CLUSTER)]
         name: String,
     },
-    /// Shows the clusters of this machine.
+    /// List the clusters on this host.
     Status,
-    /// Brings up two clusters at once, uses both, and checks that nothing is left of them.
+    /// Check that two clusters can run concurrently and leave nothing behind.
     Selftest,
-    /// Serves volumes and names in a cluster (started by `up`).
+    /// Run the volume provisioner and DNS server (started by `up`).
     #[command(hide = true)]
     Addons(addons::Args),
 }
@@ -120,7 +118,11 @@ pub fn run(args: Args) -> Result<()> {
         }
         Action::Down { name, id: None } => down(&workspace()?, &name),
         Action::Down { id: Some(id), .. } => down_id(&id),
-        Action::Program { program, what, name } => components::act(&workspace()?, &name, &program, what),
+        Action::Program {
+            program,
+            operation,
+            name,
+        } => components::apply(&workspace()?, &name, &program, operation),
         Action::Status => {
             status::print(&workspace()?);
             Ok(())
@@ -130,7 +132,7 @@ pub fn run(args: Args) -> Result<()> {
     }
 }
 
-/// Ends the cluster `name` of the checkout at `workspace`; says so if there is none.
+/// Deletes the cluster `name` of the checkout at `workspace`, if it exists.
 pub fn down(workspace: &Path, name: &str) -> Result<()> {
     require_root()?;
     let paths = ClusterPaths::new(workspace, name)?;
@@ -141,24 +143,24 @@ pub fn down(workspace: &Path, name: &str) -> Result<()> {
     }
     let started = Instant::now();
     down::clean(&paths)?;
-    say(format!("cluster {name} is gone ({})", seconds(started.elapsed())));
+    say(format!("cluster {name} deleted ({})", seconds(started.elapsed())));
     Ok(())
 }
 
-/// Takes a cluster down when dropped, and says so if that cannot be done.
-pub struct Ended<'a> {
+/// Deletes a cluster when dropped.
+pub struct ClusterGuard<'a> {
     /// The checkout.
     pub workspace: &'a Path,
-    /// The cluster.
+    /// The cluster's name.
     pub name: &'a str,
 }
 
-impl Drop for Ended<'_> {
+impl Drop for ClusterGuard<'_> {
     fn drop(&mut self) {
         let name = self.name;
         if let Err(error) = down(self.workspace, name) {
             say(format!(
-                "the cluster {name} is still there: {error:#}; try `cargo xtask cluster down --name {name}`"
+                "cannot delete cluster {name}: {error:#}; run `cargo xtask cluster down --name {name}`"
             ));
         }
     }
@@ -173,10 +175,10 @@ fn down_id(id: &str) -> Result<()> {
     bail!("no cluster of this machine has the id {id}: `cargo xtask cluster status` shows them")
 }
 
-/// A cluster of this machine that was brought up, or is being brought up.
+/// A handle to a running or starting local cluster.
 #[derive(Clone, Debug)]
 pub struct Running {
-    /// Where its things are.
+    /// The cluster's directories.
     pub paths: ClusterPaths,
     state: State,
     programs: PathBuf,
@@ -202,22 +204,22 @@ impl Running {
         })
     }
 
-    /// The kubeconfig of its administrator.
+    /// Path of the admin kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.paths.kubeconfig()
     }
 
-    /// Its Kubernetes version, as in `1.37.2`.
+    /// The Kubernetes version, such as `1.37.2`.
     pub fn version(&self) -> &str {
         &self.state.kubernetes
     }
 
-    /// Whether it has a node to run pods on.
+    /// Whether the cluster can run pods.
     pub fn has_node(&self) -> bool {
         !self.state.control_plane_only
     }
 
-    /// A kubectl command for it.
+    /// A kubectl command for this cluster.
     pub fn kubectl<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
         let mut command = Command::new(self.kubernetes("kubectl"));
         command
@@ -227,23 +229,23 @@ impl Running {
     }
 
     /// Feeds `manifest` to `kubectl apply`.
-    pub fn apply(&self, what: &str, manifest: &str) -> Result<()> {
+    pub fn apply(&self, operation: &str, manifest: &str) -> Result<()> {
         let file = self.paths.data.join("apply.yaml");
         std::fs::write(&file, manifest)?;
-        crate::sh::run(what, self.kubectl(["apply", "-f"]).arg(&file)).map(drop)
+        crate::sh::run(operation, self.kubectl(["apply", "-f"]).arg(&file)).map(drop)
     }
 
     /// A command that runs `program` in the cluster's network, where 127.0.0.1 is the node.
     pub fn inside(&self, program: &Path) -> Command {
-        processes::at(Place::Net(&self.paths.netns()), program)
+        processes::at(Namespaces::Net(&self.paths.netns()), program)
     }
 
-    /// Shows the work `what` on this cluster.
-    fn step(&self, what: &str) -> Step {
+    /// Starts a progress step labelled with the cluster's name.
+    fn step(&self, operation: &str) -> Step {
         if self.paths.name == DEFAULT_CLUSTER {
-            return Step::start(what);
+            return Step::start(operation);
         }
-        Step::start(format!("{}: {what}", self.paths.name))
+        Step::start(format!("{}: {operation}", self.paths.name))
     }
 
     fn kubernetes(&self, program: &str) -> PathBuf {
@@ -252,7 +254,7 @@ impl Running {
 
     fn start_in_net(&mut self, name: &str, program: &Path, args: Vec<String>) -> Result<()> {
         let netns = self.paths.netns();
-        let process = processes::spawn(&self.paths, Place::Net(&netns), name, program, &args)?;
+        let process = processes::spawn(&self.paths, Namespaces::Net(&netns), name, program, &args)?;
         self.started(process)
     }
 
@@ -262,7 +264,7 @@ impl Running {
             .keeper
             .clone()
             .context("the node has no namespace yet")?;
-        let process = processes::spawn(&self.paths, Place::Of(&keeper), name, program, &args)?;
+        let process = processes::spawn(&self.paths, Namespaces::OfProcess(&keeper), name, program, &args)?;
         self.started(process)
     }
 
@@ -272,7 +274,7 @@ impl Running {
     }
 }
 
-/// `PATH` with the folders of `programs` before everything else.
+/// `PATH` with the directories of `programs` prepended.
 pub fn path_with(programs: &[PathBuf]) -> Result<OsString> {
     let own = programs
         .iter()
@@ -284,7 +286,8 @@ pub fn path_with(programs: &[PathBuf]) -> Result<OsString> {
 fn require_root() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!(
-            "a cluster needs root (namespaces, mounts, containers): run it as root, or point the other commands at a cluster you have with --kubeconfig"
+            "a local cluster needs root for namespaces, mounts and containers: run as root, or use an \
+             existing cluster with --kubeconfig"
         );
     }
     Ok(())

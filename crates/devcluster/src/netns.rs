@@ -1,8 +1,6 @@
-//! The network namespace of a cluster and the pair of interfaces that leads to it.
+//! Creates a local cluster's network namespace and the veth pair that connects it to the host.
 //!
-//! Promise: nothing of the host's network changes but one interface with an address out of
-//! 198.18.0.0/15 (the range for tests of networks, which no real network uses). The cluster has
-//! no way out: the host forwards nothing for it.
+//! The host gains one interface in 198.18.0.0/15, the benchmarking range, and forwards no cluster traffic.
 
 use std::net::Ipv4Addr;
 
@@ -11,29 +9,28 @@ use anyhow::{Context, Result, bail};
 use crate::paths::ClusterPaths;
 use crate::sh::{cmd, run, succeeds};
 
-/// The two ends of the pair.
+/// The addresses of a veth pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pair {
+pub struct VethPair {
     /// The host's end.
     pub host: Ipv4Addr,
     /// The cluster's end, where the API server listens.
     pub inner: Ipv4Addr,
 }
 
-/// Makes the namespace with its pair.
-///
-/// The caller holds the machine's lock: two calls at once could pick the same addresses.
-pub fn create(paths: &ClusterPaths) -> Result<Pair> {
+/// Creates the namespace and veth pair. Hold the machine lock, or concurrent calls could pick the same
+/// addresses.
+pub fn create(paths: &ClusterPaths) -> Result<VethPair> {
     let name = paths.netns();
     let used = run(
         "list the host's addresses",
         &mut cmd("ip", ["-4", "-oneline", "addr"]),
     )?;
     let pair = free_pair(&paths.id, &used)?;
-    let ip = |what: &str, args: &[&str]| run(what, &mut cmd("ip", args));
-    ip("make the network namespace", &["netns", "add", &name])?;
+    let ip = |action: &str, args: &[&str]| run(action, &mut cmd("ip", args));
+    ip("create the network namespace", &["netns", "add", &name])?;
     ip(
-        "make the pair of interfaces",
+        "create the veth pair",
         &[
             "link", "add", &name, "type", "veth", "peer", "name", "eth0", "netns", &name,
         ],
@@ -41,17 +38,17 @@ pub fn create(paths: &ClusterPaths) -> Result<Pair> {
     let host = format!("{}/30", pair.host);
     let inner = format!("{}/30", pair.inner);
     let via = pair.host.to_string();
-    ip("address the host's end", &["addr", "add", &host, "dev", &name])?;
+    ip("assign the host address", &["addr", "add", &host, "dev", &name])?;
     ip("bring up the host's end", &["link", "set", &name, "up"])?;
     let inside = |args: &[&str]| ip("set up the cluster's network", &[&["-n", &name], args].concat());
     inside(&["link", "set", "lo", "up"])?;
     inside(&["addr", "add", &inner, "dev", "eth0"])?;
     inside(&["link", "set", "eth0", "up"])?;
-    // Service addresses are rewritten after routing: they need some route to begin with.
+    // Service addresses are translated after routing, so a default route is required.
     inside(&["route", "add", "default", "via", &via])?;
     let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
     run(
-        "let the cluster's node forward between its pods",
+        "enable IP forwarding on the node",
         &mut cmd(
             "nsenter",
             [&format!("--net=/run/netns/{name}"), "--", "sh", "-c", forward],
@@ -60,22 +57,22 @@ pub fn create(paths: &ClusterPaths) -> Result<Pair> {
     Ok(pair)
 }
 
-/// Removes namespace and pair; what is not there is no error.
+/// Removes the namespace and veth pair, if they exist.
 pub fn remove(paths: &ClusterPaths) {
     let name = paths.netns();
     succeeds(&mut cmd("ip", ["link", "delete", &name]));
     succeeds(&mut cmd("ip", ["netns", "delete", &name]));
 }
 
-/// Whether anything of it is there.
+/// Whether the namespace or the veth pair exists.
 pub fn exists(paths: &ClusterPaths) -> bool {
     let name = paths.netns();
     std::path::Path::new("/run/netns").join(&name).exists()
         || std::path::Path::new("/sys/class/net").join(&name).exists()
 }
 
-/// A /30 that no interface uses, starting at a place that depends on `id`.
-fn free_pair(id: &str, used: &str) -> Result<Pair> {
+/// Finds an unused /30, starting at an offset derived from `id`.
+fn free_pair(id: &str, used: &str) -> Result<VethPair> {
     const BLOCKS: u32 = 1 << 15;
     let start = u32::from_str_radix(id, 16).context("a cluster's id is hexadecimal")? % BLOCKS;
     let taken: Vec<u32> = used
@@ -86,13 +83,13 @@ fn free_pair(id: &str, used: &str) -> Result<Pair> {
     for offset in 0..BLOCKS {
         let base = u32::from(Ipv4Addr::new(198, 18, 0, 0)) + (((start + offset) % BLOCKS) << 2);
         if !taken.contains(&(base >> 2)) {
-            return Ok(Pair {
+            return Ok(VethPair {
                 host: Ipv4Addr::from(base + 1),
                 inner: Ipv4Addr::from(base + 2),
             });
         }
     }
-    bail!("every address of 198.18.0.0/15 is in use: end a cluster that is no longer needed")
+    bail!("198.18.0.0/15 is exhausted: delete an unused cluster")
 }
 
 #[cfg(test)]
@@ -100,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_in_use_is_not_given_again() {
+    fn used_address_is_not_reallocated() {
         let first = free_pair("00000001", "").expect("free");
         assert_eq!(first.host, Ipv4Addr::new(198, 18, 0, 5));
         assert_eq!(first.inner, Ipv4Addr::new(198, 18, 0, 6));

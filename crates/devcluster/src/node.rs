@@ -1,9 +1,8 @@
-//! The node: containerd, kubelet, kube-proxy, and the network between pods.
+//! Starts the local cluster's node: containerd, kubelet, kube-proxy and the pod network.
 //!
-//! The node's programs live in a mount namespace of their own, held by a keeper process. What the
-//! kubelet and containerd mount is invisible outside and goes with the last process, and the
-//! fixed paths they insist on (`/var/lib/kubelet`, `/run/containerd`, `/run/netns`) are private to
-//! the cluster. So removing a folder on the host never reaches through a mount.
+//! These run in a private mount namespace, held open by a sleeping keeper process. Their mounts and fixed
+//! paths (`/var/lib/kubelet`, `/run/containerd`, `/run/netns`) are invisible to the host and to other
+//! clusters.
 
 use std::fs;
 use std::path::Path;
@@ -12,12 +11,12 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::certs::Pki;
-use super::processes::{self, Place};
+use super::processes::{self, Namespaces};
 use super::{NODE, Running};
 use crate::image;
 use crate::sh::{self, run, succeeds};
 
-/// The range of pod addresses, the same in every cluster: each has a network of its own.
+/// The pod CIDR. Clusters can share it because each has its own network namespace.
 const POD_RANGE: &str = "10.244.0.0/16";
 
 /// Starts the node and waits until it is Ready.
@@ -52,19 +51,19 @@ pub fn start(running: &mut Running, pki: &Pki, containerd: &Path) -> Result<()> 
     Ok(())
 }
 
-/// Starts the process that holds the mount namespace, and fills that namespace.
+/// Creates the node's mount namespace and its mounts.
 fn keeper(running: &mut Running) -> Result<()> {
     let args = ["--mount", "--propagation=private", "--", "sleep", "infinity"];
     let keeper = processes::spawn(
         &running.paths,
-        Place::Net(&running.paths.netns()),
+        Namespaces::Net(&running.paths.netns()),
         "keeper",
         Path::new("unshare"),
         &args.map(str::to_owned),
     )?;
     running.state.keeper = Some(keeper.clone());
     running.state.save(&running.paths)?;
-    // Only once it sleeps is it in a namespace of its own: mounts made earlier would be the host's.
+    // Wait until unshare has executed sleep; earlier mounts would land in the host's namespace.
     let comm = format!("/proc/{}/comm", keeper.pid);
     processes::wait_until(
         &running.paths,
@@ -75,7 +74,7 @@ fn keeper(running: &mut Running) -> Result<()> {
     )?;
     anyhow::ensure!(
         fs::read_link(format!("/proc/{}/ns/mnt", keeper.pid))? != fs::read_link("/proc/self/ns/mnt")?,
-        "the node's processes got no mount namespace of their own: is unshare(2) allowed here?"
+        "cannot create the node's mount namespace: check that unshare(2) is allowed"
     );
     let data = running.paths.data.display();
     let mut script = String::from("set -eu\n");
@@ -90,7 +89,7 @@ fn keeper(running: &mut Running) -> Result<()> {
     for target in ["/run/containerd", "/run/netns"] {
         script += &format!("mkdir -p {target}\nmount -t tmpfs holdfast {target}\n");
     }
-    let mut command = processes::at(Place::Of(&keeper), Path::new("sh"));
+    let mut command = processes::at(Namespaces::OfProcess(&keeper), Path::new("sh"));
     run("prepare the node's mounts", command.arg("-c").arg(script))?;
     Ok(())
 }
@@ -185,7 +184,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 fn kubelet(running: &mut Running, pki: &Pki) -> Result<()> {
     let data = &running.paths.data;
     let resolv = data.join("resolv.conf");
-    // The node has no way out: a refused question is better than a slow one.
+    // The node has no egress, so make external lookups fail fast.
     fs::write(&resolv, "nameserver 127.0.0.1\noptions timeout:1 attempts:1\n")?;
     let config = data.join("kubelet.yaml");
     fs::write(
@@ -241,8 +240,7 @@ evictionHard:
 
 fn kube_proxy(running: &mut Running, pki: &Pki) -> Result<()> {
     let config = running.paths.data.join("kube-proxy.yaml");
-    // masqueradeAll: answers between pods of one bridge come back through the node even where
-    // the kernel does not show bridged packets to iptables.
+    // masqueradeAll routes replies between pods through the node even without br_netfilter.
     fs::write(
         &config,
         format!(

@@ -1,7 +1,4 @@
-//! Debian packages that the cluster needs.
-//!
-//! Promise: what is missing is installed with apt-get, and none of it starts a service; where that
-//! is not possible, the error names the packages and the command.
+//! Installs or unpacks the Debian packages that the local cluster needs. None of them starts a service.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,11 +6,11 @@ use std::sync::Mutex;
 
 use anyhow::{Context, Result, bail};
 
-use super::binaries::{adopt, component_dir};
+use super::binaries::{component_dir, populate};
 use crate::progress::Step;
 use crate::sh::{available, cmd, run, which};
 
-/// Packages and a file that each brings.
+/// Package names, each with a file that shows it is installed.
 const NODE: [(&str, &str); 4] = [
     ("runc", "/usr/sbin/runc"),
     ("containernetworking-plugins", "/usr/lib/cni/bridge"),
@@ -34,18 +31,16 @@ pub fn missing(node: bool) -> Vec<&'static str> {
         .collect()
 }
 
-/// Makes sure that the packages are there.
+/// Installs the missing packages.
 pub fn ensure(node: bool) -> Result<()> {
-    let _one = APT.lock();
+    let _guard = APT.lock();
     let missing = missing(node);
     if missing.is_empty() {
         return Ok(());
     }
     let list = missing.join(" ");
     if !available("apt-get") {
-        bail!(
-            "these Debian packages are needed and there is no apt-get to install them: {list}; install what corresponds to them on this system"
-        );
+        bail!("apt-get is unavailable: install the equivalents of the Debian packages {list}");
     }
     let step = Step::start(format!("Debian packages {list}"));
     let install = || {
@@ -65,25 +60,23 @@ pub fn ensure(node: bool) -> Result<()> {
     if install().is_err() {
         step.note("apt-get update");
         run("read the package lists", &mut cmd("apt-get", ["update", "-qq"]))?;
-        install().with_context(|| {
-            format!("the cluster needs them: `apt-get install {list}` by hand shows more")
-        })?;
+        install().with_context(|| format!("run `apt-get install {list}` for details"))?;
     }
     step.done("installed");
     Ok(())
 }
 
-/// The etcd program of Debian's package `etcd-server`.
+/// Returns the etcd binary.
 pub fn etcd() -> Result<PathBuf> {
     binary("etcd-server", "usr/bin", "etcd")
 }
 
-/// The busybox program of Debian's package `busybox`.
+/// Returns the busybox binary.
 pub fn busybox() -> Result<PathBuf> {
     binary("busybox", "bin", "busybox")
 }
 
-/// The restic program of Debian's package `restic`.
+/// Returns the restic binary, which tests use to verify repositories independently.
 pub fn restic() -> Result<PathBuf> {
     binary("restic", "usr/bin", "restic")
 }
@@ -104,9 +97,9 @@ pub fn unpack(package: &str, directory: &str, names: &[&str]) -> Result<PathBuf>
     if names.iter().all(|name| dir.join(name).exists()) {
         return Ok(dir);
     }
-    let _one = APT.lock();
+    let _guard = APT.lock();
     let step = Step::start(package);
-    adopt(&dir, names, |temporary| {
+    populate(&dir, names, |temporary| {
         let download = || {
             let mut command = cmd(
                 "apt-get",

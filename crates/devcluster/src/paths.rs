@@ -1,6 +1,4 @@
-//! Where things are: the checkout, the cache, and the places of one cluster.
-//!
-//! Assumes that it runs inside a checkout, as `cargo xtask` does.
+//! Locates the checkout, the tool cache and the directories of each local cluster.
 
 use std::path::{Path, PathBuf};
 
@@ -27,21 +25,20 @@ pub fn workspace() -> Result<PathBuf> {
     )
 }
 
-/// The folder for what is kept between runs and checkouts: `$XDG_CACHE_HOME/holdfast`.
+/// The tool cache shared by all checkouts: `$XDG_CACHE_HOME/holdfast`.
 pub fn cache() -> Result<PathBuf> {
     if let Some(dir) = std::env::var_os("XDG_CACHE_HOME").filter(|dir| !dir.is_empty()) {
         return Ok(PathBuf::from(dir).join("holdfast"));
     }
     let home = std::env::var_os("HOME")
         .filter(|dir| !dir.is_empty())
-        .context("neither XDG_CACHE_HOME nor HOME is set: set one, programs are cached below it")?;
+        .context("cannot locate the tool cache: set XDG_CACHE_HOME or HOME")?;
     Ok(PathBuf::from(home).join(".cache/holdfast"))
 }
 
-/// The places of one cluster.
+/// The directories of one cluster.
 ///
-/// Data and sockets live outside the checkout, so that removing `target/` under a running cluster
-/// neither breaks it nor hides it from `cluster down`.
+/// Data and sockets are outside the checkout, so removing `target/` does not break a running cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterPaths {
     /// The name within the checkout.
@@ -50,7 +47,7 @@ pub struct ClusterPaths {
     pub id: String,
     /// The checkout.
     pub workspace: PathBuf,
-    /// What people use: kubeconfig, links to kubectl and logs.
+    /// User-facing files: kubeconfig, and links to kubectl and the logs.
     pub out: PathBuf,
     /// State file, certificates, etcd, containers, volumes, logs.
     pub data: PathBuf,
@@ -59,7 +56,7 @@ pub struct ClusterPaths {
 }
 
 impl ClusterPaths {
-    /// The places of the cluster `name` of the checkout at `workspace`.
+    /// The directories of the cluster `name` of the checkout at `workspace`.
     pub fn new(workspace: &Path, name: &str) -> Result<Self> {
         let valid = !name.is_empty()
             && name.len() <= 32
@@ -88,7 +85,7 @@ impl ClusterPaths {
         })
     }
 
-    /// The kubeconfig for people and tests.
+    /// The admin kubeconfig.
     pub fn kubeconfig(&self) -> PathBuf {
         self.out.join("kubeconfig")
     }
@@ -98,7 +95,7 @@ impl ClusterPaths {
         self.data.join("state.json")
     }
 
-    /// The folder of the logs.
+    /// The log directory.
     pub fn logs(&self) -> PathBuf {
         self.data.join("logs")
     }
@@ -108,7 +105,7 @@ impl ClusterPaths {
         self.run.join("containerd.sock")
     }
 
-    /// The network namespace, and the host's end of the pair that leads to it.
+    /// Name of the network namespace and of the host's veth interface.
     pub fn netns(&self) -> String {
         format!("hf-{}", self.id)
     }
@@ -133,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_of_other_checkouts_and_names_have_other_places() {
+    fn paths_differ_by_checkout_and_name() {
         let one = ClusterPaths::new(Path::new("/a"), DEFAULT_CLUSTER).expect("valid");
         let other = ClusterPaths::new(Path::new("/b"), DEFAULT_CLUSTER).expect("valid");
         let named = ClusterPaths::new(Path::new("/a"), "old").expect("valid");
@@ -148,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_would_leave_its_folder_is_refused() {
+    fn invalid_cluster_names_are_rejected() {
         for name in ["", "../x", "A", "a/b"] {
             assert!(ClusterPaths::new(Path::new("/a"), name).is_err(), "{name}");
         }

@@ -1,8 +1,7 @@
-//! Starting, watching and ending the cluster's programs.
+//! Starts, monitors and stops the local cluster's processes.
 //!
-//! Promise: a process is only ever signalled through a handle that was checked against the start
-//! time on record, so a process id that was used again is never hit.
-//! Assumes Linux 5.4 or newer (process handles) and a mounted /proc.
+//! Signals go through a pidfd that is checked against the recorded start time, so a reused PID is never
+//! signalled. Requires Linux 5.4 or newer.
 
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
@@ -18,12 +17,11 @@ use super::down;
 use crate::paths::ClusterPaths;
 use crate::sh;
 
-/// A process, named so that no other can be taken for it.
+/// A process, identified by PID and start time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// What it is, as in `kubelet`.
+    /// Component name, such as `kubelet`.
     pub name: String,
-    /// Its id.
     pub pid: i32,
     /// When it was started, in clock ticks since boot, as in `/proc/<pid>/stat`.
     pub start_time: u64,
@@ -40,7 +38,7 @@ impl Process {
         })
     }
 
-    /// Whether it still runs (a process that ended and was not collected does not).
+    /// Whether the process is running; a zombie is not.
     pub fn alive(&self) -> bool {
         stat(self.pid).is_some_and(|(state, start)| start == self.start_time && !ended(state))
     }
@@ -50,7 +48,7 @@ impl Process {
         let Some(pid) = Pid::from_raw(self.pid) else {
             return;
         };
-        // The handle is taken first and checked after: it cannot move to another process.
+        // Open the pidfd before checking: unlike the PID, it cannot be reused.
         if let Ok(handle) = pidfd_open(pid, PidfdFlags::empty())
             && self.alive()
         {
@@ -76,26 +74,26 @@ fn parse_stat(text: &str) -> Option<(char, u64)> {
     Some((state, start))
 }
 
-/// Where a program is to run.
+/// The namespaces in which to run a command.
 #[derive(Clone, Copy, Debug)]
-pub enum Place<'a> {
+pub enum Namespaces<'a> {
     /// In this network namespace and the host's mounts.
     Net(&'a str),
     /// In the network and mount namespaces of this process.
-    Of(&'a Process),
+    OfProcess(&'a Process),
 }
 
 /// The command that runs `program` at `place`.
-pub fn at(place: Place<'_>, program: &Path) -> Command {
-    match place {
-        Place::Net(name) => {
-            // Not `ip netns exec`: it mounts /sys anew, and the kubelet finds no cgroups then.
+pub fn at(namespaces: Namespaces<'_>, program: &Path) -> Command {
+    match namespaces {
+        Namespaces::Net(name) => {
+            // Not `ip netns exec`: it remounts /sys, which hides the cgroups from the kubelet.
             let mut command = Command::new("nsenter");
             command.arg(format!("--net=/run/netns/{name}")).arg("--");
             command.arg(program);
             command
         }
-        Place::Of(keeper) => {
+        Namespaces::OfProcess(keeper) => {
             let mut command = Command::new("nsenter");
             command
                 .arg(format!("--net=/proc/{}/ns/net", keeper.pid))
@@ -110,7 +108,7 @@ pub fn at(place: Place<'_>, program: &Path) -> Command {
 /// Starts a program that outlives this command; its output goes to `<logs>/<name>.log`.
 pub fn spawn(
     paths: &ClusterPaths,
-    place: Place<'_>,
+    namespaces: Namespaces<'_>,
     name: &str,
     program: &Path,
     args: &[String],
@@ -121,7 +119,7 @@ pub fn spawn(
         .append(true)
         .open(&log)
         .with_context(|| format!("the log {} cannot be opened", log.display()))?;
-    let inner = at(place, program);
+    let inner = at(namespaces, program);
     // setsid and nsenter replace themselves, so the child's id stays that of the program.
     let mut command = Command::new("setsid");
     command.arg(inner.get_program()).args(inner.get_args()).args(args);
@@ -134,8 +132,8 @@ pub fn spawn(
         .with_context(|| format!("{name} could not be started"))?;
     let pid = i32::try_from(child.id()).context("a process id is out of range")?;
     let process = Process::observe(name, pid)
-        .with_context(|| format!("{name} ended at once: see {}", log.display()))?;
-    // Collected by a thread of its own, so that it does not linger as a zombie of this command.
+        .with_context(|| format!("{name} exited immediately: see {}", log.display()))?;
+    // Reap the child so that it does not become a zombie.
     std::thread::spawn(move || child.wait());
     Ok(process)
 }
@@ -145,10 +143,10 @@ pub fn log_file(paths: &ClusterPaths, name: &str) -> PathBuf {
     paths.logs().join(format!("{name}.log"))
 }
 
-/// Waits until `ready` says yes; fails early if one of `needed` ends.
+/// Polls `ready` for up to `limit`; fails early if a `needed` process exits.
 pub fn wait_until(
     paths: &ClusterPaths,
-    what: &str,
+    description: &str,
     limit: Duration,
     needed: &[&Process],
     mut ready: impl FnMut() -> bool,
@@ -161,7 +159,7 @@ pub fn wait_until(
         let explain = |name: &str| sh::tail_of_file(&log_file(paths, name), 15);
         if let Some(dead) = needed.iter().find(|process| !process.alive()) {
             bail!(
-                "{} ended while {what} was awaited; its log ends with:\n{}",
+                "{} exited while waiting for {description}; its log ends with:\n{}",
                 dead.name,
                 explain(&dead.name)
             );
@@ -172,7 +170,7 @@ pub fn wait_until(
                 .map(|process| explain(&process.name))
                 .unwrap_or_default();
             bail!(
-                "{what} did not come within {} s; the log of what was started last ends with:\n{last}",
+                "timed out waiting for {description} after {} s; the newest component's log ends with:\n{last}",
                 limit.as_secs(),
             );
         }
@@ -180,9 +178,7 @@ pub fn wait_until(
     }
 }
 
-/// Asks `processes` to end and makes those end that have not after `grace`.
-///
-/// Returns those that are still there after that.
+/// Sends SIGTERM, then SIGKILL after `grace`. Returns the surviving processes.
 pub fn end(processes: &[Process], grace: Duration) -> Vec<Process> {
     for process in processes {
         process.signal(Signal::TERM);
@@ -206,7 +202,7 @@ fn wait_gone(processes: &[Process], limit: Duration) {
     }
 }
 
-/// The programs a cluster is made of, as far as they carry its folders in their arguments.
+/// Binaries whose arguments contain the cluster's directories.
 const PROGRAMS: [&str; 9] = [
     "etcd",
     "kube-apiserver",
@@ -219,12 +215,10 @@ const PROGRAMS: [&str; 9] = [
     "xtask",
 ];
 
-/// Shims, containers and whatever else of this cluster runs without being in its state file.
-///
-/// Found by what only this cluster's processes have: one of [`PROGRAMS`] with a folder of the
-/// cluster among its arguments, or a cgroup named after one of the cluster's containers.
+/// Finds the cluster's processes that the state file does not list, such as shims and containers, by their
+/// arguments or cgroups.
 pub fn strays(paths: &ClusterPaths) -> Vec<Process> {
-    let folders = [
+    let directories = [
         format!("{}/", paths.data.display()),
         format!("{}/", paths.run.display()),
     ];
@@ -239,7 +233,9 @@ pub fn strays(paths: &ClusterPaths) -> Vec<Process> {
         let cgroups = String::from_utf8_lossy(&read("cgroup")).into_owned();
         let name = program_name(&arguments);
         let program = PROGRAMS.contains(&name.as_str())
-            && folders.iter().any(|folder| arguments.contains(folder.as_str()));
+            && directories
+                .iter()
+                .any(|directory| arguments.contains(directory.as_str()));
         let ours = program || containers.iter().any(|id| cgroups.contains(id.as_str()));
         if ours && let Some(process) = Process::observe(name, pid) {
             found.push(process);
@@ -254,7 +250,7 @@ fn program_name(arguments: &str) -> String {
     first.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// Makes `link` point to `target`, whatever it was before.
+/// Creates or replaces a symlink.
 pub fn link(target: &Path, link: &Path) -> Result<()> {
     if fs::symlink_metadata(link).is_ok() {
         fs::remove_file(link).with_context(|| format!("{} cannot be replaced", link.display()))?;
@@ -267,14 +263,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_name_with_parentheses_does_not_confuse() {
+    fn stat_parser_handles_parentheses_in_names() {
         let line = "42 (a) b (c)) S 1 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 777 9 9";
         assert_eq!(parse_stat(line), Some(('S', 777)));
         assert_eq!(parse_stat("nonsense"), None);
     }
 
     #[test]
-    fn a_process_id_that_was_used_again_is_not_signalled() {
+    fn reused_pid_is_not_signalled() {
         let mut child = Command::new("sleep").arg("30").spawn().expect("sleep runs");
         let pid = i32::try_from(child.id()).expect("small");
         let real = Process::observe("sleep", pid).expect("it runs");

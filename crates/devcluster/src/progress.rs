@@ -1,8 +1,5 @@
-//! Showing that work goes on.
-//!
-//! Promise: whatever takes longer than two seconds shows what it does: a spinner on a terminal,
-//! a plain line every ten seconds elsewhere. A finished step says how long it took. All of it goes
-//! to standard error, and several steps may run at once.
+//! Reports the progress of long-running steps on standard error: a spinner on a terminal, otherwise a line
+//! every ten seconds. Steps may run concurrently.
 
 use std::io::IsTerminal as _;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -23,17 +20,15 @@ pub fn say(line: impl AsRef<str>) {
     }
 }
 
-/// One piece of work that is going on.
-///
-/// Dropped without [`Step::done`], it disappears without a word: the error that ended it speaks.
+/// A running step. Dropping it without [`Step::done`] prints nothing.
 pub struct Step {
     name: String,
     started: Instant,
     note: Arc<Mutex<String>>,
-    shown: Shown,
+    display: Display,
 }
 
-enum Shown {
+enum Display {
     Bar(ProgressBar),
     Plain {
         stop: Option<Sender<()>>,
@@ -42,12 +37,12 @@ enum Shown {
 }
 
 impl Step {
-    /// Starts to show the work `name`.
+    /// Starts displaying the step `name`.
     pub fn start(name: impl Into<String>) -> Self {
         let name = name.into();
         let started = Instant::now();
         let note = Arc::new(Mutex::new(String::new()));
-        let shown = if *TERMINAL {
+        let display = if *TERMINAL {
             let bar = BARS.add(ProgressBar::new_spinner());
             if let Ok(style) =
                 ProgressStyle::with_template("{spinner} {prefix} {elapsed:.dim} {wide_msg:.dim}")
@@ -56,18 +51,18 @@ impl Step {
             }
             bar.set_prefix(name.clone());
             bar.enable_steady_tick(Duration::from_millis(120));
-            Shown::Bar(bar)
+            Display::Bar(bar)
         } else {
             let (stop, stopped) = channel();
-            let (what, latest) = (name.clone(), Arc::clone(&note));
+            let (label, latest) = (name.clone(), Arc::clone(&note));
             let ticker = std::thread::spawn(move || {
                 while stopped.recv_timeout(PLAIN_EVERY) == Err(RecvTimeoutError::Timeout) {
                     let note = latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
                     let seconds = started.elapsed().as_secs();
-                    eprintln!("{what}: {seconds} s {note}");
+                    eprintln!("{label}: {seconds} s {note}");
                 }
             });
-            Shown::Plain {
+            Display::Plain {
                 stop: Some(stop),
                 ticker: Some(ticker),
             }
@@ -76,16 +71,16 @@ impl Step {
             name,
             started,
             note,
-            shown,
+            display,
         }
     }
 
-    /// Shows `note` beside the work's name from now on.
+    /// Sets the status text shown after the step's name.
     pub fn note(&self, note: impl Into<String>) {
         let note = note.into();
-        match &self.shown {
-            Shown::Bar(bar) => bar.set_message(note),
-            Shown::Plain { .. } => {
+        match &self.display {
+            Display::Bar(bar) => bar.set_message(note),
+            Display::Plain { .. } => {
                 *self.note.lock().unwrap_or_else(PoisonError::into_inner) = note;
             }
         }
@@ -106,9 +101,9 @@ impl Step {
 
 impl Drop for Step {
     fn drop(&mut self) {
-        match &mut self.shown {
-            Shown::Bar(bar) => bar.finish_and_clear(),
-            Shown::Plain { stop, ticker } => {
+        match &mut self.display {
+            Display::Bar(bar) => bar.finish_and_clear(),
+            Display::Plain { stop, ticker } => {
                 drop(stop.take());
                 if let Some(ticker) = ticker.take() {
                     let _ = ticker.join();
@@ -118,7 +113,7 @@ impl Drop for Step {
     }
 }
 
-/// A duration as people read it: `0.4 s`, `12.0 s`, `6 min 14 s`.
+/// Formats a duration: `0.4 s`, `12.0 s`, `6 min 14 s`.
 pub fn seconds(time: Duration) -> String {
     if time < Duration::from_secs(60) {
         return format!("{:.1} s", time.as_secs_f64());
@@ -131,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_well() {
+    fn formats_durations() {
         assert_eq!(seconds(Duration::from_millis(440)), "0.4 s");
         assert_eq!(seconds(Duration::from_secs(374)), "6 min 14 s");
     }

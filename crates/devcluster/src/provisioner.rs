@@ -1,10 +1,8 @@
-//! A small provisioner of hostPath volumes, so that claims get volumes as in a real cluster.
+//! A minimal dynamic provisioner of hostPath PersistentVolumes for the local cluster.
 //!
-//! Promise: a claim of one of its two classes gets a volume that is an empty folder anyone may
-//! write to (the kubelet applies no fsGroup to hostPath volumes, and movers are not root). A
-//! released volume's folder is removed with everything in it. Claims with a data source are left
-//! alone, as provisioners do: a populator has its turn there.
-//! Assumes that only one of it runs per cluster; it runs on the host, outside the node's mounts.
+//! Each PVC gets an empty, world-writable directory, because the kubelet does not apply fsGroup to hostPath
+//! volumes. The directory is deleted when the PV is released. PVCs with a data source are left to volume
+//! populators.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,9 +23,9 @@ use super::NODE;
 
 /// The provisioner's name in StorageClasses.
 const NAME: &str = "holdfast.local/hostpath";
-/// The default class: volumes are made at once.
+/// The default StorageClass, with Immediate binding.
 const CLASS: &str = "holdfast-hostpath";
-/// Volumes are made when a pod is to use them.
+/// The StorageClass with WaitForFirstConsumer binding.
 const CLASS_WAIT: &str = "holdfast-hostpath-wait";
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
@@ -53,64 +51,64 @@ volumeBindingMode: {binding}
     class(CLASS, true, "Immediate") + &class(CLASS_WAIT, false, "WaitForFirstConsumer")
 }
 
-enum Seen {
+enum Event {
     Claim(Box<PersistentVolumeClaim>),
     Volume(Box<PersistentVolume>),
 }
 
-/// Serves claims and volumes until a watch fails.
+/// Provisions and reclaims volumes until a watch fails.
 pub async fn serve(client: Client, root: &Path) -> Result<()> {
-    let claims: Api<PersistentVolumeClaim> = Api::all(client.clone());
+    let pvcs: Api<PersistentVolumeClaim> = Api::all(client.clone());
     let volumes: Api<PersistentVolume> = Api::all(client);
-    let claims = watcher(claims, watcher::Config::default())
+    let pvcs = watcher(pvcs, watcher::Config::default())
         .applied_objects()
-        .map_ok(|claim| Seen::Claim(Box::new(claim)))
+        .map_ok(|pvc| Event::Claim(Box::new(pvc)))
         .boxed();
     let seen = watcher(volumes.clone(), watcher::Config::default())
         .applied_objects()
-        .map_ok(|volume| Seen::Volume(Box::new(volume)))
+        .map_ok(|volume| Event::Volume(Box::new(volume)))
         .boxed();
-    let mut events = stream::select(claims, seen);
+    let mut events = stream::select(pvcs, seen);
     while let Some(event) = events.try_next().await? {
         match event {
-            Seen::Claim(claim) => provide(&volumes, &claim, root).await?,
-            Seen::Volume(volume) => reclaim(&volumes, &volume, root).await?,
+            Event::Claim(pvc) => provision(&volumes, &pvc, root).await?,
+            Event::Volume(volume) => reclaim(&volumes, &volume, root).await?,
         }
     }
     bail!("the watch ended")
 }
 
-/// Makes the volume of `claim`, if it is for us to make and not there.
-async fn provide(volumes: &Api<PersistentVolume>, claim: &PersistentVolumeClaim, root: &Path) -> Result<()> {
-    let Some(volume) = volume_for(claim, root) else {
+/// Creates the PV for a PVC, if needed.
+async fn provision(volumes: &Api<PersistentVolume>, pvc: &PersistentVolumeClaim, root: &Path) -> Result<()> {
+    let Some(volume) = volume_for(pvc, root) else {
         return Ok(());
     };
     let name = volume.metadata.name.clone().unwrap_or_default();
-    let folder = root.join(&name);
-    fs::create_dir_all(&folder)
-        .and_then(|()| fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)))
-        .with_context(|| format!("the folder {} cannot be made", folder.display()))?;
+    let directory = root.join(&name);
+    fs::create_dir_all(&directory)
+        .and_then(|()| fs::set_permissions(&directory, fs::Permissions::from_mode(0o777)))
+        .with_context(|| format!("cannot create {}", directory.display()))?;
     match volumes.create(&PostParams::default(), &volume).await {
-        Ok(_) => eprintln!("made {name}"),
+        Ok(_) => eprintln!("created {name}"),
         Err(kube::Error::Api(status)) if status.is_already_exists() => {}
         Err(error) => return Err(error).with_context(|| format!("{name} cannot be created")),
     }
     Ok(())
 }
 
-/// The volume that `claim` asks of us; none if it asks nothing of us.
-fn volume_for(claim: &PersistentVolumeClaim, root: &Path) -> Option<PersistentVolume> {
-    let annotations = claim.metadata.annotations.as_ref()?;
-    let spec = claim.spec.as_ref()?;
+/// The PV to create for a PVC, or `None` if there is nothing to provision.
+fn volume_for(pvc: &PersistentVolumeClaim, root: &Path) -> Option<PersistentVolume> {
+    let annotations = pvc.metadata.annotations.as_ref()?;
+    let spec = pvc.spec.as_ref()?;
     let class = spec.storage_class_name.as_deref()?;
     let ours = annotations.get(PROVISIONER).is_some_and(|name| name == NAME);
     let unbound = spec.volume_name.as_deref().unwrap_or_default().is_empty();
     let sourced = spec.data_source.is_some() || spec.data_source_ref.is_some();
     let waits = class == CLASS_WAIT && !annotations.contains_key(SELECTED_NODE);
-    if !ours || !unbound || sourced || waits || claim.metadata.deletion_timestamp.is_some() {
+    if !ours || !unbound || sourced || waits || pvc.metadata.deletion_timestamp.is_some() {
         return None;
     }
-    let uid = claim.metadata.uid.as_ref()?;
+    let uid = pvc.metadata.uid.as_ref()?;
     let size = spec
         .resources
         .as_ref()?
@@ -136,8 +134,8 @@ fn volume_for(claim: &PersistentVolumeClaim, root: &Path) -> Option<PersistentVo
             claim_ref: Some(ObjectReference {
                 api_version: Some("v1".to_owned()),
                 kind: Some("PersistentVolumeClaim".to_owned()),
-                namespace: claim.metadata.namespace.clone(),
-                name: claim.metadata.name.clone(),
+                namespace: pvc.metadata.namespace.clone(),
+                name: pvc.metadata.name.clone(),
                 uid: Some(uid.clone()),
                 ..ObjectReference::default()
             }),
@@ -173,14 +171,14 @@ impl Named for ObjectMeta {
     }
 }
 
-/// Removes the folder of a released volume, then the volume.
+/// Deletes a released PV and its directory.
 async fn reclaim(volumes: &Api<PersistentVolume>, volume: &PersistentVolume, root: &Path) -> Result<()> {
-    let Some((name, folder)) = to_reclaim(volume, root) else {
+    let Some((name, directory)) = to_reclaim(volume, root) else {
         return Ok(());
     };
-    match fs::remove_dir_all(&folder) {
+    match fs::remove_dir_all(&directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            return Err(error).with_context(|| format!("{} cannot be removed", folder.display()));
+            return Err(error).with_context(|| format!("{} cannot be removed", directory.display()));
         }
         _ => {}
     }
@@ -192,24 +190,24 @@ async fn reclaim(volumes: &Api<PersistentVolume>, volume: &PersistentVolume, roo
     Ok(())
 }
 
-/// Name and folder of `volume`, if it is one of ours, released, and to be deleted.
+/// Name and directory of a released PV that this provisioner should delete.
 fn to_reclaim(volume: &PersistentVolume, root: &Path) -> Option<(String, PathBuf)> {
     let name = volume.metadata.name.clone()?;
     let spec = volume.spec.as_ref()?;
     let made_by = volume.metadata.annotations.as_ref()?.get(PROVISIONED_BY)?;
     let released = volume.status.as_ref()?.phase.as_deref() == Some("Released");
     let delete = spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
-    let folder = root.join(&name);
-    let in_place = spec.host_path.as_ref()?.path == folder.display().to_string();
+    let directory = root.join(&name);
+    let in_place = spec.host_path.as_ref()?.path == directory.display().to_string();
     let plain = name.starts_with("pvc-") && !name.contains(['/', '.']);
-    (made_by == NAME && released && delete && in_place && plain).then_some((name, folder))
+    (made_by == NAME && released && delete && in_place && plain).then_some((name, directory))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn claim(text: &str) -> PersistentVolumeClaim {
+    fn pvc(text: &str) -> PersistentVolumeClaim {
         serde_json::from_str(text).expect("a claim")
     }
 
@@ -219,29 +217,29 @@ mod tests {
         "resources": {"requests": {"storage": "1Gi"}}}}"#;
 
     #[test]
-    fn a_claim_of_our_class_gets_a_volume_of_its_own() {
-        let volume = volume_for(&claim(CLAIM), Path::new("/v")).expect("ours");
+    fn pvc_gets_a_dedicated_volume() {
+        let volume = volume_for(&pvc(CLAIM), Path::new("/v")).expect("ours");
         assert_eq!(volume.metadata.name.as_deref(), Some("pvc-u-1"));
         let spec = volume.spec.expect("spec");
         assert_eq!(spec.host_path.expect("path").path, "/v/pvc-u-1");
     }
 
     #[test]
-    fn claims_of_others_and_of_populators_are_left_alone() {
+    fn foreign_and_populated_pvcs_are_ignored() {
         let foreign = CLAIM.replace("holdfast.local/hostpath", "other");
-        assert!(volume_for(&claim(&foreign), Path::new("/v")).is_none());
+        assert!(volume_for(&pvc(&foreign), Path::new("/v")).is_none());
         let sourced = CLAIM.replace(
             r#""resources""#,
             r#""dataSourceRef": {"kind": "Restore", "name": "r", "apiGroup": "x.y"}, "resources""#,
         );
-        assert!(volume_for(&claim(&sourced), Path::new("/v")).is_none());
+        assert!(volume_for(&pvc(&sourced), Path::new("/v")).is_none());
         let waiting = CLAIM.replace(r#""holdfast-hostpath""#, r#""holdfast-hostpath-wait""#);
-        assert!(volume_for(&claim(&waiting), Path::new("/v")).is_none());
+        assert!(volume_for(&pvc(&waiting), Path::new("/v")).is_none());
     }
 
     #[test]
-    fn only_a_released_volume_in_its_own_folder_is_removed() {
-        let mut volume = volume_for(&claim(CLAIM), Path::new("/v")).expect("ours");
+    fn only_released_volumes_under_the_root_are_reclaimed() {
+        let mut volume = volume_for(&pvc(CLAIM), Path::new("/v")).expect("ours");
         assert!(to_reclaim(&volume, Path::new("/v")).is_none(), "not released");
         volume.status = serde_json::from_str(r#"{"phase": "Released"}"#).expect("status");
         assert!(to_reclaim(&volume, Path::new("/v")).is_some());

@@ -1,8 +1,7 @@
-//! Two clusters at once: both are used, both are removed, nothing is left.
+//! Tests that two local clusters can run concurrently and be deleted cleanly.
 //!
-//! Promise: passes only if in each cluster a restricted Job wrote to a volume and was read back,
-//! and a Service of its own (not the other cluster's) answered through its address; and if after
-//! `down` no process, mount, namespace, interface, cgroup or folder of either is there.
+//! Each cluster must run a restricted Job with a PVC and reach its own Service. Afterwards no process, mount,
+//! network namespace, cgroup or directory may remain.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,10 +17,10 @@ use crate::paths::{ClusterPaths, RUN_ROOT};
 use crate::progress::{Step, say, seconds};
 use crate::sh::run;
 
-/// Brings up two clusters under fresh names, uses both, ends both, and looks for remains.
+/// Starts, exercises and deletes two clusters, then checks for leftovers.
 pub fn selftest(workspace: &Path) -> Result<()> {
     let started = Instant::now();
-    // Before the clusters: the two would only wait for each other.
+    // Fetch tools first, or the two threads would block each other.
     packages::ensure(true)?;
     packages::etcd()?;
     packages::busybox()?;
@@ -34,7 +33,7 @@ pub fn selftest(workspace: &Path) -> Result<()> {
     let outcomes: Vec<Result<()>> = thread::scope(|scope| {
         let tests: Vec<_> = names
             .iter()
-            .map(|name| scope.spawn(|| one(workspace, name, &both_up, &both_used)))
+            .map(|name| scope.spawn(|| test_cluster(workspace, name, &both_up, &both_used)))
             .collect();
         tests
             .into_iter()
@@ -45,14 +44,14 @@ pub fn selftest(workspace: &Path) -> Result<()> {
         outcome?;
     }
     say(format!(
-        "two clusters at once: each ran a Job with a volume and a Service of its own, nothing is left of them ({})",
+        "two concurrent clusters each ran a Job with a PVC and a Service, and were deleted cleanly ({})",
         seconds(started.elapsed())
     ));
     Ok(())
 }
 
-/// One cluster's life. Both barriers are passed whatever happens, or the other would wait forever.
-fn one(workspace: &Path, name: &str, both_up: &Barrier, both_used: &Barrier) -> Result<()> {
+/// Tests one cluster. Reaches both barriers even on failure, or the other thread would hang.
+fn test_cluster(workspace: &Path, name: &str, both_up: &Barrier, both_used: &Barrier) -> Result<()> {
     let paths = ClusterPaths::new(workspace, name)?;
     let running = up(&Options {
         workspace: workspace.to_path_buf(),
@@ -61,10 +60,10 @@ fn one(workspace: &Path, name: &str, both_up: &Barrier, both_used: &Barrier) -> 
         control_plane_only: false,
     });
     both_up.wait();
-    let used = running.and_then(|running| using(&running));
+    let used = running.and_then(|running| exercise(&running));
     both_used.wait();
     let containers = down::container_ids(&paths);
-    // Also after a failure: a test leaves nothing.
+    // Clean up even after a failure.
     super::down(workspace, name)?;
     used.with_context(|| format!("cluster {name}"))?;
     let mut left: Vec<String> = processes::strays(&paths)
@@ -84,12 +83,12 @@ fn one(workspace: &Path, name: &str, both_up: &Barrier, both_used: &Barrier) -> 
     if netns::exists(&paths) {
         left.push(format!("network namespace or interface {}", paths.netns()));
     }
-    for folder in [&paths.data, &paths.run, &paths.out] {
-        if folder.exists() {
-            left.push(format!("folder {}", folder.display()));
+    for directory in [&paths.data, &paths.run, &paths.out] {
+        if directory.exists() {
+            left.push(format!("directory {}", directory.display()));
         }
     }
-    // Nobody else uses this name, so its lock can go too.
+    // The name is unique, so its lock file can be removed too.
     let _ = std::fs::remove_file(Path::new(RUN_ROOT).join(super::up::lock_name(&paths)));
     ensure!(
         !containers.is_empty(),
@@ -104,13 +103,13 @@ fn one(workspace: &Path, name: &str, both_up: &Barrier, both_used: &Barrier) -> 
 }
 
 /// A restricted Job with a volume, and a Service reached through its address.
-fn using(running: &Running) -> Result<()> {
+fn exercise(running: &Running) -> Result<()> {
     let name = &running.paths.name;
     let step = Step::start(format!("{name}: a Job and a Service"));
     running.apply("create the test's objects", &manifest(name))?;
-    let wait = |what: &str, job: &str| {
+    let wait = |action: &str, job: &str| {
         let outcome = run(
-            what,
+            action,
             &mut in_test(
                 running,
                 &["wait", "--for=condition=complete", job, "--timeout=90s"],
@@ -124,13 +123,13 @@ fn using(running: &Running) -> Result<()> {
     };
     wait("complete the Job with a volume", "job/writer")?;
     let message = "jsonpath={.items[0].status.containerStatuses[0].state.terminated.message}";
-    let said = run(
+    let termination_message = run(
         "read the Job's termination message",
         &mut in_test(running, &["get", "pods", "-l", "job-name=writer", "-o", message]),
     )?;
     ensure!(
-        said == format!("65532 wrote {name}"),
-        "the Job's termination message is {said:?}"
+        termination_message == format!("65532 wrote {name}"),
+        "the Job's termination message is {termination_message:?}"
     );
     wait("reach the Service", "job/client")?;
     let page = run(
@@ -165,7 +164,7 @@ fn using(running: &Running) -> Result<()> {
             &["rollout", "status", "deployment/stays", "--timeout=90s"],
         ),
     )?;
-    step.done("as they should");
+    step.done("passed");
     Ok(())
 }
 

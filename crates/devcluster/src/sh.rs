@@ -1,7 +1,5 @@
-//! Running other programs.
-//!
-//! Promise: a program that fails becomes an error that says what was being done, the command line,
-//! how it ended and the last lines it wrote. Nothing is passed through a shell.
+//! Runs external commands, without a shell. Errors include the command line, exit status and last lines of
+//! output.
 
 use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -17,44 +15,42 @@ pub fn cmd<S: AsRef<OsStr>>(program: impl AsRef<OsStr>, args: impl IntoIterator<
     command
 }
 
-/// `PATH` with the folders of administration programs, which not every root shell has on it.
+/// `PATH` plus the sbin directories, which some root shells omit.
 pub fn path() -> String {
     let own = std::env::var("PATH").unwrap_or_default();
     format!("{own}:/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
 }
 
-/// Runs `command` to its end and returns what it wrote to standard output.
-///
-/// `what` completes the sentence "could not …".
-pub fn run(what: &str, command: &mut Command) -> Result<String> {
-    let shown = show(command);
+/// Runs `command` and returns its standard output. `action` completes the error message "could not …".
+pub fn run(action: &str, command: &mut Command) -> Result<String> {
+    let command_line = show(command);
     let output = command
         .stdin(Stdio::null())
         .output()
-        .with_context(|| format!("could not {what}: `{shown}` could not be started"))?;
+        .with_context(|| format!("could not {action}: `{command_line}` could not be started"))?;
     if !output.status.success() {
-        let mut said = tail(&output.stderr, 12);
-        if said.is_empty() {
-            said = tail(&output.stdout, 12);
+        let mut diagnostics = tail(&output.stderr, 12);
+        if diagnostics.is_empty() {
+            diagnostics = tail(&output.stdout, 12);
         }
         bail!(
-            "could not {what}: `{shown}` ended with {}:\n{said}",
+            "could not {action}: `{command_line}` ended with {}:\n{diagnostics}",
             output.status
         );
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Like [`run`], and tells `heard` each line that the program writes to standard error.
-pub fn run_heard(what: &str, command: &mut Command, mut heard: impl FnMut(&str)) -> Result<String> {
-    let shown = show(command);
+/// Like [`run`], but calls `on_line` for each line of standard error.
+pub fn run_streaming(action: &str, command: &mut Command, mut on_line: impl FnMut(&str)) -> Result<String> {
+    let command_line = show(command);
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(|| format!("could not {what}: `{shown}` could not be started"))?;
-    // Both pipes are read at once: a full one would stop the program.
+        .with_context(|| format!("could not {action}: `{command_line}` could not be started"))?;
+    // Read both pipes concurrently: a full pipe would block the child.
     let output = child.stdout.take().map(|mut pipe| {
         std::thread::spawn(move || {
             let mut bytes = Vec::new();
@@ -62,30 +58,30 @@ pub fn run_heard(what: &str, command: &mut Command, mut heard: impl FnMut(&str))
             bytes
         })
     });
-    let mut said = Vec::new();
+    let mut diagnostics = Vec::new();
     for line in child
         .stderr
         .take()
         .into_iter()
         .flat_map(|pipe| BufReader::new(pipe).lines())
     {
-        let line = line.with_context(|| format!("the output of `{shown}` cannot be read"))?;
-        heard(&line);
-        said.push(line);
+        let line = line.with_context(|| format!("the output of `{command_line}` cannot be read"))?;
+        on_line(&line);
+        diagnostics.push(line);
     }
     let status = child.wait()?;
     let output = output.and_then(|reader| reader.join().ok()).unwrap_or_default();
     if !status.success() {
-        let last = said.len().saturating_sub(30);
+        let last = diagnostics.len().saturating_sub(30);
         bail!(
-            "could not {what}: `{shown}` ended with {status}:\n{}",
-            said[last..].join("\n")
+            "could not {action}: `{command_line}` ended with {status}:\n{}",
+            diagnostics[last..].join("\n")
         );
     }
     Ok(String::from_utf8_lossy(&output).into_owned())
 }
 
-/// Runs `command` and says whether it succeeded; its output is dropped.
+/// Whether `command` succeeds; its output is discarded.
 pub fn succeeds(command: &mut Command) -> bool {
     command
         .stdin(Stdio::null())
@@ -107,7 +103,7 @@ pub fn available(program: &str) -> bool {
     which(program).is_some()
 }
 
-/// The last `lines` lines of the file at `path`, for messages about a program that ended.
+/// The last `lines` lines of a log file.
 pub fn tail_of_file(path: &Path, lines: usize) -> String {
     std::fs::read(path).map_or_else(
         |error| format!("(its log {} is not readable: {error})", path.display()),
@@ -124,15 +120,15 @@ pub fn tail(bytes: &[u8], lines: usize) -> String {
 
 /// The command line, shortened for messages.
 fn show(command: &Command) -> String {
-    let mut shown = command.get_program().to_string_lossy().into_owned();
+    let mut command_line = command.get_program().to_string_lossy().into_owned();
     for arg in command.get_args() {
-        shown.push(' ');
-        shown.push_str(&arg.to_string_lossy());
+        command_line.push(' ');
+        command_line.push_str(&arg.to_string_lossy());
     }
-    if shown.chars().count() > 300 {
-        shown = shown.chars().take(300).collect::<String>() + "…";
+    if command_line.chars().count() > 300 {
+        command_line = command_line.chars().take(300).collect::<String>() + "…";
     }
-    shown
+    command_line
 }
 
 #[cfg(test)]
@@ -140,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failing_program_is_told_with_its_words() {
+    fn error_includes_status_and_stderr() {
         let error = run("ask", &mut cmd("sh", ["-c", "echo no such thing >&2; exit 3"]))
             .expect_err("exit 3 is a failure")
             .to_string();
@@ -150,10 +146,10 @@ mod tests {
     }
 
     #[test]
-    fn what_a_program_says_is_heard_line_by_line() {
+    fn stderr_is_streamed_by_line() {
         let mut lines = Vec::new();
         let mut command = cmd("sh", ["-c", "echo one >&2; echo out; echo two >&2"]);
-        let output = run_heard("talk", &mut command, |line| lines.push(line.to_owned())).expect("exit 0");
+        let output = run_streaming("talk", &mut command, |line| lines.push(line.to_owned())).expect("exit 0");
         assert_eq!(output, "out\n");
         assert_eq!(lines, ["one", "two"]);
     }

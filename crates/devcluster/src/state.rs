@@ -1,7 +1,6 @@
-//! The state file of a cluster: what was started, so that it can be found and ended.
+//! The state file that records a local cluster's processes, so that later commands can find and stop them.
 //!
-//! Promise: it is written before the next thing is started, and replaced in one step, so a crash
-//! leaves a file that `down` can read.
+//! It is replaced atomically after each process starts, so cleanup also works after a crash.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -13,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::processes::Process;
 use crate::paths::{ClusterPaths, DATA_ROOT};
 
-/// What is known about a cluster.
+/// The recorded state of a cluster.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct State {
     /// The name within its checkout.
@@ -24,9 +23,9 @@ pub struct State {
     pub kubernetes: String,
     /// Whether it has no node.
     pub control_plane_only: bool,
-    /// Where the API server listens: the inner end of the pair.
+    /// The API server's address: the cluster end of the veth pair.
     pub address: Ipv4Addr,
-    /// The host's end of the pair.
+    /// The host end of the veth pair.
     pub host_address: Ipv4Addr,
     /// When it was started.
     pub started_at: jiff::Timestamp,
@@ -34,7 +33,7 @@ pub struct State {
     pub ready: bool,
     /// The process whose mount namespace the node lives in.
     pub keeper: Option<Process>,
-    /// The programs of the cluster, in the order in which they were started.
+    /// The components, in start order.
     pub processes: Vec<Process>,
 }
 
@@ -45,7 +44,7 @@ impl State {
         match fs::read(&file) {
             Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).with_context(|| {
                 format!(
-                    "the state file {} cannot be read: end what it names by hand, then remove it",
+                    "cannot parse {}: stop the processes it lists, then remove it",
                     file.display()
                 )
             })?)),
@@ -54,7 +53,7 @@ impl State {
         }
     }
 
-    /// Writes the state file, in one step.
+    /// Writes the state file atomically.
     pub fn save(&self, paths: &ClusterPaths) -> Result<()> {
         let file = paths.state();
         let temporary = file.with_extension("json.new");
@@ -63,12 +62,12 @@ impl State {
             .with_context(|| format!("the state file {} cannot be written", file.display()))
     }
 
-    /// The places of the cluster that this is the state of.
+    /// The cluster's directories.
     pub fn paths(&self) -> Result<ClusterPaths> {
         ClusterPaths::new(&self.workspace, &self.name)
     }
 
-    /// The programs that are no longer running.
+    /// The components that have exited.
     pub fn dead(&self) -> Vec<&Process> {
         self.keeper
             .iter()

@@ -1,4 +1,4 @@
-//! `cargo xtask cluster status`.
+//! `cargo xtask cluster status`: lists the local clusters on this host and their health.
 
 use std::path::Path;
 
@@ -47,7 +47,7 @@ pub fn print(workspace: &Path) {
 fn condition(state: &State) -> String {
     let dead: Vec<&str> = state.dead().iter().map(|process| process.name.as_str()).collect();
     if !dead.is_empty() {
-        return format!("broken: {} ended", dead.join(", "));
+        return format!("broken: {} exited", dead.join(", "));
     }
     match (state.ready, state.control_plane_only) {
         (false, _) => "starting".to_owned(),

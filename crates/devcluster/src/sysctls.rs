@@ -1,7 +1,6 @@
-//! Settings of the kernel that a kubelet changes for the whole machine.
+//! Saves and restores the host-wide sysctls that the kubelet changes.
 //!
-//! Promise: the first cluster with a node notes them, the last one that goes puts them back.
-//! The caller holds the machine's lock.
+//! The first local cluster saves them and deleting the last one restores them. Callers hold the machine lock.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +11,7 @@ use anyhow::{Context, Result};
 use super::state;
 use crate::paths::RUN_ROOT;
 
-/// What the kubelet sets (its `protectKernelDefaults` off, as it is by default).
+/// The sysctls that the kubelet sets unless `protectKernelDefaults` is on.
 const CHANGED: [&str; 6] = [
     "vm/overcommit_memory",
     "vm/panic_on_oom",
@@ -22,30 +21,30 @@ const CHANGED: [&str; 6] = [
     "kernel/keys/root_maxbytes",
 ];
 
-fn note() -> PathBuf {
+fn saved_file() -> PathBuf {
     // Gone after a reboot, like the settings themselves.
     Path::new(RUN_ROOT).join("sysctls.json")
 }
 
-/// Notes the settings, unless another cluster's start did so.
+/// Saves the current values, unless already saved.
 pub fn remember() -> Result<()> {
-    if note().exists() {
+    if saved_file().exists() {
         return Ok(());
     }
     let values: BTreeMap<&str, String> = CHANGED
         .iter()
         .filter_map(|name| Some((*name, fs::read_to_string(Path::new("/proc/sys").join(name)).ok()?)))
         .collect();
-    fs::write(note(), serde_json::to_vec(&values)?)
-        .with_context(|| format!("{} cannot be written", note().display()))
+    fs::write(saved_file(), serde_json::to_vec(&values)?)
+        .with_context(|| format!("{} cannot be written", saved_file().display()))
 }
 
-/// Puts the settings back if no cluster is left.
+/// Restores the saved values if no cluster is left.
 pub fn restore() {
     if !state::all().is_empty() {
         return;
     }
-    let Ok(bytes) = fs::read(note()) else {
+    let Ok(bytes) = fs::read(saved_file()) else {
         return;
     };
     let values: BTreeMap<String, String> = serde_json::from_slice(&bytes).unwrap_or_default();
@@ -54,5 +53,5 @@ pub fn restore() {
             let _ = fs::write(Path::new("/proc/sys").join(name), value);
         }
     }
-    let _ = fs::remove_file(note());
+    let _ = fs::remove_file(saved_file());
 }

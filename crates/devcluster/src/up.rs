@@ -1,4 +1,4 @@
-//! Bringing a cluster up, step by step.
+//! Starts a local cluster: fetches binaries, creates the network, then starts the control plane and node.
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -14,28 +14,28 @@ use super::{
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER, RUN_ROOT};
 use crate::progress::{say, seconds};
 
-/// What to bring up.
+/// The cluster to start.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The checkout.
     pub workspace: PathBuf,
     /// The name within the checkout.
     pub name: String,
-    /// The Kubernetes minor version; none is the newest, or whatever runs already.
+    /// Kubernetes minor version; `None` accepts a running cluster or starts the default version.
     pub minor: Option<String>,
     /// Whether to leave out the node.
     pub control_plane_only: bool,
 }
 
-/// Brings the cluster up and waits until it can be used; returns it as it is if it runs already.
+/// Starts the cluster and waits until it is ready, or returns the already running cluster.
 pub fn up(options: &Options) -> Result<Running> {
     require_root()?;
     let paths = ClusterPaths::new(&options.workspace, &options.name)?;
     let started = Instant::now();
     let _lock = lock(&paths)?;
-    if let Some(running) = already(options, &paths)? {
+    if let Some(running) = existing(options, &paths)? {
         say(format!(
-            "cluster {} runs already: Kubernetes {}, kubeconfig {}",
+            "cluster {} is already running: Kubernetes {}, kubeconfig {}",
             paths.name,
             running.version(),
             paths.kubeconfig().display()
@@ -43,7 +43,7 @@ pub fn up(options: &Options) -> Result<Running> {
         return Ok(running);
     }
     if paths.data.exists() || netns::exists(&paths) {
-        say("an earlier start of this cluster did not end well: cleaning up what it left");
+        say("cleaning up after an earlier failed start");
         down::clean(&paths)?;
     }
     let node = !options.control_plane_only;
@@ -67,7 +67,7 @@ pub fn up(options: &Options) -> Result<Running> {
             keep_logs(&paths);
             down::clean(&paths).context("cleaning up after a failed start failed too")?;
             return Err(error.context(format!(
-                "the cluster did not start; everything of it was ended; its logs are in {}",
+                "the cluster failed to start and was deleted; its logs are in {}",
                 failed_logs(&paths).display()
             )));
         }
@@ -86,23 +86,23 @@ pub fn up(options: &Options) -> Result<Running> {
     Ok(running)
 }
 
-/// One command at a time works on a cluster.
+/// Locks the cluster against concurrent commands.
 pub fn lock(paths: &ClusterPaths) -> Result<File> {
     locked(&lock_name(paths))
 }
 
-/// The name of the cluster's lock among all clusters' sockets.
+/// File name of the cluster's lock.
 pub fn lock_name(paths: &ClusterPaths) -> String {
     format!("{}.lock", paths.id)
 }
 
-/// One command at a time changes what clusters share.
+/// Locks the host state that all clusters share.
 pub fn machine_lock() -> Result<File> {
     locked("machine.lock")
 }
 
 fn locked(name: &str) -> Result<File> {
-    fs::create_dir_all(RUN_ROOT).with_context(|| format!("{RUN_ROOT} cannot be made"))?;
+    fs::create_dir_all(RUN_ROOT).with_context(|| format!("cannot create {RUN_ROOT}"))?;
     let file = File::create(PathBuf::from(RUN_ROOT).join(name))?;
     if file.try_lock().is_err() {
         say("waiting for another command that works on a cluster");
@@ -111,7 +111,7 @@ fn locked(name: &str) -> Result<File> {
     Ok(file)
 }
 
-fn already(options: &Options, paths: &ClusterPaths) -> Result<Option<Running>> {
+fn existing(options: &Options, paths: &ClusterPaths) -> Result<Option<Running>> {
     let Ok(running) = Running::open(&options.workspace, &options.name) else {
         return Ok(None);
     };
@@ -120,13 +120,15 @@ fn already(options: &Options, paths: &ClusterPaths) -> Result<Option<Running>> {
         && !running.version().starts_with(&format!("{minor}."))
     {
         bail!(
-            "cluster {name} runs with Kubernetes {}, not {minor}: end it first with `cargo xtask cluster down --name {name}`, or choose another --name",
+            "cluster {name} runs Kubernetes {}, not {minor}: delete it with `cargo xtask cluster down \
+             --name {name}`, or choose another --name",
             running.version()
         );
     }
     if !options.control_plane_only && !running.has_node() {
         bail!(
-            "cluster {name} runs without a node: end it first with `cargo xtask cluster down --name {name}`, or choose another --name"
+            "cluster {name} has no node: delete it with `cargo xtask cluster down --name {name}`, or \
+             choose another --name"
         );
     }
     publish(&running)?;
@@ -177,7 +179,7 @@ fn assemble(
     Ok(running)
 }
 
-/// Puts what people use into the checkout's target folder.
+/// Makes the kubeconfig, kubectl and logs available under `target/`.
 fn publish(running: &Running) -> Result<()> {
     let paths = &running.paths;
     fs::create_dir_all(&paths.out)?;

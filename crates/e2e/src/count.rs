@@ -1,10 +1,8 @@
-//! How many snapshots a repository holds.
-//!
-//! **Promises.** Two ways that share nothing: [`files`] counts the records on the repository's volume without any
-//! code of Holdfast, [`scan`] asks the operator for a listing through a mover and its HTTPS port.
+//! Counts the snapshots in a repository in two independent ways: [`files`] reads the repository's PVC without
+//! Holdfast code, and [`scan`] requests a catalog scan from the operator.
 
 use crate::lab::Lab;
-use crate::wait::{Look, until};
+use crate::wait::{Poll, until};
 use crate::{objects, pods};
 use anyhow::{Context, Result, ensure};
 use holdfast_api::repository::{Engine, RepositoryStatus};
@@ -17,11 +15,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// Counts the snapshots on the repository's volume: the records in its directory `snapshots`, or what the kopia
-/// program lists.
-///
-/// # Errors
-/// When the Job that looks cannot run.
+/// Counts the files in restic's `snapshots` directory, or the entries of `kopia snapshot list`.
 pub async fn files(lab: &Lab, namespace: &str, claim: &str) -> Result<u64> {
     let name = format!("count-{}", crate::scenario::suffix());
     match objects::engine() {
@@ -32,9 +26,6 @@ pub async fn files(lab: &Lab, namespace: &str, claim: &str) -> Result<u64> {
 }
 
 /// Ids of the snapshots on the repository's volume, seen the same way as by [`files`].
-///
-/// # Errors
-/// When the Job that looks cannot run.
 pub async fn ids(lab: &Lab, namespace: &str, claim: &str) -> Result<BTreeSet<String>> {
     let name = format!("look-{}", crate::scenario::suffix());
     match objects::engine() {
@@ -44,13 +35,13 @@ pub async fn ids(lab: &Lab, namespace: &str, claim: &str) -> Result<BTreeSet<Str
     let (count, ids) = records(lab, namespace, claim, &name).await?;
     ensure!(
         ids.len() as u64 == count,
-        "the looking Job counted {count} records and named {}",
+        "the Job counted {count} snapshots but listed {}",
         ids.len()
     );
     Ok(ids)
 }
 
-/// How many records there are, and their names: the log, which carries these, may not be whole.
+/// Returns the count separately from the names, because the pod log may be truncated.
 async fn records(lab: &Lab, namespace: &str, claim: &str, name: &str) -> Result<(u64, BTreeSet<String>)> {
     let script = format!("ls /volumes/{claim}/snapshots | tee /dev/stderr | wc -l > /dev/termination-log");
     let job = objects::shell_job(namespace, name, &lab.tools_image, &[claim.to_owned()], &script);
@@ -58,11 +49,11 @@ async fn records(lab: &Lab, namespace: &str, claim: &str, name: &str) -> Result<
     let text = ended.message.trim();
     let count = text
         .parse()
-        .with_context(|| format!("the counting Job said {text:?}"))?;
+        .with_context(|| format!("unexpected output of the counting Job: {text:?}"))?;
     Ok((count, ended.log.lines().map(str::to_owned).collect()))
 }
 
-/// A row of kopia's listing.
+/// An entry of `kopia snapshot list`.
 #[derive(Deserialize)]
 struct Listed {
     id: String,
@@ -72,26 +63,24 @@ async fn listed_by_kopia(lab: &Lab, namespace: &str, claim: &str, name: &str) ->
     let list = ["snapshot", "list", "--all", "--json", "--no-retention"];
     let ended = kopia(lab, namespace, claim, name, Some("--readonly"), &list).await?;
     let from = ended.log.find('[').context("the counting Job listed nothing")?;
-    let rows: Vec<Listed> = serde_json::from_str(&ended.log[from..])
-        .with_context(|| format!("the counting Job said {:?}", ended.log))?;
-    let (count, ids): (usize, BTreeSet<String>) = (rows.len(), rows.into_iter().map(|row| row.id).collect());
+    let entries: Vec<Listed> = serde_json::from_str(&ended.log[from..])
+        .with_context(|| format!("unexpected output of the counting Job: {:?}", ended.log))?;
+    let (count, ids): (usize, BTreeSet<String>) =
+        (entries.len(), entries.into_iter().map(|row| row.id).collect());
     ensure!(ids.len() == count, "an id is listed twice: {:?}", ended.log);
     Ok(ids)
 }
 
-/// What a person does with the kopia program. The mover's image has it and no shell: one container connects, the next does
-/// it. `how` is a further option of the connection.
-///
-/// # Errors
-/// When the Job cannot run, or the program fails.
+/// Runs a kopia command in a Job, as a user would. The image has no shell, so an init container connects,
+/// with `connect_flag` if given.
 pub async fn kopia(
     lab: &Lab,
     namespace: &str,
     claim: &str,
     name: &str,
-    how: Option<&str>,
+    connect_flag: Option<&str>,
     arguments: &[&str],
-) -> Result<pods::Ended> {
+) -> Result<pods::JobOutput> {
     let mut job = objects::shell_job(namespace, name, &lab.mover_image, &[claim.to_owned()], "");
     let pod = &mut job["spec"]["template"]["spec"];
     if let Some(volumes) = pod["volumes"].as_array_mut() {
@@ -113,30 +102,24 @@ pub async fn kopia(
     let mut connect = container.clone();
     connect["name"] = json!("connect");
     let path = format!("--path=/volumes/{claim}");
-    let mut connects = vec!["/usr/bin/kopia", "repository", "connect", "filesystem", &path];
-    connects.extend(how);
-    connect["command"] = json!(connects);
-    let mut does = vec!["/usr/bin/kopia"];
-    does.extend(arguments);
-    container["command"] = json!(does);
+    let mut connect_command = vec!["/usr/bin/kopia", "repository", "connect", "filesystem", &path];
+    connect_command.extend(connect_flag);
+    connect["command"] = json!(connect_command);
+    let mut command = vec!["/usr/bin/kopia"];
+    command.extend(arguments);
+    container["command"] = json!(command);
     pod["initContainers"] = json!([connect]);
     pod["containers"] = json!([container]);
     pods::run(lab, job, Duration::from_secs(120)).await
 }
 
-/// Asks the operator for a listing and returns how many snapshots arrived.
-///
-/// # Errors
-/// When no complete listing arrives in time.
+/// Requests a catalog scan and returns the number of snapshots found.
 pub async fn scan(lab: &Lab, namespace: &str, repository: &str) -> Result<u64> {
     let api: Api<Repository> = lab.api(namespace);
     listed(&api, repository, |repository| repository.status).await
 }
 
-/// The same of a ClusterRepository.
-///
-/// # Errors
-/// As [`scan`].
+/// Like [`scan`], for a ClusterRepository.
 pub async fn scan_shared(lab: &Lab, repository: &str) -> Result<u64> {
     let api: Api<ClusterRepository> = Api::all(lab.client.clone());
     listed(&api, repository, |repository| repository.status).await
@@ -147,24 +130,20 @@ where
     K: Clone + Debug + DeserializeOwned,
 {
     let request = jiff::Timestamp::now().to_string();
-    let ask = json!({ "metadata": { "annotations": { names::SCAN_REQUESTED_AT: request } } });
-    api.patch(name, &PatchParams::default(), &Patch::Merge(ask))
+    let patch = json!({ "metadata": { "annotations": { names::SCAN_REQUESTED_AT: request } } });
+    api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
         .await?;
-    until(
-        "the listing through the operator's HTTPS port",
-        Duration::from_secs(120),
-        || async {
-            let status = status(api.get(name).await?).unwrap_or_default();
-            let catalog = status.catalog.unwrap_or_default();
-            if catalog.scan_request_honored.as_deref() == Some(request.as_str()) {
-                let count = status.storage_stats.and_then(|s| s.snapshot_count);
-                return Ok(Look::Done(count.and_then(|n| u64::try_from(n).ok())));
-            }
-            Ok(Look::Not(
-                catalog.last_error.unwrap_or_else(|| "no answer yet".into()),
-            ))
-        },
-    )
+    until("the catalog scan", Duration::from_secs(120), || async {
+        let status = status(api.get(name).await?).unwrap_or_default();
+        let catalog = status.catalog.unwrap_or_default();
+        if catalog.scan_request_honored.as_deref() == Some(request.as_str()) {
+            let count = status.storage_stats.and_then(|s| s.snapshot_count);
+            return Ok(Poll::Ready(count.and_then(|n| u64::try_from(n).ok())));
+        }
+        Ok(Poll::Pending(
+            catalog.last_error.unwrap_or_else(|| "no answer yet".into()),
+        ))
+    })
     .await?
-    .context("the listing arrived without a count")
+    .context("the scan reported no count")
 }

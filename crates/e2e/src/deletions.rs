@@ -1,10 +1,9 @@
-//! What every scenario about deletions does: delete, rescue, wait until objects are held, or gone.
-//!
-//! **Promises.** Discovered rows, which come in their own time, are left out everywhere.
+//! Test helpers that delete Snapshots and wait until the deletions are held or complete. Snapshots discovered
+//! by a catalog scan appear asynchronously and are ignored.
 
-use crate::scenario::{Scenario, release_command, shell, told};
+use crate::scenario::{Scenario, describe_condition, release_command, shell};
 use crate::seed::Member;
-use crate::wait::{Look, until};
+use crate::wait::{Poll, until};
 use anyhow::{Context, Result};
 use holdfast_api::{Repository, Snapshot, conditions, names};
 use k8s_openapi::api::events::v1::Event;
@@ -20,7 +19,7 @@ pub fn uids(members: &[Member]) -> BTreeSet<String> {
     members.iter().map(|m| m.uid.clone()).collect()
 }
 
-/// Whether a Snapshot is a row that a scan made.
+/// Whether a catalog scan created the Snapshot.
 #[must_use]
 pub fn is_discovered(snapshot: &Snapshot) -> bool {
     snapshot
@@ -38,20 +37,14 @@ pub fn is_held(snapshot: &Snapshot) -> bool {
 }
 
 impl Scenario {
-    /// Every Snapshot of the namespace that is no discovered row.
-    ///
-    /// # Errors
-    /// When they cannot be listed.
+    /// The namespace's Snapshots, except discovered ones.
     pub async fn recorded(&self) -> Result<Vec<Snapshot>> {
         let mut all = self.snapshots().await?;
         all.retain(|s| !is_discovered(s));
         Ok(all)
     }
 
-    /// Deletes a Snapshot, as a person would.
-    ///
-    /// # Errors
-    /// When the API server refuses.
+    /// Deletes a Snapshot.
     pub async fn delete(&self, name: &str) -> Result<()> {
         let api: Api<Snapshot> = self.lab.api(&self.namespace);
         api.delete(name, &DeleteParams::default())
@@ -61,9 +54,6 @@ impl Scenario {
     }
 
     /// Deletes Snapshots one after another.
-    ///
-    /// # Errors
-    /// When the API server refuses one.
     pub async fn delete_each(&self, members: &[Member]) -> Result<()> {
         for member in members {
             self.delete(&member.name).await?;
@@ -72,9 +62,6 @@ impl Scenario {
     }
 
     /// Puts the skip annotation on a Snapshot.
-    ///
-    /// # Errors
-    /// When the API server refuses.
     pub async fn skip(&self, name: &str) -> Result<()> {
         let skip = json!({ "metadata": { "annotations": { names::SKIP_SNAPSHOT_CLEANUP: "" } } });
         let api: Api<Snapshot> = self.lab.api(&self.namespace);
@@ -84,9 +71,6 @@ impl Scenario {
     }
 
     /// Writes an acknowledgement on the repository.
-    ///
-    /// # Errors
-    /// When the API server refuses.
     pub async fn acknowledge(&self, value: &str) -> Result<()> {
         let yes = json!({ "metadata": { "annotations": { names::ALLOW_MASS_DELETION: value } } });
         let api: Api<Repository> = self.lab.api(&self.namespace);
@@ -99,66 +83,51 @@ impl Scenario {
         Ok(())
     }
 
-    /// Runs the command that the repository's condition shows.
-    ///
-    /// # Errors
-    /// When there is none, or it fails.
+    /// Approves held deletions by running the command in the repository's condition.
     pub async fn release(&self) -> Result<()> {
-        let said = self
+        let reported = self
             .repository_condition(conditions::MASS_DELETION_HELD, |c| c.status == "True")
             .await?;
-        let line = release_command(&said.message)?;
+        let line = release_command(&reported.message)?;
         shell(&self.lab, &line, self.lab.kubeconfig.parent()).await?;
         Ok(())
     }
 
     /// Waits until a Snapshot is gone.
-    ///
-    /// # Errors
-    /// When it stays for longer than `limit`.
     pub async fn gone_within(&self, name: &str, limit: Duration) -> Result<()> {
         until(&format!("Snapshot {name} to be gone"), limit, || async {
             Ok(match self.snapshot(name).await? {
-                None => Look::Done(()),
-                Some(there) => {
-                    let list = there.status.unwrap_or_default().conditions;
-                    Look::Not(told(&list, conditions::DELETION_BLOCKED))
+                None => Poll::Ready(()),
+                Some(existing) => {
+                    let list = existing.status.unwrap_or_default().conditions;
+                    Poll::Pending(describe_condition(&list, conditions::DELETION_BLOCKED))
                 }
             })
         })
         .await
     }
 
-    /// The same, for at most two minutes.
-    ///
-    /// # Errors
-    /// When it stays.
+    /// Waits up to two minutes until a Snapshot is gone.
     pub async fn gone(&self, name: &str) -> Result<()> {
         self.gone_within(name, Duration::from_secs(120)).await
     }
 
-    /// Waits until exactly these are left, discovered rows apart.
-    ///
-    /// # Errors
-    /// When others are.
+    /// Waits until exactly the named Snapshots remain, ignoring discovered ones.
     pub async fn left(&self, names: &[&str]) -> Result<()> {
         let wanted: BTreeSet<String> = names.iter().map(|n| (*n).to_owned()).collect();
         let what = format!("exactly {} Snapshots to be left", wanted.len());
         until(&what, Duration::from_secs(120), || async {
             let left: BTreeSet<String> = self.recorded().await?.iter().map(ResourceExt::name_any).collect();
             Ok(if left == wanted {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{left:?}"))
+                Poll::Pending(format!("{left:?}"))
             })
         })
         .await
     }
 
-    /// Waits until exactly these are held.
-    ///
-    /// # Errors
-    /// When others are.
+    /// Waits until the deletions of exactly these Snapshots are held.
     pub async fn held(&self, members: &[Member]) -> Result<()> {
         let wanted = uids(members);
         let what = format!("exactly {} Snapshots to be held", wanted.len());
@@ -170,45 +139,39 @@ impl Scenario {
                 .filter_map(ResourceExt::uid)
                 .collect();
             Ok(if held == wanted {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{} of {} are held", held.len(), all.len()))
+                Poll::Pending(format!("{} of {} are held", held.len(), all.len()))
             })
         })
         .await
     }
 
-    /// Notes of the events of this reason.
-    ///
-    /// # Errors
-    /// When they cannot be listed.
-    pub async fn told(&self, reason: &str) -> Result<Vec<String>> {
+    /// The messages of all events with this reason.
+    pub async fn event_messages(&self, reason: &str) -> Result<Vec<String>> {
         let api: Api<Event> = self.lab.api(&self.namespace);
-        let of_reason = ListParams::default().fields(&format!("reason={reason}"));
-        let all = api.list(&of_reason).await?.items;
+        let reason_selector = ListParams::default().fields(&format!("reason={reason}"));
+        let all = api.list(&reason_selector).await?.items;
         Ok(all.into_iter().filter_map(|e| e.note).collect())
     }
 
-    /// Waits for as many events of this reason, each about another Snapshot, and returns them.
-    ///
-    /// # Errors
-    /// When there are others.
+    /// Waits for exactly one event with this reason for each UID in `about`.
     pub async fn events(&self, reason: &str, about: &BTreeSet<String>) -> Result<Vec<Event>> {
         let api: Api<Event> = self.lab.api(&self.namespace);
-        let of_reason = ListParams::default().fields(&format!("reason={reason}"));
+        let reason_selector = ListParams::default().fields(&format!("reason={reason}"));
         until(
             &format!("an event {reason} for each"),
             Duration::from_secs(30),
             || async {
-                let all = api.list(&of_reason).await?.items;
-                let told: BTreeSet<String> = all
+                let all = api.list(&reason_selector).await?.items;
+                let regarding: BTreeSet<String> = all
                     .iter()
                     .filter_map(|e| e.regarding.as_ref()?.uid.clone())
                     .collect();
-                Ok(if all.len() == about.len() && told == *about {
-                    Look::Done(all)
+                Ok(if all.len() == about.len() && regarding == *about {
+                    Poll::Ready(all)
                 } else {
-                    Look::Not(format!("{} events about {}", all.len(), told.len()))
+                    Poll::Pending(format!("{} events about {}", all.len(), regarding.len()))
                 })
             },
         )

@@ -1,10 +1,7 @@
-//! Every batch delete Job that ever exists, seen by a watch of our own.
+//! Watches the operator's delete Jobs, so that tests can assert which Snapshots each Job covered and how many
+//! Jobs ran concurrently.
 //!
-//! **Promises.** From [`Watch::start`] on, each Job labelled `op=snapshot-delete-batch` of the namespace is
-//! recorded with its members, and how many were alive at once is counted at each event.
-//!
-//! **Assumes.** A Job lives longer than the watch needs to come back after an interruption (a second); its
-//! interruptions are counted, so that a report can tell.
+//! A Job could be missed while the watch restarts, so restarts are counted.
 
 use anyhow::Result;
 use futures::StreamExt;
@@ -21,19 +18,19 @@ use tokio::task::JoinHandle;
 /// One batch delete Job.
 #[derive(Debug, Clone)]
 pub struct Batch {
-    /// Its name.
+    /// The Job's name.
     pub name: String,
-    /// UIDs of the Snapshots it is about.
+    /// UIDs of the Snapshots that the Job deletes.
     pub members: BTreeSet<String>,
-    /// When the watch saw it first.
+    /// When the Job was first observed.
     pub seen: Instant,
-    /// When the watch saw it ended.
+    /// When the Job was observed to finish.
     pub ended: Option<Instant>,
-    /// Whether it ended well.
+    /// Whether the Job succeeded.
     pub succeeded: bool,
-    /// When the watch saw it removed.
+    /// When the Job's deletion was observed.
     pub removed: Option<Instant>,
-    /// A pod of it was seen.
+    /// Whether the Job has had a pod.
     pub started: bool,
 }
 
@@ -46,18 +43,18 @@ impl Batch {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Observed {
     batches: BTreeMap<String, Batch>,
-    most: usize,
-    most_since: usize,
+    peak: usize,
+    peak_since: usize,
     interruptions: usize,
     ready: bool,
 }
 
-/// The watch; ends when it is dropped.
+/// A Job watch, stopped on drop.
 #[derive(Debug)]
 pub struct Watch {
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<Observed>>,
     task: JoinHandle<()>,
 }
 
@@ -69,31 +66,22 @@ impl Drop for Watch {
 
 impl Watch {
     /// Starts to watch the namespace and returns once the first list has arrived.
-    ///
-    /// # Errors
-    /// When no list arrives.
     pub async fn start(client: &Client, namespace: &str) -> Result<Self> {
         Self::follow(Api::namespaced(client.clone(), namespace), names::OP_DELETE_BATCH).await
     }
 
-    /// The same for the whole cluster.
-    ///
-    /// # Errors
-    /// When no list arrives.
+    /// Watches all namespaces.
     pub async fn everywhere(client: &Client) -> Result<Self> {
         Self::follow(Api::all(client.clone()), names::OP_DELETE_BATCH).await
     }
 
-    /// Watches the listing Jobs of the namespace instead: they have no members.
-    ///
-    /// # Errors
-    /// When no list arrives.
+    /// Watches the namespace's catalog scan Jobs instead.
     pub async fn listings(client: &Client, namespace: &str) -> Result<Self> {
         Self::follow(Api::namespaced(client.clone(), namespace), names::OP_LIST).await
     }
 
     async fn follow(api: Api<Job>, op: &str) -> Result<Self> {
-        let seen: Arc<Mutex<Seen>> = Arc::default();
+        let seen: Arc<Mutex<Observed>> = Arc::default();
         let config = watcher::Config::default().labels(&format!("{}={op}", names::OP_LABEL));
         let shared = Arc::clone(&seen);
         let task = tokio::spawn(async move {
@@ -133,9 +121,9 @@ impl Watch {
         let ready = || async {
             let ready = lock(&watch.seen).ready;
             Ok(if ready {
-                crate::Look::Done(())
+                crate::Poll::Ready(())
             } else {
-                crate::Look::Not("no list yet".into())
+                crate::Poll::Pending("no list yet".into())
             })
         };
         crate::until("the watch on Jobs", std::time::Duration::from_secs(30), ready).await?;
@@ -150,44 +138,44 @@ impl Watch {
         all
     }
 
-    /// Those that have a member among `uids`.
+    /// The Jobs that cover any of `uids`.
     #[must_use]
     pub fn with_member_of(&self, uids: &BTreeSet<String>) -> Vec<Batch> {
         let all = self.all();
         all.into_iter().filter(|b| !b.members.is_disjoint(uids)).collect()
     }
 
-    /// Most Jobs alive at once, ever.
+    /// The peak number of concurrent Jobs.
     #[must_use]
-    pub fn most(&self) -> usize {
-        lock(&self.seen).most
+    pub fn peak(&self) -> usize {
+        lock(&self.seen).peak
     }
 
-    /// From here on [`Watch::most_since_mark`] counts anew.
+    /// Resets [`Watch::peak_since_mark`].
     pub fn mark(&self) {
         let mut seen = lock(&self.seen);
-        seen.most_since = 0;
+        seen.peak_since = 0;
         seen.count();
     }
 
-    /// Most Jobs alive at once since the mark.
+    /// The peak number of concurrent Jobs since [`Watch::mark`].
     #[must_use]
-    pub fn most_since_mark(&self) -> usize {
-        lock(&self.seen).most_since
+    pub fn peak_since_mark(&self) -> usize {
+        lock(&self.seen).peak_since
     }
 
-    /// How often the watch had to start again.
+    /// The number of watch restarts.
     #[must_use]
     pub fn interruptions(&self) -> usize {
         lock(&self.seen).interruptions
     }
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
+fn lock(seen: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Seen {
+impl Observed {
     fn apply(&mut self, job: &Job) {
         let metadata = &job.metadata;
         let members = metadata
@@ -226,7 +214,7 @@ impl Seen {
 
     fn count(&mut self) {
         let alive = self.batches.values().filter(|b| b.is_alive()).count();
-        self.most = self.most.max(alive);
-        self.most_since = self.most_since.max(alive);
+        self.peak = self.peak.max(alive);
+        self.peak_since = self.peak_since.max(alive);
     }
 }

@@ -1,12 +1,10 @@
-//! Killing the operator that leads, at a moment that is known.
+//! Test helpers that kill the operator's leader or restart the operator with different settings.
 //!
-//! **Promises.** On the local cluster the process itself gets SIGKILL: it is found by its container's id, in
-//! `/proc`, and no other process is touched. Elsewhere its pod is deleted without grace, which the kubelet turns
-//! into a signal and, two seconds later, SIGKILL; [`How`] says which it was. After a kill the pod is removed, so
-//! that the next start does not wait for the kubelet's growing pauses.
+//! On a local cluster the process, found by its container id, receives SIGKILL. On other clusters its pod is
+//! deleted with a zero grace period.
 
 use crate::lab::{DEPLOYMENT, Lab};
-use crate::wait::{Look, until};
+use crate::wait::{Poll, until};
 use anyhow::{Context, Result, bail};
 use holdfast_api::names;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -20,27 +18,27 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// The replica that leads.
+/// The leader replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Its pod.
+    /// Pod name.
     pub pod: String,
-    /// Its identity in the Lease.
+    /// The Lease's holder identity.
     pub identity: String,
-    /// Its process on this machine, if it runs here.
+    /// PID, if the pod runs on this host.
     pub process: Option<i32>,
 }
 
-/// How a leader was ended.
+/// How a leader was killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum How {
+pub enum KillMethod {
     /// SIGKILL to its process.
     Sigkill,
     /// Its pod was deleted without grace.
     PodDeleted,
 }
 
-/// Knows at any time who leads.
+/// Tracks the current leader.
 #[derive(Debug)]
 pub struct Leaders {
     now: Arc<Mutex<Option<Leader>>>,
@@ -74,22 +72,19 @@ impl Leaders {
         Self { now, task }
     }
 
-    /// The one that leads now, if somebody does.
+    /// The current leader, if any.
     #[must_use]
     pub fn now(&self) -> Option<Leader> {
         self.now.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Waits until another one than `old` leads.
-    ///
-    /// # Errors
-    /// When nobody does in time.
+    /// Waits for a leader other than `old`.
     pub async fn other_than(&self, old: Option<&Leader>) -> Result<Leader> {
         until("another replica to lead", Duration::from_secs(90), || async {
             Ok(match self.now() {
-                Some(leader) if Some(&leader.identity) != old.map(|l| &l.identity) => Look::Done(leader),
-                Some(leader) => Look::Not(format!("{} leads", leader.pod)),
-                None => Look::Not("nobody leads".into()),
+                Some(leader) if Some(&leader.identity) != old.map(|l| &l.identity) => Poll::Ready(leader),
+                Some(leader) => Poll::Pending(format!("{} leads", leader.pod)),
+                None => Poll::Pending("no leader".into()),
             })
         })
         .await
@@ -105,7 +100,7 @@ async fn holder(lab: &Lab) -> Result<String> {
         .spec
         .and_then(|s| s.holder_identity)
         .filter(|h| !h.is_empty());
-    holder.context("nobody leads")
+    holder.context("no leader")
 }
 
 async fn find(lab: &Lab, identity: &str) -> Result<Leader> {
@@ -144,28 +139,22 @@ fn process_of(container: &str) -> Option<i32> {
 }
 
 impl Leader {
-    /// Kills it.
-    ///
-    /// # Errors
-    /// When it cannot be killed.
-    pub async fn kill(&self, lab: &Lab) -> Result<How> {
+    /// Kills the leader.
+    pub async fn kill(&self, lab: &Lab) -> Result<KillMethod> {
         let pods: Api<Pod> = lab.api(names::OPERATOR_NAMESPACE);
         let now = DeleteParams::default().grace_period(0);
         let Some(pid) = self.process else {
             pods.delete(&self.pod, &now).await?;
-            return Ok(How::PodDeleted);
+            return Ok(KillMethod::PodDeleted);
         };
         let Some(target) = Pid::from_raw(pid) else {
-            bail!("{pid} is no process");
+            bail!("invalid PID {pid}");
         };
         kill_process(target, Signal::KILL).with_context(|| format!("process {pid} of {}", self.pod))?;
-        Ok(How::Sigkill)
+        Ok(KillMethod::Sigkill)
     }
 
-    /// Removes its pod, so that the ReplicaSet makes a new one at once.
-    ///
-    /// # Errors
-    /// When it cannot be removed.
+    /// Deletes the pod, so that its replacement starts without crash-loop backoff.
     pub async fn replace(&self, lab: &Lab) -> Result<()> {
         let pods: Api<Pod> = lab.api(names::OPERATOR_NAMESPACE);
         match pods
@@ -179,18 +168,15 @@ impl Leader {
     }
 }
 
-/// Sets environment variables of the operator (none takes one away), waits until every replica runs with them,
-/// and returns what they were.
-///
-/// # Errors
-/// When the replicas do not become ready.
+/// Sets (or, with `None`, removes) operator environment variables, waits for the rollout, and returns the
+/// previous values.
 pub async fn operator_environment(
     lab: &Lab,
     set: &[(String, Option<String>)],
 ) -> Result<Vec<(String, Option<String>)>> {
     let api: Api<Deployment> = lab.api(names::OPERATOR_NAMESPACE);
     let deployment = api.get(DEPLOYMENT).await?;
-    let had = deployment
+    let current = deployment
         .spec
         .and_then(|s| s.template.spec)
         .and_then(|s| s.containers.into_iter().next())
@@ -199,7 +185,10 @@ pub async fn operator_environment(
     let before = set
         .iter()
         .map(|(name, _)| {
-            let value = had.iter().find(|v| v.name == *name).and_then(|v| v.value.clone());
+            let value = current
+                .iter()
+                .find(|v| v.name == *name)
+                .and_then(|v| v.value.clone());
             (name.clone(), value)
         })
         .collect();
@@ -218,10 +207,7 @@ pub async fn operator_environment(
     Ok(before)
 }
 
-/// Waits until every replica is the newest and ready.
-///
-/// # Errors
-/// When they do not become so.
+/// Waits until the operator's rollout is complete.
 pub async fn rolled_out(lab: &Lab) -> Result<()> {
     let api: Api<Deployment> = lab.api(names::OPERATOR_NAMESPACE);
     until(
@@ -239,9 +225,9 @@ pub async fn rolled_out(lab: &Lab) -> Result<()> {
             );
             let done = seen && updated == wanted && ready == wanted && all == wanted;
             Ok(if done {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{updated} updated, {ready} ready of {all}"))
+                Poll::Pending(format!("{updated} updated, {ready} ready of {all}"))
             })
         },
     )

@@ -1,6 +1,5 @@
-//! A cluster with Holdfast in it.
-//!
-//! **Promises.** Nothing is guessed: the mover's image is the one that the installed operator uses.
+//! Connects tests to a cluster with Holdfast installed, and reads the operator's settings from its
+//! Deployment.
 
 use crate::tier::Timers;
 use anyhow::{Context, Result};
@@ -22,17 +21,17 @@ pub const DEPLOYMENT: &str = "holdfast-operator";
 /// The image with a shell that the local cluster's node has.
 pub const TOOLS_IMAGE: &str = "localhost/holdfast-busybox:dev";
 
-/// Told how far a long step is.
+/// A progress callback.
 pub type Note = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// A cluster with Holdfast in it.
+/// A connection to the test cluster.
 #[derive(Clone)]
 pub struct Lab {
     /// An administrator's client.
     pub client: Client,
-    /// Where its kubeconfig is.
+    /// Path of the kubeconfig.
     pub kubeconfig: PathBuf,
-    /// UID of `kube-system`: which cluster this is.
+    /// UID of the `kube-system` namespace, which identifies the cluster.
     pub cluster: String,
     /// The mover's image, as the operator uses it.
     pub mover_image: String,
@@ -44,12 +43,9 @@ pub struct Lab {
 }
 
 impl Lab {
-    /// Opens the cluster of `kubeconfig`.
-    ///
-    /// # Errors
-    /// When it does not answer, or Holdfast is not installed in it.
+    /// Connects to the cluster. Fails if it is unreachable or Holdfast is not installed.
     pub async fn open(kubeconfig: &Path, tools_image: &str) -> Result<Self> {
-        // Another part of the process may have done so already.
+        // A provider may already be installed.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let file = Kubeconfig::read_from(kubeconfig)
             .with_context(|| format!("the kubeconfig {} cannot be read", kubeconfig.display()))?;
@@ -90,11 +86,7 @@ impl Lab {
         })
     }
 
-    /// The cluster for tests: of `HOLDFAST_E2E_KUBECONFIG`, else the checkout's own. None: there is none, and
-    /// standard error says that the test was skipped.
-    ///
-    /// # Errors
-    /// When there is a kubeconfig and its cluster cannot be used.
+    /// Connects to the test cluster, or returns `None` if the test is skipped (see [`test_kubeconfig`]).
     pub async fn for_test() -> Result<Option<Self>> {
         let Some(kubeconfig) = test_kubeconfig() else {
             return Ok(None);
@@ -103,10 +95,7 @@ impl Lab {
         Self::open(&kubeconfig, &tools).await.map(Some)
     }
 
-    /// The same cluster through a client of its own: no connection is shared with another one.
-    ///
-    /// # Errors
-    /// When the kubeconfig cannot be read any more.
+    /// A copy with its own connection pool.
     pub async fn another_client(&self) -> Result<Self> {
         let file = Kubeconfig::read_from(&self.kubeconfig)?;
         let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
@@ -116,31 +105,25 @@ impl Lab {
         })
     }
 
-    /// The same, telling `note` how far long steps are.
+    /// Sets the progress callback.
     #[must_use]
-    pub fn heard_by(mut self, note: Note) -> Self {
+    pub fn with_progress(mut self, note: Note) -> Self {
         self.note = note;
         self
     }
 
-    /// Tells how far a long step is.
+    /// Reports progress.
     pub fn note(&self, text: impl AsRef<str>) {
         (self.note)(text.as_ref());
     }
 
-    /// Creates an object of any kind; the API server's refusal is the error.
-    ///
-    /// # Errors
-    /// What the API server says.
+    /// Creates an object of any kind.
     pub async fn create(&self, object: Value) -> Result<DynamicObject, kube::Error> {
         self.post(object, false).await
     }
 
-    /// What the API server says against creating an object; none if nothing. Nothing is created.
-    ///
-    /// # Errors
-    /// When it cannot be asked.
-    pub async fn refusal(&self, object: Value) -> Result<Option<String>, kube::Error> {
+    /// Creates an object as a dry run and returns the API server's rejection message, if any.
+    pub async fn rejection(&self, object: Value) -> Result<Option<String>, kube::Error> {
         match self.post(object, true).await {
             Ok(_) => Ok(None),
             Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {

@@ -1,11 +1,9 @@
-//! When the containers of movers ran, seen by a watch of our own: who wrote beside whom.
+//! Records when the containers of movers (the operator's Jobs) ran, so that tests can detect overlapping
+//! operations.
 //!
-//! **Promises.** From [`Movers::start`] on, each pod of a mover in the namespace whose container started is recorded with
-//! the kubelet's own times, which are whole seconds: what ran at once for less than one may go unseen.
-//!
-//! **Assumes.** A pod that ended lives longer than the watch needs to come back after an interruption.
+//! The kubelet reports whole seconds, so an overlap shorter than one second may be missed.
 
-use crate::wait::{Look, until};
+use crate::wait::{Poll, until};
 use anyhow::Result;
 use futures::StreamExt;
 use holdfast_api::names;
@@ -19,12 +17,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
-/// A mover's container.
+/// One run of a mover container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ran {
+pub struct MoverRun {
     /// Name of its Job.
     pub job: String,
-    /// What it did: value of the label [`names::OP_LABEL`].
+    /// The value of the label [`names::OP_LABEL`].
     pub op: String,
     /// When it started.
     pub from: Timestamp,
@@ -32,15 +30,15 @@ pub struct Ran {
     pub to: Option<Timestamp>,
 }
 
-impl Ran {
-    /// Whether both ran at one moment. One that has not ended runs on.
+impl MoverRun {
+    /// Whether the two runs overlap. An unfinished run is open-ended.
     #[must_use]
-    pub fn beside(&self, other: &Self) -> bool {
+    pub fn overlaps(&self, other: &Self) -> bool {
         let starts_before_the_end = |a: &Self, b: &Self| b.to.is_none_or(|end| a.from < end);
         starts_before_the_end(self, other) && starts_before_the_end(other, self)
     }
 
-    fn of(pod: &Pod) -> Option<Self> {
+    fn from_pod(pod: &Pod) -> Option<Self> {
         let label = |key: &str| pod.metadata.labels.as_ref()?.get(key).cloned();
         let statuses = pod.status.as_ref()?.container_statuses.as_ref()?;
         let state = statuses.first()?.state.as_ref()?;
@@ -59,15 +57,15 @@ impl Ran {
 }
 
 #[derive(Debug, Default)]
-struct Seen {
-    ran: BTreeMap<String, Ran>,
+struct Observed {
+    run: BTreeMap<String, MoverRun>,
     ready: bool,
 }
 
-/// The watch; ends when it is dropped.
+/// A pod watch, stopped on drop.
 #[derive(Debug)]
 pub struct Movers {
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<Observed>>,
     task: JoinHandle<()>,
 }
 
@@ -79,12 +77,9 @@ impl Drop for Movers {
 
 impl Movers {
     /// Starts to watch the namespace and returns once the first list has arrived.
-    ///
-    /// # Errors
-    /// When no list arrives.
     pub async fn start(client: &Client, namespace: &str) -> Result<Self> {
         let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
-        let seen: Arc<Mutex<Seen>> = Arc::default();
+        let seen: Arc<Mutex<Observed>> = Arc::default();
         let config = watcher::Config::default().labels(names::OP_LABEL);
         let shared = Arc::clone(&seen);
         let task = tokio::spawn(async move {
@@ -93,8 +88,8 @@ impl Movers {
                 let mut seen = lock(&shared);
                 match event {
                     Ok(Event::InitApply(pod) | Event::Apply(pod) | Event::Delete(pod)) => {
-                        if let Some(ran) = Ran::of(&pod) {
-                            seen.ran.insert(pod.metadata.uid.unwrap_or_default(), ran);
+                        if let Some(run) = MoverRun::from_pod(&pod) {
+                            seen.run.insert(pod.metadata.uid.unwrap_or_default(), run);
                         }
                     }
                     Ok(Event::InitDone) => seen.ready = true,
@@ -105,38 +100,38 @@ impl Movers {
         let movers = Self { seen, task };
         until("the watch on pods", Duration::from_secs(30), || async {
             Ok(if lock(&movers.seen).ready {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not("no list yet".into())
+                Poll::Pending("no list yet".into())
             })
         })
         .await?;
         Ok(movers)
     }
 
-    /// Those that did this, in the order in which they started.
+    /// The runs of an operation, in start order.
     #[must_use]
-    pub fn that_did(&self, op: &str) -> Vec<Ran> {
-        let mut all: Vec<Ran> = lock(&self.seen).ran.values().cloned().collect();
-        all.retain(|ran| ran.op == op);
-        all.sort_by_key(|ran| ran.from);
+    pub fn runs(&self, op: &str) -> Vec<MoverRun> {
+        let mut all: Vec<MoverRun> = lock(&self.seen).run.values().cloned().collect();
+        all.retain(|run| run.op == op);
+        all.sort_by_key(|run| run.from);
         all
     }
 
-    /// Backups that ran beside a delete Job, each with that.
+    /// Each overlapping pair of a backup and a deletion.
     #[must_use]
-    pub fn backups_beside_deletions(&self) -> Vec<(Ran, Ran)> {
-        let batches = self.that_did(names::OP_DELETE_BATCH);
-        let backups = self.that_did(names::OP_BACKUP);
+    pub fn backups_overlapping_deletions(&self) -> Vec<(MoverRun, MoverRun)> {
+        let batches = self.runs(names::OP_DELETE_BATCH);
+        let backups = self.runs(names::OP_BACKUP);
         let pairs = backups.iter().flat_map(|backup| {
-            let beside = batches.iter().filter(|batch| backup.beside(batch));
-            beside.map(|batch| (backup.clone(), batch.clone()))
+            let overlaps = batches.iter().filter(|batch| backup.overlaps(batch));
+            overlaps.map(|batch| (backup.clone(), batch.clone()))
         });
         pairs.collect()
     }
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
+fn lock(seen: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -144,9 +139,9 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 mod tests {
     use super::*;
 
-    fn ran(from: i64, to: Option<i64>) -> Ran {
+    fn run(from: i64, to: Option<i64>) -> MoverRun {
         let at = |second| Timestamp::from_second(second).expect("a time");
-        Ran {
+        MoverRun {
             job: "j".into(),
             op: "o".into(),
             from: at(from),
@@ -155,19 +150,19 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_before_another_starts_is_not_beside_it() {
-        let one = ran(10, Some(12));
-        for (other, beside) in [
-            (ran(11, Some(13)), true),
-            (ran(9, Some(11)), true),
-            (ran(11, Some(11)), true),
-            (ran(8, None), true),
-            (ran(12, Some(14)), false),
-            (ran(13, None), false),
-            (ran(8, Some(10)), false),
+    fn consecutive_runs_do_not_overlap() {
+        let one = run(10, Some(12));
+        for (other, overlaps) in [
+            (run(11, Some(13)), true),
+            (run(9, Some(11)), true),
+            (run(11, Some(11)), true),
+            (run(8, None), true),
+            (run(12, Some(14)), false),
+            (run(13, None), false),
+            (run(8, Some(10)), false),
         ] {
-            assert_eq!(one.beside(&other), beside, "{other:?}");
-            assert_eq!(other.beside(&one), beside, "{other:?}");
+            assert_eq!(one.overlaps(&other), overlaps, "{other:?}");
+            assert_eq!(other.overlaps(&one), overlaps, "{other:?}");
         }
     }
 }

@@ -1,15 +1,15 @@
-//! The objects that people would write, as JSON.
+//! Builds the Kubernetes manifests used by the end-to-end tests, as JSON.
 
 use holdfast_api::names;
 use holdfast_api::repository::Engine;
 use serde_json::{Value, json};
 use std::sync::{Mutex, PoisonError};
 
-/// Key of the password in the Secrets that are made here.
+/// The Secret key of the repository password.
 pub const PASSWORD_KEY: &str = names::PASSWORD_KEY;
-/// The user that movers run as, and that owns what they read and write here.
+/// The UID that movers run as and that owns the test data.
 pub const USER: i64 = 65_532;
-/// A cron pattern that does not come due while anything here runs.
+/// A cron expression that does not fire during a test.
 pub const ONCE_A_YEAR: &str = "0 3 29 2 *";
 
 /// A namespace that admits restricted pods only.
@@ -31,21 +31,18 @@ pub fn secret(namespace: &str, name: &str, password: &str) -> Value {
     })
 }
 
-/// Password of every repository here.
+/// The password of every test repository.
 pub const PASSWORD: &str = "correct horse battery staple";
 
 static CHOSEN: Mutex<Option<Engine>> = Mutex::new(None);
 
-/// From now on every repository here is of this engine, whatever the environment says.
-pub fn choose(engine: Engine) {
+/// Overrides `HOLDFAST_E2E_ENGINE` for this process.
+pub fn set_engine(engine: Engine) {
     *CHOSEN.lock().unwrap_or_else(PoisonError::into_inner) = Some(engine);
 }
 
-/// The engine of every repository here: the one that was chosen, else what `HOLDFAST_E2E_ENGINE` names, else Restic. Kopia
-/// needs a mover image with the program in it (`KOPIA_BIN` when the images are built).
-///
-/// # Panics
-/// When it names no engine.
+/// The engine of test repositories: the override, else `HOLDFAST_E2E_ENGINE`, else Restic. Panics on an
+/// unknown name. Kopia requires images built with `KOPIA_BIN`.
 #[must_use]
 pub fn engine() -> Engine {
     let chosen = *CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
@@ -56,27 +53,25 @@ pub fn engine() -> Engine {
     })
 }
 
-/// Whether deletions from the repositories here need them to themselves, so that backups and delete Jobs wait for each
-/// other (`docs/design.md` 3.6). On the others a backup is asked for nothing.
+/// Whether the engine needs exclusive repository access to delete snapshots (`docs/design.md` 3.6).
 #[must_use]
-pub fn deletes_need_silence() -> bool {
+pub fn deletes_need_exclusive_access() -> bool {
     match engine() {
         Engine::Kopia => true,
         Engine::Restic | Engine::Unknown => false,
     }
 }
 
-/// Whether the repositories here record who maintains them, so that `spec.ownership` of a Maintenance has an effect.
+/// Whether the engine records a maintenance owner, as `spec.ownership` requires.
 #[must_use]
-pub fn records_who_maintains() -> bool {
+pub fn supports_maintenance_owner() -> bool {
     match engine() {
         Engine::Kopia => true,
         Engine::Restic | Engine::Unknown => false,
     }
 }
 
-/// Whether snapshots of the repositories here have hard links and named pipes, and whether a restore from them tells what
-/// it could not set (`docs/restore.md`, "What comes back").
+/// Whether the engine preserves hard links, named pipes and extended attributes.
 #[must_use]
 pub fn keeps_every_kind_of_file() -> bool {
     match engine() {
@@ -85,9 +80,9 @@ pub fn keeps_every_kind_of_file() -> bool {
     }
 }
 
-/// A claim of the default class.
+/// A PVC of the default StorageClass.
 #[must_use]
-pub fn claim(namespace: &str, name: &str) -> Value {
+pub fn pvc(namespace: &str, name: &str) -> Value {
     json!({
         "apiVersion": "v1", "kind": "PersistentVolumeClaim",
         "metadata": { "name": name, "namespace": namespace },
@@ -95,20 +90,20 @@ pub fn claim(namespace: &str, name: &str) -> Value {
     })
 }
 
-/// A repository on a claim; `threshold` none leaves the default.
+/// A Repository on a PVC; `None` keeps the default threshold.
 #[must_use]
-pub fn repository(namespace: &str, name: &str, claim: &str, secret: &str, threshold: Option<u32>) -> Value {
+pub fn repository(namespace: &str, name: &str, pvc: &str, secret: &str, threshold: Option<u32>) -> Value {
     let protection = threshold.map(|threshold| json!({ "threshold": threshold }));
     json!({
         "apiVersion": names::API_VERSION, "kind": "Repository",
         "metadata": { "name": name, "namespace": namespace },
         "spec": {
             "engine": engine(),
-            "backend": { "filesystem": { "path": "/", "volume": { "pvc": { "name": claim } } } },
+            "backend": { "filesystem": { "path": "/", "volume": { "pvc": { "name": pvc } } } },
             "encryption": { "passwordSecretRef": { "name": secret } },
             "create": { "enabled": true },
             "deletionProtection": protection.unwrap_or_else(|| json!({})),
-            // No Job that a scenario did not ask for.
+            // Avoid Jobs that the test did not request.
             "maintenance": { "enabled": false },
         },
     })
@@ -125,7 +120,7 @@ pub fn repository_in_bucket(
 ) -> Value {
     let mut object = repository(namespace, name, "", secret, None);
     object["spec"]["backend"] = json!({ "s3": {
-        "bucket": crate::standin::BUCKET,
+        "bucket": crate::testkit::BUCKET,
         "prefix": prefix,
         "endpoint": endpoint,
         "tls": { "disableTls": true },
@@ -134,21 +129,21 @@ pub fn repository_in_bucket(
     object
 }
 
-/// The same as a ClusterRepository for namespaces of which `allowed` says which; its Secrets are in the operator's namespace.
+/// Converts a Repository to a ClusterRepository whose Secrets are in the operator's namespace.
 #[must_use]
 pub fn shared(mut repository: Value, allowed: Value) -> Value {
-    let home = json!(names::OPERATOR_NAMESPACE);
+    let location = json!(names::OPERATOR_NAMESPACE);
     repository["kind"] = json!("ClusterRepository");
     repository["metadata"] = json!({ "name": repository["metadata"]["name"] });
     repository["spec"]["allowedNamespaces"] = allowed;
     if let Some(bucket) = repository["spec"]["backend"].get_mut("s3") {
-        bucket["auth"]["secretRef"]["namespace"] = home.clone();
+        bucket["auth"]["secretRef"]["namespace"] = location.clone();
     }
-    repository["spec"]["encryption"]["passwordSecretRef"]["namespace"] = home;
+    repository["spec"]["encryption"]["passwordSecretRef"]["namespace"] = location;
     repository
 }
 
-/// How many digits the id of a snapshot has.
+/// The length of a snapshot id.
 #[must_use]
 pub fn id_length() -> usize {
     match engine() {
@@ -157,12 +152,12 @@ pub fn id_length() -> usize {
     }
 }
 
-/// A policy for one claim.
+/// A SnapshotPolicy for one PVC.
 #[must_use]
-pub fn policy(namespace: &str, name: &str, repository: &str, claim: &str, keep: Option<u32>) -> Value {
+pub fn policy(namespace: &str, name: &str, repository: &str, pvc: &str, keep: Option<u32>) -> Value {
     let mut spec = json!({
         "repository": { "name": repository },
-        "sources": [{ "pvc": { "name": claim } }],
+        "sources": [{ "pvc": { "name": pvc } }],
     });
     if let Some(keep) = keep {
         spec["retention"] = json!({ "keepLatest": keep });
@@ -174,7 +169,7 @@ pub fn policy(namespace: &str, name: &str, repository: &str, claim: &str, keep: 
     })
 }
 
-/// A schedule that does not come due here; `now` asks for one run at its creation.
+/// A SnapshotSchedule that does not fire during a test; `now` sets `runOnCreate`.
 #[must_use]
 pub fn schedule(namespace: &str, name: &str, policy: &str, now: bool, on_delete: Option<&str>) -> Value {
     let mut spec = json!({
@@ -191,7 +186,7 @@ pub fn schedule(namespace: &str, name: &str, policy: &str, now: bool, on_delete:
     })
 }
 
-/// A Snapshot that a person makes.
+/// A manual Snapshot.
 #[must_use]
 pub fn snapshot(namespace: &str, name: &str, policy: &str) -> Value {
     json!({
@@ -201,18 +196,18 @@ pub fn snapshot(namespace: &str, name: &str, policy: &str) -> Value {
     })
 }
 
-/// A Job of one unprivileged container that runs `script` with the claims mounted below `/volumes`.
+/// An unprivileged Job that runs `script` with the PVCs mounted under `/volumes`.
 #[must_use]
-pub fn shell_job(namespace: &str, name: &str, image: &str, claims: &[String], script: &str) -> Value {
-    let volumes: Vec<Value> = claims
+pub fn shell_job(namespace: &str, name: &str, image: &str, pvcs: &[String], script: &str) -> Value {
+    let volumes: Vec<Value> = pvcs
         .iter()
         .enumerate()
-        .map(|(n, claim)| json!({ "name": format!("v{n}"), "persistentVolumeClaim": { "claimName": claim } }))
+        .map(|(n, pvc)| json!({ "name": format!("v{n}"), "persistentVolumeClaim": { "claimName": pvc } }))
         .collect();
-    let mounts: Vec<Value> = claims
+    let mounts: Vec<Value> = pvcs
         .iter()
         .enumerate()
-        .map(|(n, claim)| json!({ "name": format!("v{n}"), "mountPath": format!("/volumes/{claim}") }))
+        .map(|(n, pvc)| json!({ "name": format!("v{n}"), "mountPath": format!("/volumes/{pvc}") }))
         .collect();
     json!({
         "apiVersion": "batch/v1", "kind": "Job",
@@ -235,7 +230,7 @@ pub fn shell_job(namespace: &str, name: &str, image: &str, claims: &[String], sc
     })
 }
 
-/// What a restricted namespace asks of a pod.
+/// A pod security context for the restricted Pod Security Standard.
 #[must_use]
 pub fn pod_security() -> Value {
     json!({
@@ -247,7 +242,7 @@ pub fn pod_security() -> Value {
     })
 }
 
-/// What a restricted namespace asks of a container.
+/// A container security context for the restricted Pod Security Standard.
 #[must_use]
 pub fn container_security() -> Value {
     json!({

@@ -1,7 +1,7 @@
-//! Jobs of our own: run, waited for, read, removed.
+//! Runs a helper Job for a test and collects its output.
 
 use crate::lab::Lab;
-use crate::wait::{Look, until};
+use crate::wait::{Poll, until};
 use anyhow::{Context, Result, bail};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -9,26 +9,23 @@ use kube::api::{Api, DeleteParams, ListParams, LogParams};
 use serde_json::Value;
 use std::time::Duration;
 
-/// How a Job of ours ended.
+/// The output of a finished Job.
 #[derive(Debug)]
-pub struct Ended {
+pub struct JobOutput {
     /// The newest pod's termination message.
     pub message: String,
-    /// Its log.
+    /// The newest pod's log.
     pub log: String,
 }
 
 /// Creates the Job, waits until it succeeded, reads message and log, and removes it.
-///
-/// # Errors
-/// When it cannot be created, fails, or takes longer than `limit`.
-pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<Ended> {
-    let made = lab.create(job).await.context("a Job could not be created")?;
-    let name = made.metadata.name.unwrap_or_default();
-    let namespace = made.metadata.namespace.unwrap_or_default();
+pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<JobOutput> {
+    let created = lab.create(job).await.context("a Job could not be created")?;
+    let name = created.metadata.name.unwrap_or_default();
+    let namespace = created.metadata.namespace.unwrap_or_default();
     let jobs: Api<Job> = lab.api(&namespace);
     let pods: Api<Pod> = lab.api(&namespace);
-    let of_job = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={name}"));
+    let job_selector = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={name}"));
     let succeeded = until(&format!("the Job {namespace}/{name}"), limit, || async {
         let status = jobs.get(&name).await?.status.unwrap_or_default();
         let has = |kind: &str| {
@@ -36,13 +33,13 @@ pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<Ended> {
             conditions.iter().any(|c| c.type_ == kind && c.status == "True")
         };
         if has("Complete") || has("Failed") {
-            return Ok(Look::Done(has("Complete")));
+            return Ok(Poll::Ready(has("Complete")));
         }
         let (active, failed) = (status.active.unwrap_or(0), status.failed.unwrap_or(0));
-        Ok(Look::Not(format!("{active} pods active, {failed} failed")))
+        Ok(Poll::Pending(format!("{active} pods active, {failed} failed")))
     })
     .await?;
-    let mut found = pods.list(&of_job).await?.items;
+    let mut found = pods.list(&job_selector).await?.items;
     found.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
     let pod = found.first().context("the Job's pod is gone")?;
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
@@ -59,7 +56,7 @@ pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<Ended> {
         );
     }
     jobs.delete(&name, &DeleteParams::background()).await?;
-    Ok(Ended { message, log })
+    Ok(JobOutput { message, log })
 }
 
 /// The termination message of a pod's container.

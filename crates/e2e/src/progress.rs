@@ -1,7 +1,5 @@
-//! How far a wave is: every Snapshot of a namespace and its delete Job, by watches of our own.
-//!
-//! **Promises.** [`Wave::live`] reads the API server; [`Wave::seen`] is what the watch delivered last, at no cost. When an
-//! object went is when the watch said so: never earlier than it did.
+//! Tracks the progress of a wave (a mass deletion of Snapshots) by watching the Snapshots and their delete
+//! Jobs.
 
 use crate::jobs::Watch;
 use crate::lab::Lab;
@@ -16,83 +14,83 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tokio::task::JoinHandle;
 
-/// What one member shows.
+/// The deletion status of one Snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Shows {
+struct DeletionStatus {
     held: bool,
-    claim: Option<String>,
+    job: Option<String>,
     recorded: bool,
 }
 
-impl Shows {
-    fn of(snapshot: &Snapshot) -> Self {
+impl DeletionStatus {
+    fn from_snapshot(snapshot: &Snapshot) -> Self {
         let status = snapshot.status.clone().unwrap_or_default();
         let deletion = status.deletion.unwrap_or_default();
         Self {
             held: conditions::is_true(&status.conditions, conditions::DELETION_HELD),
-            claim: deletion.job,
+            job: deletion.job,
             recorded: deletion.outcome.is_some(),
         }
     }
 }
 
-/// How far a wave is.
+/// The progress of a wave.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct State {
-    /// Members.
+    /// Snapshots in the wave.
     pub members: usize,
-    /// Objects that are there.
+    /// Snapshots that still exist.
     pub left: usize,
-    /// Held.
+    /// Snapshots whose deletion is held.
     pub held: usize,
-    /// Naming a Job.
+    /// Snapshots assigned to a delete Job.
     pub claimed: usize,
-    /// With a recorded outcome.
+    /// Snapshots with a recorded outcome.
     pub recorded: usize,
-    /// Jobs with a member of it that have not ended.
+    /// Unfinished delete Jobs.
     pub alive: usize,
-    /// Jobs with a member of it that ended and are not reaped.
+    /// Finished delete Jobs that still exist.
     pub ended: usize,
 }
 
-/// What the watch delivered, by UID.
+/// The watch cache, by UID.
 #[derive(Default)]
-struct Seen {
-    shows: BTreeMap<String, Shows>,
-    /// Those of before an interruption.
-    before: BTreeMap<String, Shows>,
+struct Observed {
+    statuses: BTreeMap<String, DeletionStatus>,
+    /// The cache contents before a relist.
+    before: BTreeMap<String, DeletionStatus>,
     gone: BTreeMap<String, Instant>,
 }
 
-impl Seen {
+impl Observed {
     fn take(&mut self, event: Event<Snapshot>) {
         match event {
-            Event::Init => self.before.append(&mut self.shows),
+            Event::Init => self.before.append(&mut self.statuses),
             Event::InitApply(s) | Event::Apply(s) => {
-                let shows = Shows::of(&s);
-                self.shows.insert(s.metadata.uid.unwrap_or_default(), shows);
+                let statuses = DeletionStatus::from_snapshot(&s);
+                self.statuses.insert(s.metadata.uid.unwrap_or_default(), statuses);
             }
             Event::InitDone => {
                 for uid in mem::take(&mut self.before).into_keys() {
-                    if !self.shows.contains_key(&uid) {
-                        self.went(uid);
+                    if !self.statuses.contains_key(&uid) {
+                        self.mark_removed(uid);
                     }
                 }
             }
             Event::Delete(s) => {
                 let uid = s.metadata.uid.unwrap_or_default();
-                self.shows.remove(&uid);
-                self.went(uid);
+                self.statuses.remove(&uid);
+                self.mark_removed(uid);
             }
         }
     }
 
-    fn went(&mut self, uid: String) {
+    fn mark_removed(&mut self, uid: String) {
         self.gone.entry(uid).or_insert_with(Instant::now);
     }
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
+fn lock(seen: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -100,7 +98,7 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 pub struct Wave {
     api: Api<Snapshot>,
     members: BTreeSet<String>,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<Observed>>,
     task: JoinHandle<()>,
 }
 
@@ -115,7 +113,7 @@ impl Wave {
     #[must_use]
     pub fn follow(lab: &Lab, namespace: &str, members: BTreeSet<String>) -> Self {
         let api: Api<Snapshot> = lab.api(namespace);
-        let seen: Arc<Mutex<Seen>> = Arc::default();
+        let seen: Arc<Mutex<Observed>> = Arc::default();
         let (shared, watched) = (Arc::clone(&seen), api.clone());
         let task = tokio::spawn(async move {
             let mut events = std::pin::pin!(watcher::watcher(watched, watcher::Config::default()));
@@ -133,7 +131,7 @@ impl Wave {
         }
     }
 
-    /// The members that went, by UID, and when.
+    /// When each Snapshot's removal was observed, by UID.
     #[must_use]
     pub fn gone(&self) -> BTreeMap<String, Instant> {
         let mut gone = lock(&self.seen).gone.clone();
@@ -141,36 +139,50 @@ impl Wave {
         gone
     }
 
-    /// What the watch delivered last.
+    /// The progress according to the watch cache.
     #[must_use]
     pub fn seen(&self, jobs: &Watch) -> State {
         let seen = lock(&self.seen);
-        self.add_up(seen.shows.iter().map(|(uid, shows)| (uid.as_str(), shows)), jobs)
+        self.summarize(
+            seen.statuses
+                .iter()
+                .map(|(uid, statuses)| (uid.as_str(), statuses)),
+            jobs,
+        )
     }
 
-    /// What the API server says.
-    ///
-    /// # Errors
-    /// When it cannot be asked.
+    /// The progress according to an uncached read.
     pub async fn live(&self, jobs: &Watch) -> Result<State> {
         let all = self.api.list(&ListParams::default()).await?.items;
-        let shows: Vec<(String, Shows)> = all
+        let statuses: Vec<(String, DeletionStatus)> = all
             .iter()
-            .map(|s| (s.metadata.uid.clone().unwrap_or_default(), Shows::of(s)))
+            .map(|s| {
+                (
+                    s.metadata.uid.clone().unwrap_or_default(),
+                    DeletionStatus::from_snapshot(s),
+                )
+            })
             .collect();
-        Ok(self.add_up(shows.iter().map(|(uid, shows)| (uid.as_str(), shows)), jobs))
+        Ok(self.summarize(
+            statuses.iter().map(|(uid, statuses)| (uid.as_str(), statuses)),
+            jobs,
+        ))
     }
 
-    fn add_up<'a>(&self, shows: impl Iterator<Item = (&'a str, &'a Shows)>, jobs: &Watch) -> State {
+    fn summarize<'a>(
+        &self,
+        statuses: impl Iterator<Item = (&'a str, &'a DeletionStatus)>,
+        jobs: &Watch,
+    ) -> State {
         let mut state = State {
             members: self.members.len(),
             ..State::default()
         };
-        for (_, shows) in shows.filter(|(uid, _)| self.members.contains(*uid)) {
+        for (_, statuses) in statuses.filter(|(uid, _)| self.members.contains(*uid)) {
             state.left += 1;
-            state.held += usize::from(shows.held);
-            state.claimed += usize::from(shows.claim.is_some());
-            state.recorded += usize::from(shows.recorded);
+            state.held += usize::from(statuses.held);
+            state.claimed += usize::from(statuses.job.is_some());
+            state.recorded += usize::from(statuses.recorded);
         }
         for batch in jobs.with_member_of(&self.members) {
             state.alive += usize::from(batch.is_alive());

@@ -1,8 +1,8 @@
-//! Restores as people write them, and what came back.
+//! Test helpers that create Restores and inspect the files on a PVC.
 
 use crate::lab::Lab;
-use crate::scenario::{remove_namespace, suffix, told};
-use crate::wait::{Look, until};
+use crate::scenario::{describe_condition, remove_namespace, suffix};
+use crate::wait::{Poll, until};
 use crate::{objects, pods};
 use anyhow::{Context, Result, bail};
 use holdfast_api::restore::{RestorePhase, RestoreStatus};
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Longest wait for a restore here: one that fails is tried three times.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// Long enough for the three attempts of a failing restore.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A Restore.
 #[must_use]
@@ -26,74 +26,67 @@ pub fn restore(namespace: &str, name: &str, source: Value, target: Value) -> Val
     })
 }
 
-/// A claim that asks a Restore to fill it.
+/// A PVC whose `dataSourceRef` is a Restore.
 #[must_use]
-pub fn asking_claim(namespace: &str, name: &str, restore: &str) -> Value {
-    let mut claim = objects::claim(namespace, name);
+pub fn populated_pvc(namespace: &str, name: &str, restore: &str) -> Value {
+    let mut claim = objects::pvc(namespace, name);
     claim["spec"]["dataSourceRef"] = json!({ "apiGroup": names::GROUP, "kind": "Restore", "name": restore });
     claim
 }
 
-/// Waits until a Restore has ended, and returns how.
-///
-/// # Errors
-/// When it does not end.
+/// Waits until a Restore completes or fails.
 pub async fn ended(lab: &Lab, namespace: &str, name: &str) -> Result<RestoreStatus> {
     let api: Api<Restore> = lab.api(namespace);
-    until(&format!("Restore {name} to end"), PATIENCE, || async {
+    until(&format!("Restore {name} to end"), TIMEOUT, || async {
         let status = api.get(name).await?.status.unwrap_or_default();
         match status.phase {
-            Some(RestorePhase::Completed | RestorePhase::Failed) => Ok(Look::Done(status)),
+            Some(RestorePhase::Completed | RestorePhase::Failed) => Ok(Poll::Ready(status)),
             Some(
                 RestorePhase::Pending
                 | RestorePhase::Resolving
                 | RestorePhase::Restoring
                 | RestorePhase::Unknown,
             )
-            | None => Ok(Look::Not(format!(
+            | None => Ok(Poll::Pending(format!(
                 "{:?}, {}",
                 status.phase,
-                told(&status.conditions, conditions::READY)
+                describe_condition(&status.conditions, conditions::READY)
             ))),
         }
     })
     .await
 }
 
-/// The same, of one that has to succeed.
-///
-/// # Errors
-/// When it fails or does not end.
+/// Waits until a Restore completes; a failed Restore is an error.
 pub async fn completed(lab: &Lab, namespace: &str, name: &str) -> Result<RestoreStatus> {
     let status = ended(lab, namespace, name).await?;
     if status.phase != Some(RestorePhase::Completed) {
-        bail!("Restore {name}: {}", told(&status.conditions, conditions::READY));
+        bail!(
+            "Restore {name}: {}",
+            describe_condition(&status.conditions, conditions::READY)
+        );
     }
     Ok(status)
 }
 
-/// Waits until a Restore says this reason.
-///
-/// # Errors
-/// When it does not.
-pub async fn says(lab: &Lab, namespace: &str, name: &str, reason: &str) -> Result<RestoreStatus> {
+/// Waits until a Restore's Ready condition has this reason.
+pub async fn wait_for_reason(lab: &Lab, namespace: &str, name: &str, reason: &str) -> Result<RestoreStatus> {
     let api: Api<Restore> = lab.api(namespace);
-    until(&format!("Restore {name} to say {reason}"), PATIENCE, || async {
+    until(&format!("Restore {name} to report {reason}"), TIMEOUT, || async {
         let status = api.get(name).await?.status.unwrap_or_default();
         let ready = conditions::get(&status.conditions, conditions::READY);
         if ready.is_some_and(|c| c.reason == reason) {
-            return Ok(Look::Done(status));
+            return Ok(Poll::Ready(status));
         }
-        Ok(Look::Not(told(&status.conditions, conditions::READY)))
+        Ok(Poll::Pending(describe_condition(
+            &status.conditions,
+            conditions::READY,
+        )))
     })
     .await
 }
 
-/// What a claim holds: a line for each entry with its kind, mode, length, links and either the digest of its content
-/// or where it points; and its owners by path.
-///
-/// # Errors
-/// When the Job that looks cannot run.
+/// Lists the files on a PVC with their metadata and checksums.
 pub async fn content(lab: &Lab, namespace: &str, claim: &str) -> Result<Content> {
     let script = format!(
         r#"cd /volumes/{claim} && find . -mindepth 1 | grep -v -x ./lost+found | sort | while read -r f; do
@@ -111,31 +104,30 @@ done"#
     let name = format!("look-{}", suffix());
     let job = objects::shell_job(namespace, &name, &lab.tools_image, &[claim.to_owned()], &script);
     let ended = pods::run(lab, job, Duration::from_secs(120)).await?;
-    let of = |word: &str| -> Vec<String> {
-        let lines = ended.log.lines().filter_map(|line| line.strip_prefix(word));
+    let lines_with = |prefix: &str| -> Vec<String> {
+        let lines = ended.log.lines().filter_map(|line| line.strip_prefix(prefix));
         lines.map(str::to_owned).collect()
     };
     Ok(Content {
-        entries: of("ENTRY "),
-        owners: of("OWNER "),
-        blocks: of("BLOCKS "),
+        entries: lines_with("ENTRY "),
+        owners: lines_with("OWNER "),
+        blocks: lines_with("BLOCKS "),
     })
 }
 
-/// What a claim holds.
+/// The files on a PVC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Content {
     /// Kind, mode, length, links, time and content of each entry, in the order of their paths.
     pub entries: Vec<String>,
-    /// Its owner.
+    /// The owner of each entry.
     pub owners: Vec<String>,
-    /// Blocks it takes on the disk.
+    /// The disk blocks of each entry.
     pub blocks: Vec<String>,
 }
 
 impl Content {
-    /// The entries that a snapshot of it has, as it has them: the format of the engine may know neither named pipes nor
-    /// that two names are of one file.
+    /// The entries expected after a restore: some engines drop named pipes and hard links.
     #[must_use]
     pub fn in_a_snapshot(&self) -> Vec<String> {
         if objects::keeps_every_kind_of_file() {
@@ -154,9 +146,6 @@ impl Content {
     }
 
     /// Blocks of one file.
-    ///
-    /// # Errors
-    /// When it is not there.
     pub fn blocks_of(&self, path: &str) -> Result<u64> {
         let end = format!(" ./{path}");
         let line = self.blocks.iter().find(|line| line.ends_with(&end));
@@ -172,10 +161,7 @@ pub fn as_root(job: &mut Value) {
     pod["containers"][0]["securityContext"] = json!({});
 }
 
-/// Lets a namespace admit any pod, or restricted ones only.
-///
-/// # Errors
-/// When it cannot be changed.
+/// Sets a namespace's enforced Pod Security level.
 pub async fn admit(lab: &Lab, namespace: &str, level: &str) -> Result<()> {
     let api: Api<k8s_openapi::api::core::v1::Namespace> = Api::all(lab.client.clone());
     let patch = json!({ "metadata": { "labels": { "pod-security.kubernetes.io/enforce": level } } });
@@ -184,14 +170,11 @@ pub async fn admit(lab: &Lab, namespace: &str, level: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a claim is bound.
-///
-/// # Errors
-/// When it is not.
+/// Waits until a PVC is bound.
 pub async fn claim(lab: &Lab, namespace: &str, name: &str) -> Result<PersistentVolumeClaim> {
     let api: Api<PersistentVolumeClaim> = lab.api(namespace);
     until(
-        &format!("claim {name} to be bound"),
+        &format!("PVC {name} to be bound"),
         Duration::from_secs(180),
         || async {
             let claim = api.get(name).await?;
@@ -201,20 +184,17 @@ pub async fn claim(lab: &Lab, namespace: &str, name: &str) -> Result<PersistentV
                 .and_then(|s| s.phase.clone())
                 .unwrap_or_default();
             Ok(if phase == "Bound" {
-                Look::Done(claim)
+                Poll::Ready(claim)
             } else {
-                Look::Not(phase)
+                Poll::Pending(phase)
             })
         },
     )
     .await
 }
 
-/// Keeps the volume of a claim when its namespace goes, and gives it to a claim of the same name in another.
-///
-/// # Errors
-/// When something is refused, or takes too long.
-pub async fn carry_over(lab: &Lab, from: &str, to: &str, name: &str) -> Result<()> {
+/// Deletes the namespace `from` and rebinds the PVC's volume in the new namespace `to`.
+pub async fn move_pvc(lab: &Lab, from: &str, to: &str, name: &str) -> Result<()> {
     let volumes: Api<PersistentVolume> = Api::all(lab.client.clone());
     let bound = claim(lab, from, name).await?;
     let volume = bound.spec.and_then(|s| s.volume_name).context("a volume")?;
@@ -228,22 +208,19 @@ pub async fn carry_over(lab: &Lab, from: &str, to: &str, name: &str) -> Result<(
         .patch(&volume, &PatchParams::default(), &Patch::Merge(free))
         .await?;
     lab.create(objects::namespace(to, "e2e")).await?;
-    let mut again = objects::claim(to, name);
-    again["spec"]["volumeName"] = json!(volume);
-    lab.create(again).await?;
+    let mut rebound = objects::pvc(to, name);
+    rebound["spec"]["volumeName"] = json!(volume);
+    lab.create(rebound).await?;
     claim(lab, to, name).await?;
-    let goes = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
+    let reclaim = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
     volumes
-        .patch(&volume, &PatchParams::default(), &Patch::Merge(goes))
+        .patch(&volume, &PatchParams::default(), &Patch::Merge(reclaim))
         .await?;
     Ok(())
 }
 
-/// Where the files of a claim are on this machine, if the cluster runs on it.
-///
-/// # Errors
-/// When the claim's volume cannot be read.
-pub async fn folder(lab: &Lab, namespace: &str, name: &str) -> Result<Option<PathBuf>> {
+/// The host directory of a PVC, if the cluster is local.
+pub async fn directory(lab: &Lab, namespace: &str, name: &str) -> Result<Option<PathBuf>> {
     let bound = claim(lab, namespace, name).await?;
     let volumes: Api<PersistentVolume> = Api::all(lab.client.clone());
     let volume = bound.spec.and_then(|s| s.volume_name).context("a volume")?;
@@ -252,10 +229,8 @@ pub async fn folder(lab: &Lab, namespace: &str, name: &str) -> Result<Option<Pat
     Ok(path.filter(|path| path.is_dir()))
 }
 
-/// Gives a file of a claim an extended attribute. False, and standard error says so: the cluster is elsewhere.
-///
-/// # Errors
-/// When it cannot be set.
+/// Sets an extended attribute on a file of a PVC. Reports a skip and returns false if the cluster is not
+/// local.
 pub async fn set_attribute(
     lab: &Lab,
     (namespace, claim): (&str, &str),
@@ -263,31 +238,28 @@ pub async fn set_attribute(
     name: &str,
     value: &[u8],
 ) -> Result<bool> {
-    let Some(folder) = folder(lab, namespace, claim).await? else {
+    let Some(directory) = directory(lab, namespace, claim).await? else {
         eprintln!("skipped: extended attributes, the cluster's volumes are not on this machine");
         return Ok(false);
     };
-    let path = folder.join(file);
+    let path = directory.join(file);
     xattr::set(&path, name, value).with_context(|| format!("{name} of {} cannot be set", path.display()))?;
     Ok(true)
 }
 
-/// Every extended attribute of the files of a claim, as `file name value`, sorted; none where the cluster is elsewhere.
-///
-/// # Errors
-/// When they cannot be read.
+/// The extended attributes on a PVC as sorted `file name value` lines; empty if the cluster is not local.
 pub async fn attributes(lab: &Lab, namespace: &str, claim: &str) -> Result<Vec<String>> {
-    let Some(folder) = folder(lab, namespace, claim).await? else {
+    let Some(directory) = directory(lab, namespace, claim).await? else {
         return Ok(Vec::new());
     };
     let mut found = Vec::new();
-    let mut todo = vec![folder.clone()];
+    let mut todo = vec![directory.clone()];
     while let Some(next) = todo.pop() {
         for entry in std::fs::read_dir(&next)? {
             let path = entry?.path();
             for name in xattr::list(&path)? {
                 let value = xattr::get(&path, &name)?.unwrap_or_default();
-                let shown = path.strip_prefix(&folder)?.display();
+                let shown = path.strip_prefix(&directory)?.display();
                 found.push(format!("{shown} {} {value:?}", name.to_string_lossy()));
             }
             if path.is_dir() && !path.is_symlink() {

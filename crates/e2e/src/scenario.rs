@@ -1,10 +1,9 @@
-//! A namespace of its own with a repository in it, and what happens there.
-//!
-//! **Promises.** The namespace has a random suffix; [`Scenario::end`] removes it and waits until it is gone.
+//! The fixture of an end-to-end test: a uniquely named namespace with a Repository, a source PVC and a
+//! SnapshotPolicy.
 
 use crate::lab::Lab;
-use crate::seed::{self, Home, Member, Set};
-use crate::wait::{Look, until};
+use crate::seed::{self, Location, Member, Set};
+use crate::wait::{Poll, until};
 use crate::{count, objects, pods};
 use anyhow::{Context, Result};
 use holdfast_api::repository::{Repository, RepositoryPhase};
@@ -17,15 +16,15 @@ use serde_json::{Value, json};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Names inside every scenario's namespace.
+/// The Repository's name.
 pub const REPOSITORY: &str = "vault";
-/// The repository's claim.
-pub const VAULT_CLAIM: &str = "vault";
+/// The repository's PVC.
+pub const VAULT_PVC: &str = "vault";
 /// The repository's Secret.
 pub const SECRET: &str = "vault-password";
-/// A claim with a few small files.
-pub const DATA_CLAIM: &str = "data";
-/// A policy for [`DATA_CLAIM`] that prunes nothing.
+/// The source PVC, with a few small files.
+pub const DATA_PVC: &str = "data";
+/// A policy for [`DATA_PVC`] that prunes nothing.
 pub const POLICY: &str = "data";
 
 /// A namespace and its cluster.
@@ -37,10 +36,10 @@ pub struct Scenario {
     pub namespace: String,
 }
 
-/// The last time that [`suffix`] used, in microseconds: scenarios that begin in one microsecond get different names.
+/// The last timestamp used by [`suffix`], in microseconds.
 static LAST: AtomicU64 = AtomicU64::new(0);
 
-/// Eight letters that were not used before: the time, in base 36.
+/// A unique eight-character name suffix: the time in base 36.
 #[must_use]
 pub fn suffix() -> String {
     let now = u64::try_from(jiff::Timestamp::now().as_microsecond()).unwrap_or_default();
@@ -57,10 +56,7 @@ pub fn suffix() -> String {
 }
 
 impl Scenario {
-    /// A namespace with claims, a Secret and small source files, without a repository.
-    ///
-    /// # Errors
-    /// When the cluster refuses something.
+    /// Creates the namespace, PVCs and source files, but no Repository.
     pub async fn bare(lab: &Lab, name: &str) -> Result<Self> {
         let namespace = format!("{name}-{}", suffix());
         let this = Self {
@@ -68,17 +64,14 @@ impl Scenario {
             namespace,
         };
         lab.create(objects::namespace(&this.namespace, "e2e")).await?;
-        for claim in [VAULT_CLAIM, DATA_CLAIM] {
-            lab.create(objects::claim(&this.namespace, claim)).await?;
+        for claim in [VAULT_PVC, DATA_PVC] {
+            lab.create(objects::pvc(&this.namespace, claim)).await?;
         }
-        Self::fill(lab, &this.namespace, DATA_CLAIM).await?;
+        Self::fill(lab, &this.namespace, DATA_PVC).await?;
         Ok(this)
     }
 
-    /// Puts a few small files into a claim.
-    ///
-    /// # Errors
-    /// When the Job that does cannot run.
+    /// Writes a few small files to a PVC.
     pub async fn fill(lab: &Lab, namespace: &str, claim: &str) -> Result<()> {
         let script = format!(
             "cd /volumes/{claim} && mkdir -p notes && for i in 1 2 3 4; do seq $i 400 > notes/$i.txt; done && head -c 20000 /dev/urandom > blob"
@@ -90,48 +83,36 @@ impl Scenario {
     }
 
     /// The same as [`Scenario::bare`] with a connected repository and the policy [`POLICY`].
-    ///
-    /// # Errors
-    /// When the cluster refuses something, or the repository does not become Ready.
     pub async fn with_repository(lab: &Lab, name: &str, threshold: Option<u32>) -> Result<Self> {
         let this = Self::bare(lab, name).await?;
         let ns = &this.namespace;
         lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
-        lab.create(objects::repository(
-            ns,
-            REPOSITORY,
-            VAULT_CLAIM,
-            SECRET,
-            threshold,
-        ))
-        .await?;
+        lab.create(objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, threshold))
+            .await?;
         this.repository_ready().await?;
-        lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_CLAIM, None))
+        lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
             .await?;
         Ok(this)
     }
 
     /// Waits until the repository is Ready.
-    ///
-    /// # Errors
-    /// When it does not become Ready.
     pub async fn repository_ready(&self) -> Result<Repository> {
         let api: Api<Repository> = self.lab.api(&self.namespace);
         until("the repository to be Ready", Duration::from_secs(120), || async {
             let repository = api.get(REPOSITORY).await?;
             let status = repository.status.clone().unwrap_or_default();
             if status.phase == Some(RepositoryPhase::Ready) && status.unique_id.is_some() {
-                return Ok(Look::Done(repository));
+                return Ok(Poll::Ready(repository));
             }
-            Ok(Look::Not(told(&status.conditions, conditions::READY)))
+            Ok(Poll::Pending(describe_condition(
+                &status.conditions,
+                conditions::READY,
+            )))
         })
         .await
     }
 
     /// Waits until a condition of the repository satisfies `wanted`.
-    ///
-    /// # Errors
-    /// When it does not.
     pub async fn repository_condition(
         &self,
         kind: &str,
@@ -143,33 +124,24 @@ impl Scenario {
             Duration::from_secs(120),
             || async {
                 let status = api.get(REPOSITORY).await?.status.unwrap_or_default();
-                Ok(seek(&status.conditions, kind, &wanted))
+                Ok(poll_condition(&status.conditions, kind, &wanted))
             },
         )
         .await
     }
 
-    /// A Snapshot, if it is there.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Gets a Snapshot, if it exists.
     pub async fn snapshot(&self, name: &str) -> Result<Option<Snapshot>> {
         Ok(self.lab.api::<Snapshot>(&self.namespace).get_opt(name).await?)
     }
 
     /// Every Snapshot of the namespace.
-    ///
-    /// # Errors
-    /// When they cannot be listed.
     pub async fn snapshots(&self) -> Result<Vec<Snapshot>> {
         let api: Api<Snapshot> = self.lab.api(&self.namespace);
         Ok(api.list(&Default::default()).await?.items)
     }
 
     /// Waits until a condition of a Snapshot satisfies `wanted`.
-    ///
-    /// # Errors
-    /// When it does not.
     pub async fn snapshot_condition(
         &self,
         name: &str,
@@ -180,8 +152,8 @@ impl Scenario {
             &format!("the condition {kind} of Snapshot {name}"),
             Duration::from_secs(120),
             || async {
-                let snapshot = self.snapshot(name).await?.context("it is not there")?;
-                Ok(seek(
+                let snapshot = self.snapshot(name).await?.context("not found")?;
+                Ok(poll_condition(
                     &snapshot.status.unwrap_or_default().conditions,
                     kind,
                     &wanted,
@@ -191,10 +163,7 @@ impl Scenario {
         .await
     }
 
-    /// Makes a Snapshot as a person would, and waits until it succeeded.
-    ///
-    /// # Errors
-    /// When it does not succeed.
+    /// Creates a manual Snapshot and waits until it succeeds.
     pub async fn back_up(&self, name: &str, policy: &str) -> Result<Snapshot> {
         self.lab
             .create(objects::snapshot(&self.namespace, name, policy))
@@ -203,34 +172,25 @@ impl Scenario {
     }
 
     /// Waits until a Snapshot succeeded.
-    ///
-    /// # Errors
-    /// When it does not.
     pub async fn succeeded(&self, name: &str) -> Result<Snapshot> {
         self.succeeded_within(name, Duration::from_secs(180)).await
     }
 
-    /// The same, for at most `limit`.
-    ///
-    /// # Errors
-    /// When it does not.
+    /// Waits up to `limit` until a Snapshot succeeds.
     pub async fn succeeded_within(&self, name: &str, limit: Duration) -> Result<Snapshot> {
         until(&format!("Snapshot {name} to succeed"), limit, || async {
-            let snapshot = self.snapshot(name).await?.context("it is not there")?;
+            let snapshot = self.snapshot(name).await?.context("not found")?;
             let status = snapshot.status.clone().unwrap_or_default();
             if status.phase == Some(SnapshotPhase::Succeeded) {
-                return Ok(Look::Done(snapshot));
+                return Ok(Poll::Ready(snapshot));
             }
-            let said = told(&status.conditions, conditions::READY);
-            Ok(Look::Not(format!("{:?}, {said}", status.phase)))
+            let reported = describe_condition(&status.conditions, conditions::READY);
+            Ok(Poll::Pending(format!("{:?}, {reported}", status.phase)))
         })
         .await
     }
 
     /// Creates a schedule and, owned by it, `count` Snapshot objects with real snapshots.
-    ///
-    /// # Errors
-    /// When something is refused or fails.
     pub async fn seeded(
         &self,
         schedule: &str,
@@ -244,18 +204,15 @@ impl Scenario {
         Ok((set, members))
     }
 
-    /// Creates a schedule of [`POLICY`] and says what its Snapshots have in common.
-    ///
-    /// # Errors
-    /// When it is refused.
+    /// Creates a schedule for [`POLICY`] and returns the template for its Snapshots.
     pub async fn set(&self, schedule: &str, on_delete: &'static str) -> Result<Set> {
         let uid = self.schedule(schedule, on_delete).await?;
         Ok(Set {
             namespace: self.namespace.clone(),
             repository: REPOSITORY.into(),
-            home: Home::repository(&self.namespace),
+            location: Location::repository(&self.namespace),
             policy: POLICY.into(),
-            claim: DATA_CLAIM.into(),
+            claim: DATA_PVC.into(),
             schedule: schedule.into(),
             schedule_uid: uid,
             on_schedule_delete: on_delete,
@@ -263,38 +220,28 @@ impl Scenario {
     }
 
     /// Creates a schedule that does not come due, and returns its UID.
-    ///
-    /// # Errors
-    /// When it is refused.
     pub async fn schedule(&self, name: &str, on_delete: &str) -> Result<String> {
         let object = objects::schedule(&self.namespace, name, POLICY, false, Some(on_delete));
-        let made = self.lab.create(object).await?;
-        made.metadata.uid.context("the schedule has no UID")
+        let created = self.lab.create(object).await?;
+        created.metadata.uid.context("the schedule has no UID")
     }
 
-    /// Deletes a schedule; the garbage collector goes on from there.
-    ///
-    /// # Errors
-    /// When it cannot be deleted.
+    /// Deletes a schedule with background propagation.
     pub async fn delete_schedule(&self, name: &str) -> Result<()> {
         let api: Api<SnapshotSchedule> = self.lab.api(&self.namespace);
         api.delete(name, &DeleteParams::background()).await?;
         until("the schedule to be gone", Duration::from_secs(30), || async {
-            let there = api.get_opt(name).await?.is_some();
-            Ok(if there {
-                Look::Not("it is there".into())
+            let existing = api.get_opt(name).await?.is_some();
+            Ok(if existing {
+                Poll::Pending("still exists".into())
             } else {
-                Look::Done(())
+                Poll::Ready(())
             })
         })
         .await
     }
 
-    /// From now on each container that is made in the namespace asks for so much CPU and gets no more; `None` ends that.
-    /// What was made before keeps what it was made with.
-    ///
-    /// # Errors
-    /// When the API server refuses.
+    /// Sets the CPU request and limit of new containers through a LimitRange; `None` removes it.
     pub async fn cpu_of_new_containers(&self, cpu: Option<&str>) -> Result<()> {
         const NAME: &str = "cpu";
         let api: Api<LimitRange> = self.lab.api(&self.namespace);
@@ -302,53 +249,41 @@ impl Scenario {
             api.delete(NAME, &DeleteParams::default()).await?;
         }
         let Some(cpu) = cpu else { return Ok(()) };
-        let much = json!({ "cpu": cpu });
+        let resources = json!({ "cpu": cpu });
         let limits = json!({
             "apiVersion": "v1", "kind": "LimitRange", "metadata": { "name": NAME, "namespace": self.namespace },
-            "spec": { "limits": [{ "type": "Container", "default": much, "defaultRequest": much }] },
+            "spec": { "limits": [{ "type": "Container", "default": resources, "defaultRequest": resources }] },
         });
         self.lab.create(limits).await?;
         Ok(())
     }
 
     /// How many snapshots the repository's volume holds.
-    ///
-    /// # Errors
-    /// When it cannot be looked at.
     pub async fn count(&self) -> Result<u64> {
-        count::files(&self.lab, &self.namespace, VAULT_CLAIM).await
+        count::files(&self.lab, &self.namespace, VAULT_PVC).await
     }
 
     /// Removes the namespace and waits until it is gone.
-    ///
-    /// # Errors
-    /// When it stays.
     pub async fn end(self) -> Result<()> {
         remove_namespace(&self.lab, &self.namespace).await
     }
 }
 
 /// Waits until a ClusterRepository is Ready.
-///
-/// # Errors
-/// When it does not become Ready.
 pub async fn shared_ready(lab: &Lab, name: &str) -> Result<()> {
     let api: Api<ClusterRepository> = Api::all(lab.client.clone());
     until("the repository to be Ready", Duration::from_secs(120), || async {
         let list = api.get(name).await?.status.unwrap_or_default().conditions;
         Ok(if conditions::is_true(&list, conditions::READY) {
-            Look::Done(())
+            Poll::Ready(())
         } else {
-            Look::Not(told(&list, conditions::READY))
+            Poll::Pending(describe_condition(&list, conditions::READY))
         })
     })
     .await
 }
 
 /// Deletes a namespace and waits until it is gone.
-///
-/// # Errors
-/// When it stays.
 pub async fn remove_namespace(lab: &Lab, namespace: &str) -> Result<()> {
     let api: Api<Namespace> = Api::all(lab.client.clone());
     if api.get_opt(namespace).await?.is_none() {
@@ -360,7 +295,7 @@ pub async fn remove_namespace(lab: &Lab, namespace: &str) -> Result<()> {
         Duration::from_secs(240),
         || async {
             let Some(left) = api.get_opt(namespace).await? else {
-                return Ok(Look::Done(()));
+                return Ok(Poll::Ready(()));
             };
             let conditions = left.status.and_then(|s| s.conditions).unwrap_or_default();
             let why: Vec<String> = conditions
@@ -369,32 +304,33 @@ pub async fn remove_namespace(lab: &Lab, namespace: &str) -> Result<()> {
                 .filter_map(|c| c.message)
                 .collect();
             lab.note(why.join("; "));
-            Ok(Look::Not(why.join("; ")))
+            Ok(Poll::Pending(why.join("; ")))
         },
     )
     .await
 }
 
-fn seek(conditions: &[Condition], kind: &str, wanted: impl Fn(&Condition) -> bool) -> Look<Condition> {
+fn poll_condition(
+    conditions: &[Condition],
+    kind: &str,
+    wanted: impl Fn(&Condition) -> bool,
+) -> Poll<Condition> {
     match conditions::get(conditions, kind) {
-        Some(condition) if wanted(condition) => Look::Done(condition.clone()),
-        Some(_) | None => Look::Not(told(conditions, kind)),
+        Some(condition) if wanted(condition) => Poll::Ready(condition.clone()),
+        Some(_) | None => Poll::Pending(describe_condition(conditions, kind)),
     }
 }
 
-/// One condition in words, for messages.
+/// Formats a condition for failure messages.
 #[must_use]
-pub fn told(conditions: &[Condition], kind: &str) -> String {
+pub fn describe_condition(conditions: &[Condition], kind: &str) -> String {
     conditions::get(conditions, kind).map_or_else(
         || format!("no condition {kind}"),
         |c| format!("{kind}={} {}: {}", c.status, c.reason, c.message),
     )
 }
 
-/// The command in a condition's message that releases everything held.
-///
-/// # Errors
-/// When the message has none.
+/// Extracts the command that approves held deletions from a condition message.
 pub fn release_command(message: &str) -> Result<String> {
     let (_, rest) = message
         .split_once("To delete all of them: ")
@@ -405,10 +341,7 @@ pub fn release_command(message: &str) -> Result<String> {
     Ok(format!("{command} --overwrite"))
 }
 
-/// Runs a command line by `sh -c` with the cluster's kubeconfig and the folder `tools` first on `PATH`.
-///
-/// # Errors
-/// When it ends with another code than 0.
+/// Runs a shell command with the cluster's kubeconfig and the directory `tools` first on `PATH`.
 pub async fn shell(lab: &Lab, line: &str, tools: Option<&std::path::Path>) -> Result<String> {
     let mut path = std::env::var("PATH").unwrap_or_default();
     if let Some(tools) = tools {
@@ -421,20 +354,17 @@ pub async fn shell(lab: &Lab, line: &str, tools: Option<&std::path::Path>) -> Re
         .output()
         .await
         .context("sh could not be started")?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let reported = String::from_utf8_lossy(&output.stdout).into_owned();
     anyhow::ensure!(
         output.status.success(),
-        "`{line}` ended with {}: {said}{}",
+        "`{line}` ended with {}: {reported}{}",
         output.status,
         String::from_utf8_lossy(&output.stderr)
     );
-    Ok(said)
+    Ok(reported)
 }
 
-/// A value of an object as JSON, for tests of what is written.
-///
-/// # Errors
-/// When it cannot be written as JSON.
+/// Converts an object to JSON.
 pub fn json<T: serde::Serialize>(object: &T) -> Result<Value> {
     Ok(serde_json::to_value(object)?)
 }
@@ -445,7 +375,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn scenarios_that_begin_at_once_get_names_of_their_own() {
+    fn concurrent_suffixes_are_unique() {
         let threads: Vec<_> = (0..8)
             .map(|_| std::thread::spawn(|| (0..1_000).map(|_| suffix()).collect::<Vec<String>>()))
             .collect();

@@ -1,10 +1,7 @@
-//! Many real snapshots with the objects that record them, without a Job for each.
+//! Creates many Snapshot objects backed by real snapshots, using a few bulk Jobs instead of one Job each.
 //!
-//! **Promises.** The objects are what a schedule makes: owned by it, labelled, with the finalizer and the stamped
-//! `onScheduleDelete`. The snapshots are real: mover Jobs with the operator's own image take them, each tagged
-//! with its object's UID, and what those Jobs report is what the statuses record.
-//!
-//! **Assumes.** The schedule does not come due meanwhile; the repository is connected.
+//! The objects match those that a SnapshotSchedule creates. The repository must be Ready, and the schedule
+//! must not fire meanwhile.
 
 use crate::lab::Lab;
 use crate::{objects, pods};
@@ -22,30 +19,30 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// Requests under way at once.
-pub const AT_ONCE: usize = 16;
-/// Snapshots that one seeding Job takes: its work document stays below the limit.
+/// Concurrent API requests.
+pub const CONCURRENCY: usize = 16;
+/// Snapshots per Job, chosen to keep the job spec under its size limit.
 pub const PER_JOB: usize = 350;
 
-/// A Snapshot object that was made here.
+/// A seeded Snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its name.
+    /// The object's name.
     pub name: String,
-    /// Its UID.
+    /// The object's UID.
     pub uid: String,
 }
 
-/// Where a repository is: most often where its Snapshots are.
+/// The kind and namespace of a repository.
 #[derive(Debug, Clone)]
-pub struct Home {
+pub struct Location {
     /// `Repository` or `ClusterRepository`.
     pub kind: &'static str,
-    /// Namespace of its claim, its Secret, the claim that is backed up, and the seeding Jobs.
+    /// Namespace of the PVCs, the Secret and the seeding Jobs.
     pub namespace: String,
 }
 
-impl Home {
+impl Location {
     /// A Repository in this namespace.
     #[must_use]
     pub fn repository(namespace: &str) -> Self {
@@ -56,22 +53,22 @@ impl Home {
     }
 }
 
-/// What all members of a set have in common.
+/// The template for a set of seeded Snapshots.
 #[derive(Debug, Clone)]
 pub struct Set {
-    /// Their namespace.
+    /// The Snapshots' namespace.
     pub namespace: String,
     /// Name of the repository.
     pub repository: String,
-    /// Where that is.
-    pub home: Home,
+    /// The repository's kind and namespace.
+    pub location: Location,
     /// Name of the SnapshotPolicy.
     pub policy: String,
-    /// Name of the claim that the policy backs up.
+    /// Name of the source PVC.
     pub claim: String,
     /// Name of the SnapshotSchedule that owns them.
     pub schedule: String,
-    /// Its UID.
+    /// The SnapshotSchedule's UID.
     pub schedule_uid: String,
     /// `Retain` or `Delete`.
     pub on_schedule_delete: &'static str,
@@ -114,18 +111,18 @@ impl Set {
         let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(
             names::GROUP,
             names::VERSION,
-            self.home.kind,
+            self.location.kind,
         ));
-        let api: Api<DynamicObject> = if self.is_of_cluster() {
+        let api: Api<DynamicObject> = if self.is_cluster_scoped() {
             Api::all_with(lab.client.clone(), &resource)
         } else {
-            Api::namespaced_with(lab.client.clone(), &self.home.namespace, &resource)
+            Api::namespaced_with(lab.client.clone(), &self.location.namespace, &resource)
         };
         Ok(serde_json::to_value(api.get(&self.repository).await?)?)
     }
 
-    fn is_of_cluster(&self) -> bool {
-        self.home.kind == "ClusterRepository"
+    fn is_cluster_scoped(&self) -> bool {
+        self.location.kind == "ClusterRepository"
     }
 
     fn source(&self) -> Source {
@@ -138,9 +135,6 @@ impl Set {
 }
 
 /// Creates `count` Snapshot objects without a status.
-///
-/// # Errors
-/// When the API server refuses one.
 pub async fn objects(lab: &Lab, set: &Set, count: usize) -> Result<Vec<Member>> {
     let api: Api<Snapshot> = lab.api(&set.namespace);
     let (api, params) = (&api, &PostParams::default());
@@ -148,17 +142,17 @@ pub async fn objects(lab: &Lab, set: &Set, count: usize) -> Result<Vec<Member>> 
         .map(|n| async move {
             let name = format!("{}-{:04}", set.schedule, n + 1);
             let object: Snapshot = serde_json::from_value(set.object(&name))?;
-            let made = api
+            let created = api
                 .create(params, &object)
                 .await
                 .with_context(|| format!("Snapshot {name}"))?;
             lab.note(format!("{} of {count} objects", n + 1));
             anyhow::Ok(Member {
                 name,
-                uid: made.metadata.uid.unwrap_or_default(),
+                uid: created.metadata.uid.unwrap_or_default(),
             })
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .try_collect()
         .await?;
     members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -166,16 +160,13 @@ pub async fn objects(lab: &Lab, set: &Set, count: usize) -> Result<Vec<Member>> 
 }
 
 /// Takes a real snapshot for each member, with seeding Jobs one after another.
-///
-/// # Errors
-/// When a Job fails, or did not report one snapshot for each member.
 pub async fn snapshots(lab: &Lab, set: &Set, members: &[Member]) -> Result<Vec<TakenSnapshot>> {
     let repository = set.repository(lab).await?;
     let mut taken = BTreeMap::new();
-    for (n, some) in members.chunks(PER_JOB).enumerate() {
+    for (n, chunk) in members.chunks(PER_JOB).enumerate() {
         lab.note(format!("{} of {} snapshots", taken.len(), members.len()));
-        let job = job(lab, set, &repository, n, some)?;
-        let ended = pods::run(lab, job, patience(some.len())).await?;
+        let job = job(lab, set, &repository, n, chunk)?;
+        let ended = pods::run(lab, job, timeout(chunk.len())).await?;
         for line in ended.log.lines() {
             let Some(value) = serde_json::from_str::<Value>(line)
                 .ok()
@@ -197,8 +188,8 @@ pub async fn snapshots(lab: &Lab, set: &Set, members: &[Member]) -> Result<Vec<T
     Ok(all)
 }
 
-/// How long a seeding Job may take: Kopia is a process for each step of a snapshot.
-fn patience(snapshots: usize) -> Duration {
+/// Kopia needs longer because it starts several processes per snapshot.
+fn timeout(snapshots: usize) -> Duration {
     let each = u64::try_from(snapshots).unwrap_or(u64::MAX).saturating_mul(5);
     match objects::engine() {
         Engine::Kopia => Duration::from_secs(300).saturating_add(Duration::from_secs(each)),
@@ -249,7 +240,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
     let document = serde_json::to_string(&document)?;
     ensure!(
         document.len() <= WORK_LIMIT,
-        "the work document has {} bytes",
+        "the job spec has {} bytes",
         document.len()
     );
     let work = Path::new(WORK_PATH);
@@ -257,7 +248,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
     let field = format!("metadata.annotations['{WORK_ANNOTATION}']");
     Ok(json!({
         "apiVersion": "batch/v1", "kind": "Job",
-        "metadata": { "name": format!("seed-{}-{}", set.schedule, n + 1), "namespace": set.home.namespace },
+        "metadata": { "name": format!("seed-{}-{}", set.schedule, n + 1), "namespace": set.location.namespace },
         "spec": { "backoffLimit": 0, "template": {
             "metadata": { "annotations": { WORK_ANNOTATION: document } },
             "spec": {
@@ -292,10 +283,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
     }))
 }
 
-/// Writes what was taken into the members' statuses, as the operator would have.
-///
-/// # Errors
-/// When the API server refuses one.
+/// Records the snapshots in the objects' statuses, as the operator would.
 pub async fn record(lab: &Lab, set: &Set, members: &[Member], taken: &[TakenSnapshot]) -> Result<()> {
     let unique_id = set.repository(lab).await?["status"]["uniqueId"]
         .as_str()
@@ -312,7 +300,7 @@ pub async fn record(lab: &Lab, set: &Set, members: &[Member], taken: &[TakenSnap
             lab.note(format!("status of {}", member.name));
             anyhow::Ok(())
         })
-        .buffer_unordered(AT_ONCE)
+        .buffer_unordered(CONCURRENCY)
         .try_collect::<Vec<()>>()
         .await
         .map(drop)
@@ -320,9 +308,9 @@ pub async fn record(lab: &Lab, set: &Set, members: &[Member], taken: &[TakenSnap
 
 fn status(set: &Set, unique_id: Option<&str>, taken: &TakenSnapshot) -> Value {
     let source = set.source();
-    let mut pin = json!({ "kind": set.home.kind, "name": set.repository });
-    if !set.is_of_cluster() {
-        pin["namespace"] = json!(set.home.namespace);
+    let mut pin = json!({ "kind": set.location.kind, "name": set.repository });
+    if !set.is_cluster_scoped() {
+        pin["namespace"] = json!(set.location.namespace);
     }
     json!({
         "phase": "Succeeded",

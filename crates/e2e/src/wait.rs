@@ -1,7 +1,4 @@
-//! Waiting for the cluster.
-//!
-//! **Promises.** A wait ends: with what it waited for, or with a sentence that says what was seen last. A read
-//! that fails is seen, not fatal: the API server may be busy.
+//! Polls the cluster until a condition holds. Errors are retried, and a timeout reports the last observation.
 
 use anyhow::{Result, bail};
 use kube::api::{Api, ListParams};
@@ -11,72 +8,71 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
-/// What one look showed.
+/// The result of one poll.
 #[derive(Debug)]
-pub enum Look<T> {
-    /// It is there.
-    Done(T),
-    /// Not yet; what was seen instead.
-    Not(String),
+pub enum Poll<T> {
+    /// The condition holds.
+    Ready(T),
+    /// The condition does not hold yet; describes the observed state.
+    Pending(String),
 }
 
-/// Looks four times a second until it is there, for at most `limit`. `what` completes "waited for …".
-///
-/// # Errors
-/// When the limit is reached: what was waited for, and what was seen last.
-pub async fn until<T, F>(what: &str, limit: Duration, look: impl FnMut() -> F) -> Result<T>
+/// Polls four times a second for up to `limit`. `description` completes "waited for …".
+pub async fn until<T, F>(description: &str, limit: Duration, poll: impl FnMut() -> F) -> Result<T>
 where
-    F: Future<Output = Result<Look<T>>>,
+    F: Future<Output = Result<Poll<T>>>,
 {
-    until_every(Duration::from_millis(250), what, limit, look).await
+    until_every(Duration::from_millis(250), description, limit, poll).await
 }
 
-/// The same at a pace of its own, for looks that cost something.
-///
-/// # Errors
-/// As [`until`].
+/// Like [`until`], with a custom interval.
 pub async fn until_every<T, F>(
-    pace: Duration,
-    what: &str,
+    interval: Duration,
+    description: &str,
     limit: Duration,
-    mut look: impl FnMut() -> F,
+    mut poll: impl FnMut() -> F,
 ) -> Result<T>
 where
-    F: Future<Output = Result<Look<T>>>,
+    F: Future<Output = Result<Poll<T>>>,
 {
     let started = Instant::now();
     loop {
-        let seen = match look().await {
-            Ok(Look::Done(value)) => return Ok(value),
-            Ok(Look::Not(seen)) => seen,
+        let seen = match poll().await {
+            Ok(Poll::Ready(value)) => return Ok(value),
+            Ok(Poll::Pending(seen)) => seen,
             Err(error) => format!("{error:#}"),
         };
         if started.elapsed() > limit {
-            bail!("waited {} s for {what}; seen last: {seen}", limit.as_secs());
+            bail!(
+                "waited {} s for {description}; seen last: {seen}",
+                limit.as_secs()
+            );
         }
-        tokio::time::sleep(pace).await;
+        tokio::time::sleep(interval).await;
     }
 }
 
-/// Waits until the API server lists no object whose name `is` says yes to.
-///
-/// # Errors
-/// When it cannot be listed, or some are left after `limit`; the error names them.
-pub async fn none_left<K>(api: &Api<K>, what: &str, limit: Duration, is: impl Fn(&str) -> bool) -> Result<()>
+/// Waits until no object's name satisfies `matches`.
+pub async fn none_left<K>(
+    api: &Api<K>,
+    description: &str,
+    limit: Duration,
+    matches: impl Fn(&str) -> bool,
+) -> Result<()>
 where
     K: Resource + Clone + Debug + DeserializeOwned,
 {
-    until(what, limit, || async {
+    until(description, limit, || async {
         let all = api.list(&ListParams::default()).await?.items;
         let left: Vec<String> = all
             .iter()
             .map(ResourceExt::name_any)
-            .filter(|name| is(name))
+            .filter(|name| matches(name))
             .collect();
         Ok(if left.is_empty() {
-            Look::Done(())
+            Poll::Ready(())
         } else {
-            Look::Not(left.join(", "))
+            Poll::Pending(left.join(", "))
         })
     })
     .await
@@ -87,9 +83,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_wait_that_ends_says_what_it_saw() {
-        let look = || async { Ok(Look::<()>::Not("two of three".into())) };
-        let error = until("three", Duration::from_millis(10), look)
+    async fn timeout_reports_last_observation() {
+        let poll = || async { Ok(Poll::<()>::Pending("two of three".into())) };
+        let error = until("three", Duration::from_millis(10), poll)
             .await
             .expect_err("never three");
         assert_eq!(error.to_string(), "waited 0 s for three; seen last: two of three");

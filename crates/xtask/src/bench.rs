@@ -1,7 +1,5 @@
-//! `cargo xtask bench`: what must stay fast, measured, against limits in a file.
-//!
-//! Promise: figures come from optimised programs; a figure above its limit in `dev/bench-limits.json` is an error
-//! that names both. It is no test: a busy machine measures the machine.
+//! `cargo xtask bench`: benchmarks release builds and fails if a result exceeds its limit in
+//! `dev/bench-limits.json`. Run it on an idle machine.
 
 mod account;
 mod data_path;
@@ -16,10 +14,10 @@ use crate::paths;
 /// Arguments of `cargo xtask bench`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Only this one; without it, those that need nothing but this machine.
+    /// The benchmark to run; default: wave.
     #[arg(value_enum)]
     name: Option<Name>,
-    /// For `account`: this many Backups, in a hundredth as many namespaces; a multiple of 100.
+    /// For `account`: number of Backups, a multiple of 100 (100 per namespace).
     #[arg(long, value_parser = account::backups)]
     backups: Option<usize>,
     #[command(flatten)]
@@ -27,7 +25,7 @@ pub struct Args {
 }
 
 impl Args {
-    /// Those that need nothing but this machine.
+    /// Selects the benchmarks that need no cluster.
     pub fn everything() -> Self {
         Self {
             name: None,
@@ -41,11 +39,11 @@ impl Args {
 enum Name {
     /// A wave of 700 deletions among 10,000 and among 100,000 Snapshots.
     Wave,
-    /// 100,000 Backups in 1,000 namespaces of a real API server: start, memory, writes, answers of the gate. Needs
-    /// root; takes a quarter of an hour or more.
+    /// Quota accounting with 100,000 Backups: startup time, memory, API writes and webhook latency. Needs
+    /// root; takes 15 minutes or more.
     Account,
-    /// 100,000 small files and one of 5 GiB through movers that may hold 512 MiB, beside the same engine's program by
-    /// hand, on a cluster of its own. Needs root and 30 GiB of disk; takes ten minutes or more.
+    /// Backup and restore of 100,000 small files and a 5 GiB file within 512 MiB, compared with the engine's
+    /// CLI. Needs root and 30 GiB of disk; takes 10 minutes or more.
     DataPath,
 }
 
@@ -63,8 +61,8 @@ pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     let file = workspace.join("dev/bench-limits.json");
     let text = std::fs::read(&file).with_context(|| format!("{} cannot be read", file.display()))?;
-    let limits: Limits = serde_json::from_slice(&text)
-        .with_context(|| format!("{} is not as it should be", file.display()))?;
+    let limits: Limits =
+        serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", file.display()))?;
     match args.name {
         None | Some(Name::Wave) => wave::run(&workspace, &limits.wave),
         Some(Name::Account) => {
@@ -81,7 +79,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_limits_file_is_as_it_should_be() {
+    fn limits_file_is_valid() {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dev/bench-limits.json");
         let limits: Limits = serde_json::from_slice(&std::fs::read(file).expect("the file")).expect("limits");
         assert!(limits.wave.decision_median_millis <= 10.0);

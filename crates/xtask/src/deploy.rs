@@ -1,7 +1,5 @@
-//! `cargo xtask deploy`: Holdfast built from this checkout and installed as a user would.
-//!
-//! Promise: the images of the programs as they are now run in the cluster when this ends, or the
-//! error says what does not and shows what the cluster says about it.
+//! `cargo xtask deploy`: builds Holdfast's images from this checkout, installs the Helm chart and waits until
+//! the operator is ready.
 
 use std::path::{Path, PathBuf};
 
@@ -23,23 +21,21 @@ pub struct Args {
     /// Name of the local cluster.
     #[arg(long, default_value = DEFAULT_CLUSTER, conflicts_with = "kubeconfig")]
     pub name: String,
-    /// Another cluster than a local one.
+    /// Use this cluster instead of a local one.
     #[arg(long, requires = "image_prefix")]
     pub kubeconfig: Option<PathBuf>,
     /// Registry and path of the images for another cluster, as in registry.example/team.
     #[arg(long, requires = "kubeconfig")]
     pub image_prefix: Option<String>,
-    /// More settings for the chart, as in deletions.paused=true.
+    /// Additional chart values, such as deletions.paused=true. A value starting with `[` is parsed as JSON.
     #[arg(long = "set")]
     pub set: Vec<String>,
 }
 
-/// The images of Holdfast's two programs.
+/// Holdfast's container images.
 #[derive(Clone, Debug)]
 pub struct Images {
-    /// The operator.
     pub operator: Image,
-    /// The mover, which alone carries engines.
     pub mover: Image,
 }
 
@@ -47,7 +43,7 @@ pub struct Images {
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     let prefix = args.image_prefix.as_deref().unwrap_or("localhost");
-    // Looked at first: a missing cluster should not be found after minutes of building.
+    // Detect a missing cluster before the build.
     let local = match &args.kubeconfig {
         Some(_) => None,
         None => Some(Running::open(&workspace, &args.name)?),
@@ -73,19 +69,17 @@ pub fn run(args: &Args) -> Result<()> {
     install(&workspace, &kubeconfig, &images, &args.set)
 }
 
-/// Builds operator and mover and puts each into an image named `<prefix>/holdfast-…`.
-///
-/// The mover's carries the kopia program that `KOPIA_BIN` names, if it names one.
+/// Builds the images `<prefix>/holdfast-{operator,mover}`. The mover includes `KOPIA_BIN`, if set.
 pub fn build_images(workspace: &Path, prefix: &str) -> Result<Images> {
     build_images_as(workspace, prefix, &[])
 }
 
-/// The same, built with these arguments of cargo besides.
-pub fn build_images_as(workspace: &Path, prefix: &str, how: &[&str]) -> Result<Images> {
+/// Like [`build_images`], with additional cargo arguments.
+pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> Result<Images> {
     const PACKAGES: [&str; 2] = ["holdfast-operator", "holdfast-mover"];
     let step = Step::start("building operator and mover");
-    let programs = build_programs(workspace, &step, &PACKAGES, how)?;
-    let folder = workspace.join("target/images");
+    let programs = build_binaries(workspace, &step, &PACKAGES, cargo_args)?;
+    let directory = workspace.join("target/images");
     let mut images = Vec::new();
     for (package, program) in PACKAGES.into_iter().zip(&programs) {
         step.note(format!("image {package}"));
@@ -96,7 +90,7 @@ pub fn build_images_as(workspace: &Path, prefix: &str, how: &[&str]) -> Result<I
             content.add_program(Path::new(&kopia), "usr/bin/kopia")?;
         }
         images.push(image::build(
-            &folder,
+            &directory,
             &format!("{prefix}/{package}"),
             None,
             &content,
@@ -109,12 +103,12 @@ pub fn build_images_as(workspace: &Path, prefix: &str, how: &[&str]) -> Result<I
     Ok(Images { operator, mover })
 }
 
-/// Builds what stands in for the systems around Account in tests and in the demo: `<prefix>/holdfast-testkit:dev`.
-pub fn build_standin(workspace: &Path, prefix: &str) -> Result<Image> {
+/// Builds `<prefix>/holdfast-testkit:dev`, which contains the S3 server and the fake backup driver.
+pub fn build_testkit(workspace: &Path, prefix: &str) -> Result<Image> {
     const PACKAGE: &str = "holdfast-testkit";
-    let step = Step::start("building the standins");
-    let programs = build_programs(workspace, &step, &[PACKAGE], &[])?;
-    let program = programs.first().context("there is a program")?;
+    let step = Step::start("building the testkit image");
+    let programs = build_binaries(workspace, &step, &[PACKAGE], &[])?;
+    let program = programs.first().context("cargo built no binary")?;
     let image = image::build(
         &workspace.join("target/images"),
         &format!("{prefix}/{PACKAGE}"),
@@ -125,22 +119,25 @@ pub fn build_standin(workspace: &Path, prefix: &str) -> Result<Image> {
     Ok(image)
 }
 
-/// Builds programs of the workspace, shows how far that is in `step`, and returns where they are.
-///
-/// Cargo is asked for all of the workspace, and for `--examples`, of which there are none, so that it counts what tests
-/// depend on too: then dependencies have the features that they have for the tests, and are not compiled once more.
-pub fn build_programs(workspace: &Path, step: &Step, names: &[&str], how: &[&str]) -> Result<Vec<PathBuf>> {
+/// Builds binaries and returns their paths. Selecting the whole workspace keeps the dependencies' features
+/// the same as in tests, so nothing is compiled twice.
+pub fn build_binaries(
+    workspace: &Path,
+    step: &Step,
+    names: &[&str],
+    cargo_args: &[&str],
+) -> Result<Vec<PathBuf>> {
     let mut command = checks::cargo();
     command
         .args(["build", "--workspace"])
         .args(names.iter().map(|name| format!("--bin={name}")))
-        .args(how)
+        .args(cargo_args)
         .arg("--message-format=json-render-diagnostics")
         .current_dir(workspace);
-    let what = format!("build {}", names.join(" and "));
-    let messages = sh::run_heard(&what, &mut command, |line| step.note(line.trim()))?;
+    let action = format!("build {}", names.join(" and "));
+    let messages = sh::run_streaming(&action, &mut command, |line| step.note(line.trim()))?;
     let program =
-        |name: &&str| executable(&messages, name).with_context(|| format!("cargo built no program {name}"));
+        |name: &&str| executable(&messages, name).with_context(|| format!("cargo built no binary {name}"));
     names.iter().map(program).collect()
 }
 
@@ -207,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_program_is_found_in_cargos_messages() {
+    fn finds_executable_in_cargo_messages() {
         let messages = r#"{"reason":"compiler-artifact","target":{"name":"other"},"executable":"/x/other"}
 {"reason":"compiler-artifact","target":{"name":"holdfast-mover"},"executable":null}
 {"reason":"compiler-artifact","target":{"name":"holdfast-mover"},"executable":"/x/holdfast-mover"}

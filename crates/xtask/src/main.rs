@@ -1,7 +1,5 @@
-//! The development commands of Holdfast: `cargo xtask <command>`.
-//!
-//! Each command lives in a module of its own with its arguments and one function `run`; this file
-//! only names them. Everything is printed to standard error except what a command is asked for.
+//! Holdfast's development commands: `cargo xtask <command>`. Progress goes to standard error, results to
+//! standard output.
 
 mod bench;
 mod checks;
@@ -26,19 +24,19 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measures what must stay fast, against the limits in dev/bench-limits.json.
+    /// Run benchmarks and check them against dev/bench-limits.json.
     Bench(bench::Args),
-    /// A real single-node Kubernetes cluster on this machine.
+    /// Manage local single-node Kubernetes clusters.
     Cluster(cluster::Args),
-    /// Builds Holdfast, loads its images and installs the chart.
+    /// Build Holdfast, load its images and install the chart.
     Deploy(deploy::Args),
-    /// Plays the incident that Holdfast is for, on a real cluster, and checks each step.
+    /// Demonstrate mass-deletion protection and backup quota on a real cluster.
     Demo(demo::Args),
-    /// Writes the definitions, the chart's README and the reference pages from the source.
+    /// Generate the CRDs, the chart's README and the reference pages.
     Generate(generate::Args),
-    /// How much of the deletion rules the tests notice when it is changed; takes long, and is not part of `test`.
+    /// Run mutation testing on the deletion rules (about an hour).
     Mutants(mutants::Args),
-    /// Everything that is checked before a change goes in.
+    /// Run lints and tests.
     Test(test::Args),
 }
 
@@ -50,7 +48,7 @@ fn main() -> ExitCode {
         Command::Demo(args) => demo::run(&args),
         Command::Generate(args) => generate::run(&args),
         Command::Mutants(args) => mutants::run(&args),
-        // Its own exit code, so that its last line is the last line.
+        // Print no error after the summary line.
         Command::Test(args) => match test::run(&args) {
             Ok(code) => return code,
             Err(error) => Err(error),
@@ -70,7 +68,7 @@ mod tests {
     use super::*;
     use clap::CommandFactory as _;
 
-    /// What clap only asserts when a command is used is asserted of every command.
+    /// clap otherwise validates a subcommand's definition only when it is used.
     #[test]
     fn every_command_can_be_parsed_and_has_help() {
         let mut command = Cli::command();

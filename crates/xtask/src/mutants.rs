@@ -1,10 +1,8 @@
-//! `cargo xtask mutants`: how much of `core::deletion` the tests of `core` notice when it is changed.
+//! `cargo xtask mutants`: runs mutation testing on the deletion rules in `holdfast-core` and records the
+//! results in `dev/mutants.json`.
 //!
-//! Promise: `dev/mutants.json` holds what really ran, file by file, and a word on each change that no test noticed;
-//! the page `docs/reference/mutants.md` is made of it. Fewer than nine of ten noticed, or a survivor without a word,
-//! is an error. It is no test: it takes the better part of an hour.
-//!
-//! Assumes that a test which fails noticed the change; so does one that no longer ends.
+//! Fails if fewer than 90% of mutants are caught (timeouts count as caught), or if a survivor has no
+//! justification.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -19,14 +17,14 @@ use crate::{checks, paths, sh};
 
 /// The release of cargo-mutants.
 const VERSION: &str = "27.1.0";
-/// What is changed.
+/// The mutated source directory.
 const SOURCE: &str = "crates/core/src/deletion/";
-/// The results and the words.
+/// Results and justifications.
 const RECORD: &str = "dev/mutants.json";
-/// Of how many combinations the second statement compares one, and of how many random cases one is made.
+/// The differential and property tests run one in this many cases.
 const EVERY: &str = "40";
-/// Of a hundred, how many have to be noticed.
-const WANTED: usize = 90;
+/// Minimum percentage of caught mutants.
+const MIN_PERCENT: usize = 90;
 
 /// Arguments of `cargo xtask mutants`.
 #[derive(Debug, clap::Args)]
@@ -34,7 +32,7 @@ pub struct Args {
     /// Only this file below crates/core/src/deletion, such as guard.rs; may be repeated.
     #[arg(long = "file")]
     files: Vec<String>,
-    /// Take the results of a run that was made before: a folder with outcomes.json.
+    /// Import an earlier run from this directory containing outcomes.json.
     #[arg(long, value_name = "FOLDER")]
     from: Option<PathBuf>,
 }
@@ -47,29 +45,29 @@ pub struct Record {
     /// Files of which no run is recorded.
     #[serde(default)]
     without_result: Vec<String>,
-    files: BTreeMap<String, Figures>,
+    files: BTreeMap<String, FileResults>,
 }
 
-/// What became of the changes of one file.
+/// The mutation results of one file.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Figures {
+struct FileResults {
     /// A test failed.
     caught: usize,
-    /// The tests did not end any more.
+    /// The tests timed out.
     timeout: usize,
     /// It did not compile.
     unviable: usize,
     survived: Vec<Survivor>,
 }
 
-/// A change that no test noticed.
+/// A mutant that no test caught.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Survivor {
     /// Line and change.
     mutant: String,
-    /// Why that does no harm.
+    /// Why the mutant is harmless.
     why: String,
 }
 
@@ -96,23 +94,23 @@ struct Outcome {
 /// Runs `cargo xtask mutants`.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
-    let folder = match &args.from {
-        Some(folder) => folder.clone(),
+    let directory = match &args.from {
+        Some(directory) => directory.clone(),
         None => mutate(&workspace, &args.files)?,
     };
-    let text = std::fs::read(folder.join("outcomes.json"))
-        .with_context(|| format!("{} has no outcomes.json", folder.display()))?;
+    let text = std::fs::read(directory.join("outcomes.json"))
+        .with_context(|| format!("{} has no outcomes.json", directory.display()))?;
     let mut found = read(&serde_json::from_slice::<Outcomes>(&text)?)?;
     if !args.files.is_empty() {
         found.retain(|file, _| args.files.contains(file));
     }
     let mut record = load(&workspace)?;
     record.tool = format!("cargo-mutants {VERSION}");
-    for (file, figures) in found {
+    for (file, results) in found {
         let known = record.files.remove(&file).unwrap_or_default();
-        record.files.insert(file, carry_over(figures, &known));
+        record.files.insert(file, carry_over(results, &known));
     }
-    // Files that are not there any more.
+    // Drop deleted files.
     record
         .files
         .retain(|file, _| workspace.join(SOURCE).join(file).is_file());
@@ -121,22 +119,22 @@ pub fn run(args: &Args) -> Result<()> {
     text.push('\n');
     std::fs::write(workspace.join(RECORD), text)?;
     say(format!(
-        "wrote {RECORD}; `cargo xtask generate` makes the page of it"
+        "wrote {RECORD}; run `cargo xtask generate` to update the reference page"
     ));
-    good(&record)
+    verify(&record)
 }
 
-/// Runs cargo-mutants and answers with its folder.
+/// Runs cargo-mutants and returns its output directory.
 fn mutate(workspace: &Path, files: &[String]) -> Result<PathBuf> {
     let version = sh::run(
         "ask for cargo-mutants",
         checks::cargo().args(["mutants", "--version"]),
     );
-    if !version.is_ok_and(|said| said.trim().ends_with(VERSION)) {
+    if !version.is_ok_and(|output| output.trim().ends_with(VERSION)) {
         let step = Step::start("installing cargo-mutants");
         let mut install = checks::cargo();
         install.args(["install", "cargo-mutants", "--locked", "--version", VERSION]);
-        sh::run_heard("install cargo-mutants", &mut install, |line| {
+        sh::run_streaming("install cargo-mutants", &mut install, |line| {
             step.note(line.trim())
         })?;
         step.done("installed cargo-mutants");
@@ -171,7 +169,7 @@ fn mutate(workspace: &Path, files: &[String]) -> Result<PathBuf> {
     let status = command
         .status()
         .with_context(|| format!("{shown} could not be started"))?;
-    // 2: some were not noticed; 3: some did not end.
+    // Exit code 2 means missed mutants, 3 means timeouts.
     if !matches!(status.code(), Some(0 | 2 | 3)) {
         bail!("could not change core::deletion: {shown} ended with {status}");
     }
@@ -185,11 +183,11 @@ fn load(workspace: &Path) -> Result<Record> {
         return Ok(Record::default());
     }
     let text = std::fs::read(&path).with_context(|| format!("{} cannot be read", path.display()))?;
-    serde_json::from_slice(&text).with_context(|| format!("{} is not as it should be", path.display()))
+    serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", path.display()))
 }
 
-fn read(outcomes: &Outcomes) -> Result<BTreeMap<String, Figures>> {
-    let mut files: BTreeMap<String, Figures> = BTreeMap::new();
+fn read(outcomes: &Outcomes) -> Result<BTreeMap<String, FileResults>> {
+    let mut files: BTreeMap<String, FileResults> = BTreeMap::new();
     for outcome in &outcomes.outcomes {
         let mutant = &outcome.scenario["Mutant"];
         let (Some(name), Some(file)) = (mutant["name"].as_str(), mutant["file"].as_str()) else {
@@ -199,32 +197,32 @@ fn read(outcomes: &Outcomes) -> Result<BTreeMap<String, Figures>> {
         let file = file
             .strip_prefix(SOURCE)
             .with_context(|| format!("{file} is not in {SOURCE}"))?;
-        let figures = files.entry(file.to_owned()).or_default();
+        let results = files.entry(file.to_owned()).or_default();
         match outcome.summary.as_str() {
-            "CaughtMutant" => figures.caught += 1,
-            "Timeout" => figures.timeout += 1,
-            "Unviable" => figures.unviable += 1,
+            "CaughtMutant" => results.caught += 1,
+            "Timeout" => results.timeout += 1,
+            "Unviable" => results.unviable += 1,
             "MissedMutant" => {
                 // crates/…/ack.rs:112:28: replace || with && in parse
                 let mut parts = name.splitn(4, ':').skip(1);
                 let (line, change) = (parts.next(), parts.nth(1));
-                figures.survived.push(Survivor {
+                results.survived.push(Survivor {
                     mutant: format!("{}:{}", line.unwrap_or("?"), change.unwrap_or(name)),
                     why: String::new(),
                 });
             }
-            other => bail!("{name} came to {other:?}, which this command does not know"),
+            other => bail!("{name} has the unknown outcome {other:?}"),
         }
     }
     if files.is_empty() {
-        bail!("the run changed nothing");
+        bail!("the run produced no mutants");
     }
     Ok(files)
 }
 
-/// The words of survivors that are still there.
-fn carry_over(mut figures: Figures, known: &Figures) -> Figures {
-    for survivor in &mut figures.survived {
+/// Keeps the justifications of mutants that still survive.
+fn carry_over(mut results: FileResults, known: &FileResults) -> FileResults {
+    for survivor in &mut results.survived {
         let same = known
             .survived
             .iter()
@@ -233,38 +231,36 @@ fn carry_over(mut figures: Figures, known: &Figures) -> Figures {
             survivor.why.clone_from(&old.why);
         }
     }
-    figures
+    results
 }
 
-/// Fails when too few were noticed, or when a survivor has no word.
-fn good(record: &Record) -> Result<()> {
-    let silent: BTreeSet<String> = record
+/// Fails if too few mutants were caught or a survivor has no justification.
+fn verify(record: &Record) -> Result<()> {
+    let unjustified: BTreeSet<String> = record
         .files
         .iter()
-        .flat_map(|(file, figures)| figures.survived.iter().map(move |survivor| (file, survivor)))
+        .flat_map(|(file, results)| results.survived.iter().map(move |survivor| (file, survivor)))
         .filter(|(_, survivor)| survivor.why.trim().is_empty())
         .map(|(file, survivor)| format!("{file}:{}", survivor.mutant))
         .collect();
-    let (noticed, all) = record.files.values().fold((0, 0), |(noticed, all), figures| {
-        (noticed + figures.noticed(), all + figures.all())
+    let (noticed, all) = record.files.values().fold((0, 0), |(noticed, all), results| {
+        (noticed + results.noticed(), all + results.all())
     });
-    say(format!("{noticed} of {all} changes were noticed"));
-    if all == 0 || noticed * 100 < all * WANTED {
-        bail!(
-            "{noticed} of {all} changes were noticed, fewer than {WANTED} of 100: write tests for the others"
-        );
+    say(format!("{noticed} of {all} mutants were caught"));
+    if all == 0 || noticed * 100 < all * MIN_PERCENT {
+        bail!("{noticed} of {all} mutants were caught, less than {MIN_PERCENT}%: add tests");
     }
-    if !silent.is_empty() {
-        let list: Vec<String> = silent.into_iter().collect();
+    if !unjustified.is_empty() {
+        let list: Vec<String> = unjustified.into_iter().collect();
         bail!(
-            "say in {RECORD} why it does no harm, or write a test:\n  {}",
+            "add a test for these mutants, or justify them in {RECORD}:\n  {}",
             list.join("\n  ")
         );
     }
     Ok(())
 }
 
-impl Figures {
+impl FileResults {
     fn noticed(&self) -> usize {
         self.caught + self.timeout
     }
@@ -277,8 +273,8 @@ impl Figures {
 /// The page, for `cargo xtask generate`.
 pub fn page(workspace: &Path) -> Result<String> {
     let record = load(workspace)?;
-    let share = |figures: &[&Figures]| {
-        let (noticed, all) = figures
+    let share = |results: &[&FileResults]| {
+        let (noticed, all) = results
             .iter()
             .fold((0, 0), |(noticed, all), f| (noticed + f.noticed(), all + f.all()));
         format!(
@@ -287,18 +283,20 @@ pub fn page(workspace: &Path) -> Result<String> {
         )
     };
     let mut text = String::from(
-        "# Changes that the tests notice\n\n`cargo xtask mutants` changes `core::deletion` in one place at a time and runs the tests of `holdfast-core` that\ndecide about deletions. This is the last run of each file, by ",
+        "# Mutation testing\n\n`cargo xtask mutants` mutates `core::deletion` in one place at a time \
+         and runs the deletion tests of\n`holdfast-core`. These are the latest results for each file, \
+         from ",
     );
-    let everything: Vec<&Figures> = record.files.values().collect();
-    let _ = write!(text, "{}: {} noticed.\n\n", record.tool, share(&everything));
-    text.push_str("| file | noticed | not noticed | does not compile |\n|---|---|---|---|\n");
-    for (file, figures) in &record.files {
+    let everything: Vec<&FileResults> = record.files.values().collect();
+    let _ = write!(text, "{}: {} caught.\n\n", record.tool, share(&everything));
+    text.push_str("| file | caught | survived | does not compile |\n|---|---|---|---|\n");
+    for (file, results) in &record.files {
         let _ = writeln!(
             text,
             "| `{file}` | {} | {} | {} |",
-            share(&[figures]),
-            figures.survived.len(),
-            figures.unviable
+            share(&[results]),
+            results.survived.len(),
+            results.unviable
         );
     }
     text.push_str("\nA change that does not compile is not counted.");
@@ -309,9 +307,12 @@ pub fn page(workspace: &Path) -> Result<String> {
             record.without_result.join(", ")
         );
     }
-    text.push_str("\n\n## What was not noticed, and why that does no harm\n\n| file | line and change | why |\n|---|---|---|\n");
-    for (file, figures) in &record.files {
-        for survivor in &figures.survived {
+    text.push_str(
+        "\n\n## Surviving mutants and why they are harmless\n\n| file | line and change | why \
+     |\n|---|---|---|\n",
+    );
+    for (file, results) in &record.files {
+        for survivor in &results.survived {
             let cell = |text: &str| text.replace('|', "\\|");
             let _ = writeln!(
                 text,
@@ -328,19 +329,19 @@ pub fn page(workspace: &Path) -> Result<String> {
 fn without_result(workspace: &Path, record: &Record) -> Result<Vec<String>> {
     let root = workspace.join(SOURCE);
     let mut found = Vec::new();
-    let mut folders = vec![root.clone()];
-    while let Some(folder) = folders.pop() {
-        let Ok(entries) = std::fs::read_dir(&folder) else {
+    let mut directories = vec![root.clone()];
+    while let Some(directory) = directories.pop() {
+        let Ok(entries) = std::fs::read_dir(&directory) else {
             continue;
         };
         for entry in entries {
             let path = entry?.path();
             if path.is_dir() {
-                folders.push(path);
+                directories.push(path);
                 continue;
             }
             let name = path.strip_prefix(&root).unwrap_or(&path).display().to_string();
-            // Nothing in these can be changed: they only name modules, or values.
+            // These files contain no logic to mutate.
             if !record.files.contains_key(&name) && !["mod.rs", "settings.rs"].contains(&name.as_str()) {
                 found.push(format!("`{name}`"));
             }
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_is_read_file_by_file_and_survivors_keep_their_word() {
+    fn results_are_grouped_by_file_and_keep_justifications() {
         let found = read(&outcomes(&[
             "CaughtMutant",
             "Timeout",
@@ -379,20 +380,20 @@ mod tests {
             "MissedMutant",
         ]))
         .expect("read");
-        let figures = &found["ack.rs"];
-        assert_eq!((figures.noticed(), figures.all(), figures.unviable), (2, 3, 1));
-        assert_eq!(figures.survived[0].mutant, "112: replace || with && in parse");
-        let known = Figures {
+        let results = &found["ack.rs"];
+        assert_eq!((results.noticed(), results.all(), results.unviable), (2, 3, 1));
+        assert_eq!(results.survived[0].mutant, "112: replace || with && in parse");
+        let known = FileResults {
             survived: vec![Survivor {
                 mutant: "90: replace || with && in parse".to_owned(),
                 why: "the parser refuses it".to_owned(),
             }],
-            ..Figures::default()
+            ..FileResults::default()
         };
         let found = read(&outcomes(&["MissedMutant"])).expect("read");
-        let figures = found.into_values().next().expect("one file");
+        let results = found.into_values().next().expect("one file");
         assert_eq!(
-            carry_over(figures, &known).survived[0].why,
+            carry_over(results, &known).survived[0].why,
             "the parser refuses it"
         );
         assert!(read(&outcomes(&[])).is_err(), "nothing ran");
@@ -400,34 +401,34 @@ mod tests {
     }
 
     #[test]
-    fn too_few_or_a_survivor_without_a_word_is_an_error() {
+    fn low_score_or_unjustified_survivor_fails() {
         let record = |caught: usize, why: &str| {
             let survived = vec![Survivor {
                 mutant: "1: x".to_owned(),
                 why: why.to_owned(),
             }];
-            let figures = Figures {
+            let results = FileResults {
                 caught,
                 survived,
-                ..Figures::default()
+                ..FileResults::default()
             };
             Record {
                 tool: String::new(),
                 without_result: Vec::new(),
-                files: [("a.rs".to_owned(), figures)].into(),
+                files: [("a.rs".to_owned(), results)].into(),
             }
         };
-        assert!(good(&record(9, "harmless")).is_ok());
-        assert!(good(&record(8, "harmless")).is_err());
-        assert!(good(&record(9, " ")).is_err());
-        assert!(good(&Record::default()).is_err());
+        assert!(verify(&record(9, "harmless")).is_ok());
+        assert!(verify(&record(8, "harmless")).is_err());
+        assert!(verify(&record(9, " ")).is_err());
+        assert!(verify(&Record::default()).is_err());
     }
 
     #[test]
-    fn the_record_is_good() {
+    fn recorded_results_pass() {
         let workspace = paths::workspace().expect("a checkout");
         let record = load(&workspace).expect("the record");
-        good(&record).expect("good");
+        verify(&record).expect("good");
         let listed: BTreeSet<String> = record.files.into_keys().collect();
         assert!(
             listed.contains("guard.rs") && listed.contains("wave.rs"),

@@ -185,8 +185,11 @@ impl Context<'_> {
                 run(Phase::Background);
             });
             run(Phase::Parallel);
-            scope.spawn(|| run(Phase::ControlPlane));
-            run(Phase::Serial);
+            let serial = scope.spawn(|| run(Phase::Serial));
+            if self.args.full {
+                join(serial);
+            }
+            run(Phase::ControlPlane);
         });
         run(Phase::Exclusive);
         drop(cleanup);
@@ -253,7 +256,7 @@ impl Drop for Cleanup<'_> {
         let Self(workspace, names) = *self;
         for name in names {
             if paths::ClusterPaths::new(workspace, name).is_ok_and(|paths| paths.data.exists()) {
-                drop(cluster::Ended { workspace, name });
+                drop(cluster::ClusterGuard { workspace, name });
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Measures a wave of 700 deletions among many Snapshots: what each event costs, and the decision.
+//! Benchmarks a wave (mass deletion) of 700 Snapshots in a large cache: the cost per watch event and of
+//! planning the deletions.
 //!
-//! Run by `cargo xtask bench wave`, which knows the limits; prints one line of JSON per size. Everything happens in
-//! this process: the world is fed by hand, no API server is asked.
+//! Run by `cargo xtask bench wave`. Needs no API server; prints one line of JSON per cache size.
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser as _;
@@ -32,7 +32,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const WAVE: usize = 700;
 /// Policies and schedules that the Snapshots are spread over; the wave is one schedule's.
 const SCHEDULES: usize = 10;
-/// How often the wave comes and goes.
+/// Repetitions of the wave.
 const WAVES: usize = 15;
 /// How often each wave is decided.
 const DECISIONS: usize = 20;
@@ -59,7 +59,7 @@ fn measure(size: usize) -> Result<Value> {
     fill(&ctx.cache, size)?;
     ensure!(
         ctx.cache.snapshot_count() == size,
-        "the world has {} Snapshots",
+        "the cache has {} Snapshots",
         ctx.cache.snapshot_count()
     );
     let queue = QueueKey::Physical(UNIQUE_ID.to_owned());
@@ -94,12 +94,12 @@ fn measure(size: usize) -> Result<Value> {
     Ok(json!({
         "snapshots": size,
         "wave": WAVE,
-        "eventMicros": figures(&mut events, 1e6),
-        "decisionMillis": figures(&mut decisions, 1e3),
+        "eventMicros": stats(&mut events, 1e6),
+        "decisionMillis": stats(&mut decisions, 1e3),
     }))
 }
 
-fn figures(times: &mut [Duration], unit: f64) -> Value {
+fn stats(times: &mut [Duration], unit: f64) -> Value {
     times.sort();
     let at = |n: usize| times.get(n).copied().unwrap_or_default().as_secs_f64() * unit;
     json!({
@@ -111,7 +111,7 @@ fn figures(times: &mut [Duration], unit: f64) -> Value {
     })
 }
 
-/// A context whose client has nobody to talk to.
+/// A context whose client is never used.
 fn context() -> Result<Arc<Context>> {
     let client = kube::Client::try_from(kube::Config::new("http://127.0.0.1:9".parse()?))?;
     let leadership = Leadership::always();
@@ -134,7 +134,7 @@ fn context() -> Result<Arc<Context>> {
     }))
 }
 
-/// A synced world of one repository and `size` Snapshots.
+/// Fills the cache with one repository and `size` Snapshots.
 fn fill(cache: &Cache, size: usize) -> Result<()> {
     let now = Timestamp::now();
     for kind in Kind::ALL {
@@ -167,7 +167,7 @@ fn fill(cache: &Cache, size: usize) -> Result<()> {
         }
         cache.apply(Change::ListEnds(kind), now);
     }
-    ensure!(cache.is_synced(), "the world is not synced");
+    ensure!(cache.is_synced(), "the cache is not synced");
     Ok(())
 }
 
@@ -209,23 +209,23 @@ fn schedule(n: usize) -> Result<Observed> {
 
 /// The n-th Snapshot, of schedule n modulo [`SCHEDULES`].
 fn snapshot(n: usize, deleting: bool) -> Result<SnapshotView> {
-    let of = n % SCHEDULES;
+    let schedule = n % SCHEDULES;
     let mut object = json!({
         "metadata": {
             "name": format!("snapshot-{n:07}"), "namespace": NAMESPACE, "uid": format!("uid-{n:07}"),
             "resourceVersion": format!("{n}"),
             "finalizers": [names::FINALIZER],
-            "labels": { names::ORIGIN_LABEL: "scheduled", names::SCHEDULE_LABEL: format!("schedule-{of}") },
+            "labels": { names::ORIGIN_LABEL: "scheduled", names::SCHEDULE_LABEL: format!("schedule-{schedule}") },
             "ownerReferences": [{
                 "apiVersion": names::API_VERSION, "kind": "SnapshotSchedule",
-                "name": format!("schedule-{of}"), "uid": format!("schedule-{of}"),
+                "name": format!("schedule-{schedule}"), "uid": format!("schedule-{schedule}"),
             }],
         },
-        "spec": { "policyRef": { "name": format!("policy-{of}") }, "deletionPolicy": "Delete", "onScheduleDelete": "Delete" },
+        "spec": { "policyRef": { "name": format!("policy-{schedule}") }, "deletionPolicy": "Delete", "onScheduleDelete": "Delete" },
         "status": {
             "phase": "Succeeded", "origin": "scheduled",
             "snapshot": { "kopiaSnapshotID": format!("{n:064x}"), "identity": {
-                "username": format!("policy-{of}"), "hostname": NAMESPACE, "sourcePath": "/pvc/data",
+                "username": format!("policy-{schedule}"), "hostname": NAMESPACE, "sourcePath": "/pvc/data",
             } },
             "timing": { "startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-01T00:00:01Z" },
             "resolved": { "repository": { "kind": "Repository", "name": "vault", "namespace": NAMESPACE }, "uniqueId": UNIQUE_ID },

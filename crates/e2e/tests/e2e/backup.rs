@@ -1,9 +1,10 @@
-//! A Snapshot is backed up by an unprivileged mover, and its status says what the repository holds for it.
+//! Tests that manual and scheduled backups run in unprivileged Jobs and record their results in the Snapshot
+//! status.
 
 use anyhow::{Context, Result};
 use holdfast_api::{conditions, names};
-use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, REPOSITORY, SECRET, Scenario, VAULT_CLAIM, json};
-use holdfast_e2e::{Lab, Look, lab, objects, until};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, json};
+use holdfast_e2e::{Lab, Poll, lab, objects, until};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::api::batch::v1::Job;
@@ -16,7 +17,7 @@ use serde_json::json;
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_manual_snapshot_records_what_the_repository_holds() -> Result<()> {
+async fn manual_snapshot_records_its_result() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -58,11 +59,11 @@ async fn a_manual_snapshot_records_what_the_repository_holds() -> Result<()> {
         let condition = conditions::get(&status.conditions, kind).context(kind)?;
         assert_eq!(condition.status, wanted, "{kind}: {}", condition.message);
     }
-    let resolved = status.resolved.context("what it was pinned to")?;
+    let resolved = status.resolved.context("status.resolved")?;
     let repository = scenario.repository_ready().await?.status.unwrap_or_default();
     assert_eq!(resolved.unique_id, repository.unique_id);
 
-    // What has not changed is not stored again.
+    // Unchanged data is deduplicated.
     let second = scenario
         .back_up("second", POLICY)
         .await?
@@ -79,18 +80,18 @@ async fn a_manual_snapshot_records_what_the_repository_holds() -> Result<()> {
 }
 
 #[tokio::test]
-async fn the_mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
+async fn mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    // The namespace admits restricted pods only: a mover that asked for more would not run at all.
+    // The namespace enforces the restricted Pod Security Standard.
     let scenario = Scenario::with_repository(&lab, "unprivileged", None).await?;
     scenario.back_up("one", POLICY).await?;
     let ns = &scenario.namespace;
     let pods: Api<Pod> = lab.api(ns);
-    let of_job = ListParams::default().labels("batch.kubernetes.io/job-name=one");
+    let job_selector = ListParams::default().labels("batch.kubernetes.io/job-name=one");
     let pod = json(
-        pods.list(&of_job)
+        pods.list(&job_selector)
             .await?
             .items
             .first()
@@ -122,7 +123,7 @@ async fn the_mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
         .iter()
         .find(|m| m["mountPath"] == "/var/run/secrets/kubernetes.io/serviceaccount");
     assert!(kubernetes.is_none(), "the mover has a token for the API server");
-    // Even with a token of its ServiceAccount: no rights.
+    // The ServiceAccount has no RBAC permissions either.
     let reviews: Api<SubjectAccessReview> = Api::all(lab.client.clone());
     for (group, resource) in [
         ("", "secrets"),
@@ -146,22 +147,22 @@ async fn the_mover_is_unprivileged_and_has_no_api_access() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_schedule_makes_one_snapshot_for_its_slot() -> Result<()> {
+async fn schedule_creates_one_snapshot_per_slot() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "scheduled", None).await?;
     let schedule = objects::schedule(&scenario.namespace, "now", POLICY, true, Some("Delete"));
     let uid = lab.create(schedule).await?.metadata.uid.context("a UID")?;
-    let made = until("the schedule's Snapshot", Duration::from_secs(30), || async {
+    let created = until("the schedule's Snapshot", Duration::from_secs(30), || async {
         let all = scenario.snapshots().await?;
         Ok(all
             .into_iter()
             .next()
-            .map_or_else(|| Look::Not("none".into()), Look::Done))
+            .map_or_else(|| Poll::Pending("none".into()), Poll::Ready))
     })
     .await?;
-    let name = made.metadata.name.clone().context("a name")?;
+    let name = created.metadata.name.clone().context("a name")?;
     let slot = name
         .strip_prefix("now-")
         .context("the schedule's name comes first")?;
@@ -169,12 +170,12 @@ async fn a_schedule_makes_one_snapshot_for_its_slot() -> Result<()> {
         slot.len() == 14 && slot.bytes().all(|b| b.is_ascii_digit()),
         "{name} is not named by its slot"
     );
-    let owner = &made.metadata.owner_references.as_deref().unwrap_or_default()[0];
+    let owner = &created.metadata.owner_references.as_deref().unwrap_or_default()[0];
     assert_eq!(
         (owner.kind.as_str(), owner.uid.as_str()),
         ("SnapshotSchedule", uid.as_str())
     );
-    let labels = made.metadata.labels.clone().unwrap_or_default();
+    let labels = created.metadata.labels.clone().unwrap_or_default();
     for (label, value) in [
         (names::ORIGIN_LABEL, "scheduled"),
         (names::SCHEDULE_LABEL, "now"),
@@ -182,8 +183,8 @@ async fn a_schedule_makes_one_snapshot_for_its_slot() -> Result<()> {
     ] {
         assert_eq!(labels.get(label).map(String::as_str), Some(value), "{label}");
     }
-    assert_eq!(json(&made.spec)?["onScheduleDelete"], "Delete");
-    assert_eq!(json(&made.spec)?["deletionPolicy"], "Delete");
+    assert_eq!(json(&created.spec)?["onScheduleDelete"], "Delete");
+    assert_eq!(json(&created.spec)?["deletionPolicy"], "Delete");
     scenario.succeeded(&name).await?;
     assert_eq!(scenario.snapshots().await?.len(), 1);
     let jobs: Api<Job> = lab.api(&scenario.namespace);
@@ -193,28 +194,25 @@ async fn a_schedule_makes_one_snapshot_for_its_slot() -> Result<()> {
 }
 
 #[tokio::test]
-async fn of_two_replicas_only_the_leader_writes() -> Result<()> {
+async fn only_the_leader_writes() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let system = names::OPERATOR_NAMESPACE;
     let deployment = lab.api::<Deployment>(system).get(lab::DEPLOYMENT).await?;
     let ready = deployment.status.and_then(|s| s.ready_replicas).unwrap_or(0);
-    assert_eq!(ready, 2, "the standby knows, so it is ready too");
+    assert_eq!(ready, 2, "the standby replica must be ready too");
     let holder = || async {
         let lease = lab.api::<Lease>(system).get(names::LEADER_LEASE).await?;
-        let identity = lease
-            .spec
-            .and_then(|s| s.holder_identity)
-            .context("nobody leads")?;
+        let identity = lease.spec.and_then(|s| s.holder_identity).context("no leader")?;
         anyhow::Ok(identity.split('_').next().unwrap_or_default().to_owned())
     };
     let leader = holder().await?;
-    // A repository that was never made, and may not be: the operator says so in an event, with its pod's name.
+    // An uninitialised repository triggers an event, which names the reporting pod.
     let scenario = Scenario::bare(&lab, "leader").await?;
     let ns = &scenario.namespace;
     lab.create(objects::secret(ns, SECRET, "x")).await?;
-    let mut repository = objects::repository(ns, REPOSITORY, VAULT_CLAIM, SECRET, None);
+    let mut repository = objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None);
     repository["spec"]["create"]["enabled"] = json!(false);
     lab.create(repository).await?;
     scenario
@@ -222,7 +220,7 @@ async fn of_two_replicas_only_the_leader_writes() -> Result<()> {
             c.reason == "RepositoryNotInitialized"
         })
         .await?;
-    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_CLAIM, None))
+    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
         .await?;
     let events: Api<Event> = lab.api(ns);
     let ours = until("the event", Duration::from_secs(30), || async {
@@ -232,9 +230,9 @@ async fn of_two_replicas_only_the_leader_writes() -> Result<()> {
             .filter(|e| e.reporting_controller.as_deref() == Some(names::MANAGED_BY))
             .collect();
         Ok(if ours.is_empty() {
-            Look::Not("none".into())
+            Poll::Pending("none".into())
         } else {
-            Look::Done(ours)
+            Poll::Ready(ours)
         })
     })
     .await?;
@@ -249,7 +247,7 @@ async fn of_two_replicas_only_the_leader_writes() -> Result<()> {
         .list(&ListParams::default())
         .await?
         .items;
-    let led: Vec<String> = slices
+    let endpoints: Vec<String> = slices
         .into_iter()
         .filter(|s| {
             s.metadata.labels.as_ref().is_some_and(|l| {
@@ -264,7 +262,7 @@ async fn of_two_replicas_only_the_leader_writes() -> Result<()> {
         for event in ours {
             assert_eq!(event.reporting_instance.as_deref(), Some(leader.as_str()));
         }
-        assert_eq!(led, [ip], "movers are led to another replica than the leader");
+        assert_eq!(endpoints, [ip], "the Service does not point to the leader");
     }
     scenario.end().await
 }

@@ -1,12 +1,11 @@
-//! A listing that a mover posts to the operator's HTTPS port arrives complete. (Ten thousand rows are covered by the
-//! operator's own test of that port.)
+//! Tests that a catalog scan reports every snapshot in the repository to the operator.
 
 use anyhow::{Context, Result};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
 use holdfast_e2e::{Lab, count};
 
 #[tokio::test]
-async fn the_count_is_that_of_the_volume() -> Result<()> {
+async fn scan_count_matches_the_volume() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -19,7 +18,7 @@ async fn the_count_is_that_of_the_volume() -> Result<()> {
     scenario.back_up("one-more", POLICY).await?;
     assert_eq!(count::scan(&lab, ns, REPOSITORY).await?, 61);
     let status = scenario.repository_ready().await?.status.context("a status")?;
-    let catalog = status.catalog.context("what the scan saw")?;
+    let catalog = status.catalog.context("status.catalog")?;
     assert_eq!(catalog.last_error, None);
     assert!(status.storage_stats.and_then(|s| s.total_size).unwrap_or(0) > 60 * 20_000);
     scenario.end().await

@@ -1,11 +1,10 @@
-//! A person foresees a wave, looks at it, and releases or rejects it with the plugin, with the person's own rights.
-//!
-//! The plugin is `HOLDFAST_PLUGIN`, else built here by cargo.
+//! Tests `kubectl holdfast` on a cluster: forecasting, inspecting, approving and rejecting mass deletions
+//! with the caller's RBAC permissions.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
-use holdfast_e2e::{Lab, Look, until};
+use holdfast_e2e::{Lab, Poll, until};
 use kube::api::Api;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
@@ -14,14 +13,14 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-/// What the plugin said and how it ended.
-struct Said {
+/// The plugin's exit code and output.
+struct Output {
     code: Option<i32>,
     out: String,
     err: String,
 }
 
-impl Said {
+impl Output {
     fn json(&self) -> Result<Value> {
         serde_json::from_str(&self.out).with_context(|| format!("no JSON: {}{}", self.out, self.err))
     }
@@ -38,13 +37,13 @@ fn plugin() -> Result<PathBuf> {
 }
 
 /// A plugin, a kubeconfig and a namespace.
-struct Person {
+struct User {
     plugin: PathBuf,
     kubeconfig: PathBuf,
     namespace: String,
 }
 
-impl Person {
+impl User {
     fn new(scenario: &Scenario) -> Result<Self> {
         Ok(Self {
             plugin: plugin()?,
@@ -53,7 +52,7 @@ impl Person {
         })
     }
 
-    /// Another person of the same namespace, who has the built-in role `role` in it and nothing else.
+    /// Another user with only the built-in ClusterRole `role` in the namespace.
     async fn with_role(&self, scenario: &Scenario, name: &str, role: &str) -> Result<Self> {
         let user = format!("{name}-of-{}", self.namespace);
         scenario
@@ -83,7 +82,7 @@ impl Person {
     }
 
     /// Runs the plugin without a terminal.
-    async fn says(&self, args: &[&str]) -> Result<Said> {
+    async fn run(&self, args: &[&str]) -> Result<Output> {
         let output = Command::new(&self.plugin)
             .args(args)
             .args(["-n", &self.namespace])
@@ -92,7 +91,7 @@ impl Person {
             .stdin(Stdio::null())
             .output()
             .await?;
-        Ok(Said {
+        Ok(Output {
             code: output.status.code(),
             out: String::from_utf8(output.stdout)?,
             err: String::from_utf8(output.stderr)?,
@@ -102,10 +101,10 @@ impl Person {
 
 /// The condition of the repository once `wanted` Snapshots are held on it.
 async fn held(scenario: &Scenario, wanted: usize) -> Result<String> {
-    let said = format!("{wanted} held here");
+    let reported = format!("{wanted} held here");
     let condition = scenario
         .repository_condition(conditions::MASS_DELETION_HELD, |c| {
-            c.status == "True" && c.message.contains(&said)
+            c.status == "True" && c.message.contains(&reported)
         })
         .await?;
     until("each to be marked", Duration::from_secs(60), || async {
@@ -116,9 +115,9 @@ async fn held(scenario: &Scenario, wanted: usize) -> Result<String> {
             .filter(|s| conditions::is_true(&s.conditions, conditions::DELETION_HELD))
             .count();
         Ok(if marked == wanted {
-            Look::Done(())
+            Poll::Ready(())
         } else {
-            Look::Not(format!("{marked} of {}", all.len()))
+            Poll::Pending(format!("{marked} of {}", all.len()))
         })
     })
     .await?;
@@ -129,9 +128,9 @@ async fn all_gone(scenario: &Scenario) -> Result<()> {
     until("every Snapshot to be gone", Duration::from_secs(90), || async {
         let left = scenario.snapshots().await?.len();
         Ok(if left == 0 {
-            Look::Done(())
+            Poll::Ready(())
         } else {
-            Look::Not(format!("{left} left"))
+            Poll::Pending(format!("{left} left"))
         })
     })
     .await
@@ -144,73 +143,73 @@ async fn acknowledged(scenario: &Scenario) -> Result<Option<String>> {
 }
 
 #[tokio::test]
-async fn foreseen_held_and_released() -> Result<()> {
+async fn forecast_matches_hold_and_release_deletes() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "person", Some(3)).await?;
     let (_, members) = scenario.seeded("nightly", "Delete", 4).await?;
-    let person = Person::new(&scenario)?;
-    let viewer = person.with_role(&scenario, "viewer", "view").await?;
+    let admin = User::new(&scenario)?;
+    let viewer = admin.with_role(&scenario, "viewer", "view").await?;
 
-    // What is foreseen, by one who may only look, is what happens.
-    for one in [&person, &viewer] {
-        let said = one
-            .says(&["forecast", "delete", "snapshotschedule/nightly", "-o", "json"])
+    // The forecast needs only read access.
+    for one in [&admin, &viewer] {
+        let reported = one
+            .run(&["forecast", "delete", "snapshotschedule/nightly", "-o", "json"])
             .await?;
-        assert_eq!(said.code, Some(0), "{}", said.err);
-        let forecast = said.json()?;
+        assert_eq!(reported.code, Some(0), "{}", reported.err);
+        let forecast = reported.json()?;
         assert_eq!(
             (&forecast["snapshots"], &forecast["totals"]["held"]),
             (&json!(4), &json!(4))
         );
     }
     let one = format!("snapshot/{}", members[0].name);
-    let said = viewer.says(&["why", &one]).await?;
+    let reported = viewer.run(&["why", &one]).await?;
     assert!(
-        said.out.contains("If it were deleted now") && said.out.contains("BelowThreshold"),
+        reported.out.contains("If it were deleted now") && reported.out.contains("BelowThreshold"),
         "{}{}",
-        said.out,
-        said.err
+        reported.out,
+        reported.err
     );
     scenario.delete_schedule("nightly").await?;
     let message = held(&scenario, 4).await?;
-    let said = viewer.says(&["why", &one]).await?;
+    let reported = viewer.run(&["why", &one]).await?;
     assert!(
-        said.out.contains("by rule 9 (MassDeletionBreaker)"),
+        reported.out.contains("by rule 9 (MassDeletionBreaker)"),
         "{}{}",
-        said.out,
-        said.err
+        reported.out,
+        reported.err
     );
 
-    // Nobody said yes; and one who lacks the verb is told which.
+    // Release requires confirmation and the acknowledge verb.
     let object = format!("repository/{REPOSITORY}");
-    let said = person.says(&["release", &object]).await?;
-    assert_eq!(said.code, Some(4), "{}{}", said.out, said.err);
+    let reported = admin.run(&["release", &object]).await?;
+    assert_eq!(reported.code, Some(4), "{}{}", reported.out, reported.err);
     assert!(
-        said.err.contains("4 Snapshots") && said.err.contains("--yes"),
+        reported.err.contains("4 Snapshots") && reported.err.contains("--yes"),
         "{}",
-        said.err
+        reported.err
     );
-    let said = viewer.says(&["release", "--yes"]).await?;
-    assert_eq!(said.code, Some(3), "{}{}", said.out, said.err);
-    assert!(said.err.contains("holdfast-approver"), "{}", said.err);
+    let reported = viewer.run(&["release", "--yes"]).await?;
+    assert_eq!(reported.code, Some(3), "{}{}", reported.out, reported.err);
+    assert!(reported.err.contains("holdfast-approver"), "{}", reported.err);
     assert_eq!(acknowledged(&scenario).await?, None);
 
-    let said = person.says(&["release", "--yes", "-o", "json"]).await?;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let reported = admin.run(&["release", "--yes", "-o", "json"]).await?;
+    assert_eq!(reported.code, Some(0), "{}", reported.err);
     let value = acknowledged(&scenario).await?.context("no acknowledgement")?;
-    assert_eq!(said.json()?["value"], value);
+    assert_eq!(reported.json()?["value"], value);
     assert!(message.contains(&format!("=\"{value}\"")), "{message}");
     all_gone(&scenario).await?;
     assert_eq!(scenario.count().await?, 0);
     until("nothing more to release", Duration::from_secs(30), || async {
-        let said = person.says(&["release", &object]).await?;
+        let reported = admin.run(&["release", &object]).await?;
         Ok(
-            if said.out.contains("holds no deletion") && said.code == Some(0) {
-                Look::Done(())
+            if reported.out.contains("holds no deletion") && reported.code == Some(0) {
+                Poll::Ready(())
             } else {
-                Look::Not(said.out + &said.err)
+                Poll::Pending(reported.out + &reported.err)
             },
         )
     })
@@ -220,7 +219,7 @@ async fn foreseen_held_and_released() -> Result<()> {
 }
 
 #[tokio::test]
-async fn retention_is_foreseen_as_it_is_and_as_it_would_be_edited() -> Result<()> {
+async fn retention_forecast_covers_current_and_edited_policy() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -228,35 +227,39 @@ async fn retention_is_foreseen_as_it_is_and_as_it_would_be_edited() -> Result<()
     for name in ["first", "second", "third"] {
         scenario.back_up(name, POLICY).await?;
     }
-    let viewer = Person::new(&scenario)?
+    let viewer = User::new(&scenario)?
         .with_role(&scenario, "viewer", "view")
         .await?;
     let policy = format!("snapshotpolicy/{POLICY}");
-    let foreseen = async |edit: &[&str]| {
+    let forecast = async |edit: &[&str]| {
         let mut args = vec!["forecast", "retention", &policy, "-o", "json"];
         args.extend(edit);
-        let said = viewer.says(&args).await?;
-        ensure!(said.code == Some(0), "{}{}", said.out, said.err);
-        let json = said.json()?;
+        let reported = viewer.run(&args).await?;
+        ensure!(reported.code == Some(0), "{}{}", reported.out, reported.err);
+        let json = reported.json()?;
         let counts = ["kept", "pruned", "held"].map(|one| json[one].as_u64());
         anyhow::Ok((json["asIfEdited"].clone(), counts, json["toPrune"].clone()))
     };
-    // It names no count: nothing is ever pruned.
-    let (edited, counts, _) = foreseen(&[]).await?;
+    // Without retention nothing is pruned.
+    let (edited, counts, _) = forecast(&[]).await?;
     assert_eq!((edited, counts), (json!(false), [Some(3), Some(0), Some(0)]));
-    let (edited, counts, _) = foreseen(&["--keep-latest", "2"]).await?;
+    let (edited, counts, _) = forecast(&["--keep-latest", "2"]).await?;
     assert_eq!((edited, counts), (json!(true), [Some(2), Some(1), Some(0)]));
-    // Two at once are the repository's threshold: an edit that prunes them waits for a person.
-    let (_, counts, to_prune) = foreseen(&["--keep-latest", "1"]).await?;
+    // Two prunes reach the threshold and need approval.
+    let (_, counts, to_prune) = forecast(&["--keep-latest", "1"]).await?;
     assert_eq!(counts, [Some(1), Some(0), Some(2)]);
     assert!(to_prune.to_string().contains("allow-mass-prune"), "{to_prune}");
-    assert_eq!(scenario.snapshots().await?.len(), 3, "it was only asked");
+    assert_eq!(
+        scenario.snapshots().await?.len(),
+        3,
+        "a forecast must change nothing"
+    );
     std::fs::remove_file(&viewer.kubeconfig)?;
     scenario.end().await
 }
 
 #[tokio::test]
-async fn rejected_is_kept() -> Result<()> {
+async fn reject_keeps_the_data() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -264,31 +267,31 @@ async fn rejected_is_kept() -> Result<()> {
     scenario.seeded("nightly", "Delete", 4).await?;
     scenario.delete_schedule("nightly").await?;
     held(&scenario, 4).await?;
-    let person = Person::new(&scenario)?;
-    let viewer = person.with_role(&scenario, "viewer", "view").await?;
-    let editor = person.with_role(&scenario, "editor", "edit").await?;
+    let admin = User::new(&scenario)?;
+    let viewer = admin.with_role(&scenario, "viewer", "view").await?;
+    let editor = admin.with_role(&scenario, "editor", "edit").await?;
 
-    let said = editor.says(&["reject"]).await?;
-    assert_eq!(said.code, Some(4), "{}{}", said.out, said.err);
-    // An error stops nothing else, and each is told.
-    let said = viewer.says(&["reject", "--yes", "-o", "json"]).await?;
-    assert_eq!(said.code, Some(5), "{}{}", said.out, said.err);
-    let failed = said.json()?["failed"].clone();
+    let reported = editor.run(&["reject"]).await?;
+    assert_eq!(reported.code, Some(4), "{}{}", reported.out, reported.err);
+    // Each failure is reported without stopping the rest.
+    let reported = viewer.run(&["reject", "--yes", "-o", "json"]).await?;
+    assert_eq!(reported.code, Some(5), "{}{}", reported.out, reported.err);
+    let failed = reported.json()?["failed"].clone();
     assert_eq!(failed.as_array().map(Vec::len), Some(4), "{failed}");
     assert!(
         failed.to_string().contains("you may not patch snapshots"),
         "{failed}"
     );
 
-    // Whoever may edit Snapshots may keep their data: no verb acknowledge is needed.
-    let said = editor.says(&["reject", "--yes", "-o", "json"]).await?;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert_eq!(said.json()?["marked"], 4);
+    // Keeping data needs only edit access.
+    let reported = editor.run(&["reject", "--yes", "-o", "json"]).await?;
+    assert_eq!(reported.code, Some(0), "{}", reported.err);
+    assert_eq!(reported.json()?["marked"], 4);
     all_gone(&scenario).await?;
     assert_eq!(scenario.count().await?, 4, "the data of all is kept");
     assert_eq!(acknowledged(&scenario).await?, None);
-    let said = editor.says(&["reject", "--yes"]).await?;
-    assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
+    let reported = editor.run(&["reject", "--yes"]).await?;
+    assert_eq!(reported.code, Some(0), "{}{}", reported.out, reported.err);
     for path in [&viewer.kubeconfig, &editor.kubeconfig] {
         std::fs::remove_file(path)?;
     }

@@ -1,22 +1,21 @@
-//! The Secrets of a ClusterRepository are copied to where its movers run, with three consents, for one Job each; who may
-//! read them there otherwise, and what the operator's account may write, is in `only_those_who_may`. And a policy's own
-//! name is what its data is found by again.
+//! Tests credential projection: a ClusterRepository's Secret is copied into a workload namespace for the
+//! duration of one Job, and only if the chart, the repository and the policy all opt in.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::restore::RestoreStatus;
 use holdfast_api::{ClusterRepository, SnapshotPolicy, conditions, names};
 use holdfast_e2e::jobs::Watch;
-use holdfast_e2e::restores::{completed, content, restore, says};
-use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, Scenario, remove_namespace, shared_ready, suffix};
-use holdfast_e2e::{Lab, Look, count, none_left, objects, standin, until, until_every};
+use holdfast_e2e::restores::{completed, content, restore, wait_for_reason};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario, remove_namespace, shared_ready, suffix};
+use holdfast_e2e::{Lab, Poll, count, none_left, objects, testkit, until, until_every};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// The name that the policies here say for themselves.
-const OWN_NAME: &str = "shop-db";
+/// The policies' `spec.identity.username`.
+const USERNAME: &str = "shop-db";
 
 /// A ClusterRepository in a bucket, whose Secret is in the operator's namespace alone, and a namespace that uses it.
 struct Shared {
@@ -28,15 +27,15 @@ struct Shared {
 impl Shared {
     async fn start(lab: &Lab) -> Result<Self> {
         let name = format!("lake-{}", suffix());
-        let endpoint = standin::s3(lab, &name).await?;
+        let endpoint = testkit::s3(lab, &name).await?;
         let scenario = Scenario::bare(lab, "projects").await?;
         lab.create(json!({
             "apiVersion": "v1", "kind": "Secret",
             "metadata": { "name": name, "namespace": names::OPERATOR_NAMESPACE },
             "stringData": {
                 objects::PASSWORD_KEY: objects::PASSWORD,
-                "AWS_ACCESS_KEY_ID": standin::KEYS.0,
-                "AWS_SECRET_ACCESS_KEY": standin::KEYS.1,
+                "AWS_ACCESS_KEY_ID": testkit::KEYS.0,
+                "AWS_SECRET_ACCESS_KEY": testkit::KEYS.1,
                 "not-for-movers": "stays",
             },
         }))
@@ -57,12 +56,12 @@ impl Shared {
         json!({ "kind": "ClusterRepository", "name": self.name })
     }
 
-    /// A policy for the claim with data that says its own name.
-    async fn policy(&self, name: &str, username: &str, asks: bool) -> Result<()> {
-        let mut policy = objects::policy(&self.scenario.namespace, name, "", DATA_CLAIM, None);
+    /// Creates a policy with an explicit identity.
+    async fn policy(&self, name: &str, username: &str, opt_in: bool) -> Result<()> {
+        let mut policy = objects::policy(&self.scenario.namespace, name, "", DATA_PVC, None);
         policy["spec"]["repository"] = self.reference();
         policy["spec"]["identity"] = json!({ "username": username });
-        if asks {
+        if opt_in {
             policy["spec"]["credentialProjection"] = json!({ "enabled": true });
         }
         self.scenario.lab.create(policy).await?;
@@ -96,13 +95,13 @@ impl Shared {
         Ok(api.list(&ours).await?.items)
     }
 
-    /// The copy, as soon as there is one: it is there from before its Job runs.
-    async fn a_copy(&self) -> Result<Secret> {
-        let (pace, limit) = (Duration::from_millis(100), Duration::from_secs(120));
-        until_every(pace, "a copy of the credentials", limit, || async {
+    /// Waits for a projected Secret.
+    async fn wait_for_copy(&self) -> Result<Secret> {
+        let (interval, limit) = (Duration::from_millis(100), Duration::from_secs(120));
+        until_every(interval, "a copy of the credentials", limit, || async {
             Ok(match self.copies().await?.pop() {
-                Some(copy) => Look::Done(copy),
-                None => Look::Not("none".into()),
+                Some(copy) => Poll::Ready(copy),
+                None => Poll::Pending("none".into()),
             })
         })
         .await
@@ -112,8 +111,8 @@ impl Shared {
         until("the copies to be gone", Duration::from_secs(60), || async {
             let left = self.copies().await?;
             Ok(match left.as_slice() {
-                [] => Look::Done(()),
-                _ => Look::Not(format!("{} are there", left.len())),
+                [] => Poll::Ready(()),
+                _ => Poll::Pending(format!("{} are there", left.len())),
             })
         })
         .await
@@ -124,10 +123,10 @@ impl Shared {
         completed(&self.scenario.lab, &self.scenario.namespace, name).await
     }
 
-    /// Asks for what a policy backed up, in a claim of the Restore's name.
+    /// Restores a policy's latest snapshot into a PVC named after the Restore.
     async fn restore(&self, name: &str, policy: &str) -> Result<()> {
         let (lab, ns) = (&self.scenario.lab, &self.scenario.namespace);
-        lab.create(objects::claim(ns, name)).await?;
+        lab.create(objects::pvc(ns, name)).await?;
         let source = json!({ "fromPolicy": { "name": policy } });
         let mut wanted = restore(ns, name, source, json!({ "pvcRef": { "name": name } }));
         wanted["spec"]["credentialProjection"] = json!({ "enabled": true });
@@ -146,8 +145,8 @@ impl Shared {
     }
 }
 
-/// Whether this installation may copy at all; else the test is skipped, aloud.
-async fn may_copy(lab: &Lab) -> Result<bool> {
+/// Whether projection is enabled; reports a skip otherwise.
+async fn projection_enabled(lab: &Lab) -> Result<bool> {
     let deployments: Api<k8s_openapi::api::apps::v1::Deployment> = lab.api(names::OPERATOR_NAMESPACE);
     let deployment = deployments.get(holdfast_e2e::lab::DEPLOYMENT).await?;
     let on = serde_json::to_string(&deployment)?
@@ -159,11 +158,11 @@ async fn may_copy(lab: &Lab) -> Result<bool> {
 }
 
 #[tokio::test]
-async fn copies_come_with_three_consents_and_go_with_their_job() -> Result<()> {
+async fn projection_requires_every_opt_in_and_ends_with_the_job() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    if !may_copy(&lab).await? {
+    if !projection_enabled(&lab).await? {
         return Ok(());
     }
     let shared = Shared::start(&lab).await?;
@@ -171,15 +170,15 @@ async fn copies_come_with_three_consents_and_go_with_their_job() -> Result<()> {
     let ns = scenario.namespace.as_str();
     let available = conditions::CREDENTIALS_AVAILABLE;
 
-    // Nobody asks, then the user alone: nothing is copied, and what is missing is said.
-    shared.policy(POLICY, OWN_NAME, false).await?;
+    // Nothing is copied until both the policy and the repository opt in.
+    shared.policy(POLICY, USERNAME, false).await?;
     shared.snapshot("one").await?;
     scenario
         .snapshot_condition("one", available, |c| c.reason == "MissingCredentialsSecret")
         .await?;
     let policies: Api<SnapshotPolicy> = lab.api(ns);
-    let asks = Patch::Merge(json!({ "spec": { "credentialProjection": { "enabled": true } } }));
-    policies.patch(POLICY, &PatchParams::default(), &asks).await?;
+    let opt_in = Patch::Merge(json!({ "spec": { "credentialProjection": { "enabled": true } } }));
+    policies.patch(POLICY, &PatchParams::default(), &opt_in).await?;
     scenario
         .snapshot_condition("one", available, |c| {
             c.reason == "CredentialProjectionNotAllowed"
@@ -188,11 +187,11 @@ async fn copies_come_with_three_consents_and_go_with_their_job() -> Result<()> {
         .await?;
     ensure!(shared.copies().await?.is_empty(), "copied without consent");
 
-    // All: it holds what movers read and nothing else, goes with its Job, and the backup runs.
+    // The copy has only the keys that movers need, and is deleted with the Job.
     shared
         .edit(json!({ "credentialProjection": { "allowed": true } }))
         .await?;
-    let copy = shared.a_copy().await?;
+    let copy = shared.wait_for_copy().await?;
     let held: BTreeSet<String> = copy.data.unwrap_or_default().into_keys().collect();
     let wanted = [
         objects::PASSWORD_KEY,
@@ -202,25 +201,25 @@ async fn copies_come_with_three_consents_and_go_with_their_job() -> Result<()> {
     assert_eq!(held, wanted.map(str::to_owned).into());
     let snapshot = scenario.succeeded("one").await?;
     let recorded = snapshot.status.and_then(|s| s.snapshot).context("recorded")?;
-    let identity = recorded.identity.context("as whom")?;
+    let identity = recorded.identity.context("an identity")?;
     assert_eq!(
         (identity.username.as_str(), identity.hostname.as_str()),
-        (OWN_NAME, ns)
+        (USERNAME, ns)
     );
     shared.no_copies().await?;
 
-    // What it backed up comes back, found by the name that the policy says.
+    // Restore finds the snapshot by the policy's identity.
     let status = shared.restored("back").await?;
     let resolved = status.resolved.context("what was restored")?;
     assert_eq!(resolved.kopia_snapshot_id, Some(recorded.kopia_snapshot_id));
     shared.no_copies().await?;
-    let (was, is) = (
-        content(&lab, ns, DATA_CLAIM).await?,
+    let (original, actual) = (
+        content(&lab, ns, DATA_PVC).await?,
         content(&lab, ns, "back").await?,
     );
-    assert_eq!(is.entries, was.in_a_snapshot());
+    assert_eq!(actual.entries, original.in_a_snapshot());
 
-    // Deletions run where the Secrets are: they outlast the policy that asked, and its consent.
+    // Delete Jobs run in the Secret's namespace and need no projection.
     shared
         .edit(json!({ "credentialProjection": { "allowed": false } }))
         .await?;
@@ -231,7 +230,7 @@ async fn copies_come_with_three_consents_and_go_with_their_job() -> Result<()> {
     shared.end().await
 }
 
-/// Deletes nothing but the policy, which asks for its Snapshot and its data to go along.
+/// Deletes the policy with `onPolicyDelete: Delete` and checks that the data is deleted.
 async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Result<()> {
     let uid = scenario.snapshot(name).await?.and_then(|s| s.metadata.uid);
     let uids = BTreeSet::from([uid.context("a Snapshot")?]);
@@ -252,8 +251,8 @@ async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Res
     let deleted = until("the delete Job to end", Duration::from_secs(30), || async {
         let batch = watch.with_member_of(&uids).pop();
         Ok(match batch {
-            Some(batch) if batch.ended.is_some() => Look::Done(batch),
-            other => Look::Not(format!("{other:?}")),
+            Some(batch) if batch.ended.is_some() => Poll::Ready(batch),
+            other => Poll::Pending(format!("{other:?}")),
         })
     })
     .await?;
@@ -261,17 +260,17 @@ async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Res
         deleted.succeeded && deleted.name.starts_with("snapdel-"),
         "{deleted:?}"
     );
-    // Deletions wait for a while whether more follow: by then the policy has long been gone.
+    // Because of the batch window, the Job finishes after the policy is gone.
     ensure!(deleted.ended > Some(without_policy), "{deleted:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_policy_that_says_another_name_leaves_no_volume_empty() -> Result<()> {
+async fn restore_with_mismatched_identity_is_blocked() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    if !may_copy(&lab).await? {
+    if !projection_enabled(&lab).await? {
         return Ok(());
     }
     let shared = Shared::start(&lab).await?;
@@ -279,22 +278,22 @@ async fn a_policy_that_says_another_name_leaves_no_volume_empty() -> Result<()> 
     shared
         .edit(json!({ "credentialProjection": { "allowed": true } }))
         .await?;
-    shared.policy(POLICY, OWN_NAME, true).await?;
+    shared.policy(POLICY, USERNAME, true).await?;
     shared.snapshot("one").await?;
     shared.scenario.succeeded("one").await?;
 
-    // Another object of the same claim, as a namespace that is made anew would have it, with another name.
+    // A second policy for the same PVC with a different identity.
     shared.policy("renamed", "another", true).await?;
     shared.restore("held", "renamed").await?;
-    let status = says(&lab, ns, "held", "OtherIdentity").await?;
+    let status = wait_for_reason(&lab, ns, "held", "OtherIdentity").await?;
     let ready = conditions::get(&status.conditions, conditions::READY).context("why")?;
     ensure!(
-        ready.message.contains(&format!("{OWN_NAME}@{ns}")),
+        ready.message.contains(&format!("{USERNAME}@{ns}")),
         "{}",
         ready.message
     );
     ensure!(status.resolved.is_none(), "{:?}", status.resolved);
-    let is = content(&lab, ns, "held").await?;
-    ensure!(is.entries.is_empty(), "{:?}", is.entries);
+    let actual = content(&lab, ns, "held").await?;
+    ensure!(actual.entries.is_empty(), "{:?}", actual.entries);
     shared.end().await
 }

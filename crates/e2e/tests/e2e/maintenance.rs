@@ -1,17 +1,16 @@
-//! A repository is maintained on schedules and when a person asks, says what that freed, and is left to whoever it says
-//! maintains it.
+//! Tests scheduled and manual repository maintenance, its reported statistics, and maintenance ownership.
 
 use anyhow::{Context, Result};
 use holdfast_api::maintenance::{Maintenance, MaintenanceStatus};
 use holdfast_api::{Repository, conditions, names};
-use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, told};
-use holdfast_e2e::{Lab, Look, objects, until};
+use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, describe_condition};
+use holdfast_e2e::{Lab, Poll, objects, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::time::Duration;
 
 const NAME: &str = "care";
-/// A time that does not come in a test.
+/// A cron expression that does not fire during a test.
 const NOT_NOW: &str = "0 0 29 2 *";
 
 fn maintenance(namespace: &str, quick: &str, ownership: Value) -> Value {
@@ -30,7 +29,7 @@ fn maintenance(namespace: &str, quick: &str, ownership: Value) -> Value {
 }
 
 /// Waits until its status satisfies `wanted`.
-async fn until_it(
+async fn wait_for_status(
     scenario: &Scenario,
     what: &str,
     wanted: impl Fn(&MaintenanceStatus) -> bool,
@@ -39,19 +38,22 @@ async fn until_it(
     until(what, Duration::from_secs(240), || async {
         let status = api.get(NAME).await?.status.unwrap_or_default();
         if wanted(&status) {
-            return Ok(Look::Done(status));
+            return Ok(Poll::Ready(status));
         }
-        Ok(Look::Not(told(&status.conditions, conditions::READY)))
+        Ok(Poll::Pending(describe_condition(
+            &status.conditions,
+            conditions::READY,
+        )))
     })
     .await
 }
 
-fn says(status: &MaintenanceStatus, reason: &str) -> bool {
+fn has_reason(status: &MaintenanceStatus, reason: &str) -> bool {
     conditions::get(&status.conditions, conditions::READY).is_some_and(|c| c.reason == reason)
 }
 
-/// Asks for a run as a person does, and answers with what was written.
-async fn ask(scenario: &Scenario, mode: &str) -> Result<String> {
+/// Requests a manual run and returns the request's timestamp.
+async fn request_run(scenario: &Scenario, mode: &str) -> Result<String> {
     let at = jiff::Timestamp::now().to_string();
     let api: Api<Maintenance> = scenario.lab.api(&scenario.namespace);
     let annotations = json!({ names::RUN_REQUESTED: at, names::RUN_MODE: mode });
@@ -60,8 +62,8 @@ async fn ask(scenario: &Scenario, mode: &str) -> Result<String> {
     Ok(at)
 }
 
-async fn answered(scenario: &Scenario, at: &str) -> Result<MaintenanceStatus> {
-    until_it(scenario, "the run that was asked for", |status| {
+async fn wait_for_run(scenario: &Scenario, at: &str) -> Result<MaintenanceStatus> {
+    wait_for_status(scenario, "the manual run", |status| {
         status
             .manual_run
             .as_ref()
@@ -71,7 +73,7 @@ async fn answered(scenario: &Scenario, at: &str) -> Result<MaintenanceStatus> {
 }
 
 #[tokio::test]
-async fn what_a_deletion_leaves_is_found_when_it_was_looked_whether_it_stayed_away() -> Result<()> {
+async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -84,7 +86,7 @@ async fn what_a_deletion_leaves_is_found_when_it_was_looked_whether_it_stayed_aw
     scenario
         .repository_condition(conditions::MAINTENANCE_CONFIGURED, |c| c.status == "True")
         .await?;
-    let status = answered(&scenario, &ask(&scenario, "full").await?).await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "full").await?).await?;
     let run = status.manual_run.context("the run")?;
     assert!(run.succeeded, "{}", run.message);
     let full = status.full.context("status.full")?;
@@ -94,22 +96,22 @@ async fn what_a_deletion_leaves_is_found_when_it_was_looked_whether_it_stayed_aw
     scenario.back_up("doomed", POLICY).await?;
     scenario.delete("doomed").await?;
     scenario.gone("doomed").await?;
-    let at = ask(&scenario, "full").await?;
-    until_it(&scenario, "the wait for the second look", |s| {
-        says(s, "SecondLookDue")
+    let at = request_run(&scenario, "full").await?;
+    wait_for_status(&scenario, "maintenance to wait for the verification scan", |s| {
+        has_reason(s, "SecondLookDue")
     })
     .await?;
-    // Minutes are not waited for in a test: as if it had been looked.
+    // Skip the ten-minute wait for the verification scan.
     let repositories: Api<Repository> = lab.api(ns);
-    let looked = Patch::Merge(json!({ "status": { "catalog": { "secondLookAt": null } } }));
+    let verified = Patch::Merge(json!({ "status": { "catalog": { "secondLookAt": null } } }));
     repositories
-        .patch_status(REPOSITORY, &PatchParams::default(), &looked)
+        .patch_status(REPOSITORY, &PatchParams::default(), &verified)
         .await?;
-    let status = answered(&scenario, &at).await?;
+    let status = wait_for_run(&scenario, &at).await?;
     let run = status.manual_run.context("the run")?;
     assert!(run.succeeded, "{}", run.message);
     let full = status.full.context("status.full")?;
-    // The file without a pattern is that long; it is freed when the engine's safety period is over.
+    // The random file is marked now and reclaimed after the engine's safety period.
     assert!(full.last_content_marked_bytes > Some(15_000), "{full:?}");
     assert_eq!(full.last_content_reclaimed_bytes, Some(0), "{full:?}");
     assert!(status.stored_bytes > Some(0));
@@ -117,14 +119,14 @@ async fn what_a_deletion_leaves_is_found_when_it_was_looked_whether_it_stayed_aw
 }
 
 #[tokio::test]
-async fn a_slot_comes_due_and_runs() -> Result<()> {
+async fn scheduled_maintenance_runs() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "slots", None).await?;
     lab.create(maintenance(&scenario.namespace, "* * * * *", Value::Null))
         .await?;
-    let status = until_it(&scenario, "a quick run, and the next slot", |status| {
+    let status = wait_for_status(&scenario, "a quick run, and the next slot", |status| {
         let quick = status.quick.as_ref();
         quick.is_some_and(|q| q.last_run_at.is_some() && q.next_scheduled_at > q.last_handled_at)
     })
@@ -136,46 +138,46 @@ async fn a_slot_comes_due_and_runs() -> Result<()> {
     scenario.end().await
 }
 
-fn own(owner: &str, policy: &str) -> Value {
+fn ownership(owner: &str, policy: &str) -> Value {
     json!({ "owner": owner, "takeoverPolicy": policy })
 }
 
 #[tokio::test]
-async fn an_owner_is_refused_where_nobody_can_be_recorded() -> Result<()> {
+async fn ownership_is_rejected_if_the_engine_lacks_it() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    if objects::records_who_maintains() {
-        println!("skipped: repositories of this engine record who maintains them");
+    if objects::supports_maintenance_owner() {
+        println!("skipped: requires the Restic engine");
         return Ok(());
     }
     let scenario = Scenario::with_repository(&lab, "no-owners", None).await?;
     lab.create(maintenance(
         &scenario.namespace,
         NOT_NOW,
-        own("first/vault", "Never"),
+        ownership("first/vault", "Never"),
     ))
     .await?;
-    let status = until_it(&scenario, "the refusal", |s| says(s, "InvalidSpec")).await?;
-    let said = told(&status.conditions, conditions::READY);
-    assert!(said.contains("spec.ownership"), "{said}");
+    let status = wait_for_status(&scenario, "InvalidSpec", |s| has_reason(s, "InvalidSpec")).await?;
+    let reported = describe_condition(&status.conditions, conditions::READY);
+    assert!(reported.contains("spec.ownership"), "{reported}");
     scenario.end().await
 }
 
 #[tokio::test]
-async fn a_repository_is_left_to_its_owner_until_it_is_taken_over() -> Result<()> {
+async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    if !objects::records_who_maintains() {
-        println!("skipped: repositories of this engine record nobody who maintains them");
+    if !objects::supports_maintenance_owner() {
+        println!("skipped: requires the Kopia engine");
         return Ok(());
     }
     let scenario = Scenario::with_repository(&lab, "owners", None).await?;
     let ns = &scenario.namespace;
-    lab.create(maintenance(ns, NOT_NOW, own("first/vault", "Never")))
+    lab.create(maintenance(ns, NOT_NOW, ownership("first/vault", "Never")))
         .await?;
-    let status = answered(&scenario, &ask(&scenario, "quick").await?).await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "quick").await?).await?;
     assert_eq!(status.ownership.context("an owner")?.owner, "first/vault");
     assert!(conditions::is_true(&status.conditions, conditions::LEASE_OWNED));
 
@@ -183,26 +185,30 @@ async fn a_repository_is_left_to_its_owner_until_it_is_taken_over() -> Result<()
     api.delete(NAME, &DeleteParams::background()).await?;
     until("it to be gone", Duration::from_secs(30), || async {
         Ok(match api.get_opt(NAME).await? {
-            None => Look::Done(()),
-            Some(_) => Look::Not("it is there".into()),
+            None => Poll::Ready(()),
+            Some(_) => Poll::Pending("still exists".into()),
         })
     })
     .await?;
-    lab.create(maintenance(ns, NOT_NOW, own("second/vault", "PromptCondition")))
-        .await?;
-    let status = answered(&scenario, &ask(&scenario, "quick").await?).await?;
+    lab.create(maintenance(
+        ns,
+        NOT_NOW,
+        ownership("second/vault", "PromptCondition"),
+    ))
+    .await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "quick").await?).await?;
     assert!(!status.manual_run.context("the run")?.succeeded);
     let theirs = status.ownership.context("an owner")?;
     assert_eq!((theirs.owner.as_str(), theirs.claimed_at), ("first/vault", None));
-    let said = told(&status.conditions, conditions::READY);
+    let reported = describe_condition(&status.conditions, conditions::READY);
     assert!(
-        said.contains("TakeoverNeeded") && said.contains("kubectl patch"),
-        "{said}"
+        reported.contains("TakeoverNeeded") && reported.contains("kubectl patch"),
+        "{reported}"
     );
 
     let force = Patch::Merge(json!({ "spec": { "ownership": { "takeoverPolicy": "Force" } } }));
     api.patch(NAME, &PatchParams::default(), &force).await?;
-    let status = answered(&scenario, &ask(&scenario, "quick").await?).await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "quick").await?).await?;
     assert_eq!(status.ownership.context("an owner")?.owner, "second/vault");
     assert!(status.manual_run.context("the run")?.succeeded);
     scenario.end().await

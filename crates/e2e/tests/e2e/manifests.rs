@@ -1,14 +1,12 @@
-//! Manifests as people write them, word for word but for names of namespaces and of a repository, at work on a cluster:
-//! the ones that `docs/reference/manifests.md` says so of.
+//! Runs the example manifests listed in `docs/reference/manifests.md` on a cluster, changing only names.
 //!
-//! Nothing here waits for a night: what the operator has written down as the next slot is moved to now in the object's
-//! status, and the rest is its own doing.
+//! Instead of waiting for a schedule, the tests set the next run time in the status to now.
 
 use anyhow::{Context, Result};
 use holdfast_api::maintenance::Maintenance;
 use holdfast_api::{ClusterRepository, SnapshotSchedule, names};
-use holdfast_e2e::scenario::{DATA_CLAIM, REPOSITORY, Scenario, json, shared_ready, suffix};
-use holdfast_e2e::{Lab, Look, objects, until};
+use holdfast_e2e::scenario::{DATA_PVC, REPOSITORY, Scenario, json, shared_ready, suffix};
+use holdfast_e2e::{Lab, Poll, objects, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -23,21 +21,21 @@ fn manifest(file: &str) -> Result<Value> {
     serde_saphyr::from_str(&text).context("not YAML")
 }
 
-/// The operator's next slot of a schedule, once it is written down.
+/// Waits for the schedule's `status.nextSchedule`.
 async fn next_slot(schedules: &Api<SnapshotSchedule>, name: &str) -> Result<Value> {
     until("the next slot", Duration::from_secs(60), || async {
         let next = json(&schedules.get(name).await?)?["status"]["nextSchedule"].clone();
         Ok(if next["at"].is_string() {
-            Look::Done(next)
+            Poll::Ready(next)
         } else {
-            Look::Not(next.to_string())
+            Poll::Pending(next.to_string())
         })
     })
     .await
 }
 
-/// As if the next slot were now.
-async fn now_is_the_slot(schedules: &Api<SnapshotSchedule>, name: &str) -> Result<()> {
+/// Makes the schedule due now.
+async fn make_due(schedules: &Api<SnapshotSchedule>, name: &str) -> Result<()> {
     let now = jiff::Timestamp::now().to_string();
     let patch = Patch::Merge(json!({ "status": { "nextSchedule": { "at": now } } }));
     schedules
@@ -46,14 +44,14 @@ async fn now_is_the_slot(schedules: &Api<SnapshotSchedule>, name: &str) -> Resul
     Ok(())
 }
 
-/// The names of the Snapshots of a namespace, once there are so many.
-async fn made(scenario: &Scenario, count: usize) -> Result<Vec<String>> {
+/// Waits for `count` Snapshots and returns their names.
+async fn wait_for_snapshots(scenario: &Scenario, count: usize) -> Result<Vec<String>> {
     until(&format!("{count} Snapshots"), Duration::from_secs(60), || async {
         let all = scenario.snapshots().await?;
         Ok(if all.len() == count {
-            Look::Done(all.into_iter().filter_map(|s| s.metadata.name).collect())
+            Poll::Ready(all.into_iter().filter_map(|s| s.metadata.name).collect())
         } else {
-            Look::Not(format!("{} Snapshots", all.len()))
+            Poll::Pending(format!("{} Snapshots", all.len()))
         })
     })
     .await
@@ -66,7 +64,7 @@ async fn schedule_with_jitter_runs() -> Result<()> {
     };
     let scenario = Scenario::with_repository(&lab, "jitter", None).await?;
     let ns = &scenario.namespace;
-    lab.create(objects::policy(ns, "wiki", REPOSITORY, DATA_CLAIM, None))
+    lab.create(objects::policy(ns, "wiki", REPOSITORY, DATA_PVC, None))
         .await?;
     let mut schedule = manifest("11-schedule-hourly-jitter-deletion.yaml")?;
     schedule["metadata"]["namespace"] = json!(ns);
@@ -75,28 +73,28 @@ async fn schedule_with_jitter_runs() -> Result<()> {
     let next = next_slot(&schedules, "wiki").await?;
     let at: jiff::Timestamp = next["at"].as_str().context("a time")?.parse()?;
     // The hour of the manifest in its own time zone; two minutes of jitter may pass its end.
-    let there = at.in_tz("Europe/Oslo")?;
-    let past_four = there.hour() == 5 && there.minute() < 2;
-    assert!(there.hour() == 4 || past_four, "{there}");
+    let local_time = at.in_tz("Europe/Oslo")?;
+    let past_four = local_time.hour() == 5 && local_time.minute() < 2;
+    assert!(local_time.hour() == 4 || past_four, "{local_time}");
     assert_eq!(
         (&next["timezone"], &next["jitter"]),
         (&json!("Europe/Oslo"), &json!("2m"))
     );
 
-    now_is_the_slot(&schedules, "wiki").await?;
-    let names = made(&scenario, 1).await?;
+    make_due(&schedules, "wiki").await?;
+    let names = wait_for_snapshots(&scenario, 1).await?;
     let taken = scenario.succeeded(&names[0]).await?;
     assert_eq!(
         json(&taken)?["spec"]["onScheduleDelete"],
         "Retain",
-        "what the manifest says of its children"
+        "inherited from the schedule"
     );
     scenario.delete_schedule("wiki").await?;
     scenario.gone(&names[0]).await?;
     assert_eq!(
         scenario.count().await?,
         1,
-        "the data of a schedule that went stays"
+        "deleting the schedule must keep the data"
     );
     scenario.end().await
 }
@@ -109,7 +107,7 @@ async fn selector_fans_out() -> Result<()> {
     let scenario = Scenario::with_repository(&lab, "fan-out", None).await?;
     let ns = &scenario.namespace;
     for (name, tier) in [("one", "one"), ("two", "one"), ("other", "two")] {
-        let mut policy = objects::policy(ns, name, REPOSITORY, DATA_CLAIM, None);
+        let mut policy = objects::policy(ns, name, REPOSITORY, DATA_PVC, None);
         policy["metadata"]["labels"] = json!({ "backup.example.org/tier": tier });
         lab.create(policy).await?;
     }
@@ -120,8 +118,8 @@ async fn selector_fans_out() -> Result<()> {
     next_slot(&schedules, "tier-one-nightly").await?;
     assert!(scenario.snapshots().await?.is_empty(), "runOnCreate: false");
 
-    now_is_the_slot(&schedules, "tier-one-nightly").await?;
-    let names = made(&scenario, 2).await?;
+    make_due(&schedules, "tier-one-nightly").await?;
+    let names = wait_for_snapshots(&scenario, 2).await?;
     let mut policies = Vec::new();
     for name in &names {
         policies.push(json(&scenario.succeeded(name).await?)?["spec"]["policyRef"]["name"].clone());
@@ -129,7 +127,7 @@ async fn selector_fans_out() -> Result<()> {
     policies.sort_by_key(Value::to_string);
     assert_eq!(policies, [json!("one"), json!("two")]);
     assert_eq!(scenario.count().await?, 2);
-    // It asks for its children's data to go with it, and two are below the threshold.
+    // The schedule opts in to cascading deletion, and two deletions are below the threshold.
     scenario.delete_schedule("tier-one-nightly").await?;
     for name in &names {
         scenario.gone(name).await?;
@@ -143,14 +141,14 @@ async fn external_maintenance_runs() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    // That its `ownership` is refused there is a test of `maintains`.
-    if !objects::records_who_maintains() {
-        println!("skipped: repositories of this engine record nobody who maintains them");
+    // The `maintenance` module tests the rejection on restic.
+    if !objects::supports_maintenance_owner() {
+        println!("skipped: requires the Kopia engine");
         return Ok(());
     }
     let ns = names::OPERATOR_NAMESPACE;
     let name = format!("shared-nas-{}", suffix());
-    lab.create(objects::claim(ns, &name)).await?;
+    lab.create(objects::pvc(ns, &name)).await?;
     lab.create(objects::secret(ns, &name, objects::PASSWORD)).await?;
     let repository = objects::repository(ns, &name, &name, &name, None);
     lab.create(objects::shared(repository, json!({ "all": true })))
@@ -166,11 +164,11 @@ async fn external_maintenance_runs() -> Result<()> {
     let api: Api<Maintenance> = lab.api(ns);
     let status = until("both slots", Duration::from_secs(60), || async {
         let status = json(&api.get(&name).await?)?["status"].clone();
-        let next = |of: &str| status[of]["nextScheduledAt"].is_string();
+        let next = |mode: &str| status[mode]["nextScheduledAt"].is_string();
         Ok(if next("quick") && next("full") {
-            Look::Done(status)
+            Poll::Ready(status)
         } else {
-            Look::Not(status.to_string())
+            Poll::Pending(status.to_string())
         })
     })
     .await?;
@@ -181,9 +179,9 @@ async fn external_maintenance_runs() -> Result<()> {
     let status = until("a quick run", Duration::from_secs(240), || async {
         let status = json(&api.get(&name).await?)?["status"].clone();
         Ok(if status["quick"]["lastRunAt"].is_string() {
-            Look::Done(status)
+            Poll::Ready(status)
         } else {
-            Look::Not(status.to_string())
+            Poll::Pending(status.to_string())
         })
     })
     .await?;
@@ -197,16 +195,15 @@ async fn external_maintenance_runs() -> Result<()> {
     lab.api::<k8s_openapi::api::core::v1::Secret>(ns)
         .delete(&name, &DeleteParams::default())
         .await?;
-    scenario_free(&lab, &name).await
+    wait_repository_gone(&lab, &name).await
 }
 
-/// Waits until the repository is gone, so that nothing of it meets another test.
-async fn scenario_free(lab: &Lab, name: &str) -> Result<()> {
+async fn wait_repository_gone(lab: &Lab, name: &str) -> Result<()> {
     let repositories: Api<ClusterRepository> = Api::all(lab.client.clone());
     until("the repository to be gone", Duration::from_secs(60), || async {
         Ok(match repositories.get_opt(name).await? {
-            None => Look::Done(()),
-            Some(_) => Look::Not("it is there".into()),
+            None => Poll::Ready(()),
+            Some(_) => Poll::Pending("still exists".into()),
         })
     })
     .await

@@ -1,26 +1,26 @@
-//! A pin reaches the repository and is taken back; what somebody else pinned there is kept; who deletes an object deletes
-//! its data, pinned or not.
+//! Tests that `spec.pin` pins and unpins a snapshot in the repository, that pins set with the kopia CLI are
+//! respected, and that deleting a pinned Snapshot deletes its data.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::repository::Engine;
 use holdfast_api::snapshot::SnapshotStatus;
 use holdfast_api::{Snapshot, SnapshotPolicy, conditions};
-use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, VAULT_CLAIM};
-use holdfast_e2e::{Lab, Look, count, none_left, objects, until};
+use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, VAULT_PVC};
+use holdfast_e2e::{Lab, Poll, count, none_left, objects, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-async fn ask(scenario: &Scenario, name: &str, pin: bool) -> Result<()> {
+async fn set_pin(scenario: &Scenario, name: &str, pin: bool) -> Result<()> {
     let api: Api<Snapshot> = scenario.lab.api(&scenario.namespace);
     let patch = Patch::Merge(json!({ "spec": { "pin": pin } }));
     api.patch(name, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 
-/// Its status once the condition `Pinned` has this reason.
-async fn says(scenario: &Scenario, name: &str, reason: &str) -> Result<SnapshotStatus> {
+/// Waits until the `Pinned` condition has this reason.
+async fn wait_for_reason(scenario: &Scenario, name: &str, reason: &str) -> Result<SnapshotStatus> {
     scenario
         .snapshot_condition(name, conditions::PINNED, |c| c.reason == reason)
         .await?;
@@ -33,13 +33,13 @@ fn id(status: &SnapshotStatus) -> Result<String> {
     Ok(recorded.kopia_snapshot_id.clone())
 }
 
-/// What is on the repository's volume.
-async fn there(scenario: &Scenario) -> Result<BTreeSet<String>> {
-    count::ids(&scenario.lab, &scenario.namespace, VAULT_CLAIM).await
+/// The snapshot ids on the repository's volume.
+async fn stored_ids(scenario: &Scenario) -> Result<BTreeSet<String>> {
+    count::ids(&scenario.lab, &scenario.namespace, VAULT_PVC).await
 }
 
 #[tokio::test]
-async fn a_pin_is_written_taken_back_and_goes_with_its_object() -> Result<()> {
+async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -48,12 +48,12 @@ async fn a_pin_is_written_taken_back_and_goes_with_its_object() -> Result<()> {
     scenario.back_up("other", POLICY).await?;
     let mut known = vec![id(&taken.status.context("a status")?)?];
     for (pin, reason) in [(true, "Pinned"), (false, "NotPinned"), (true, "Pinned")] {
-        ask(&scenario, "kept", pin).await?;
-        let status = says(&scenario, "kept", reason).await?;
+        set_pin(&scenario, "kept", pin).await?;
+        let status = wait_for_reason(&scenario, "kept", reason).await?;
         assert_eq!(status.pinned, Some(pin));
         let now = id(&status)?;
         ensure!(!known.contains(&now), "{now} is no new id: {known:?}");
-        let listed = there(&scenario).await?;
+        let listed = stored_ids(&scenario).await?;
         ensure!(listed.contains(&now) && listed.len() == 2, "{now}: {listed:?}");
         known.push(now);
     }
@@ -63,7 +63,7 @@ async fn a_pin_is_written_taken_back_and_goes_with_its_object() -> Result<()> {
         name == "kept"
     })
     .await?;
-    let listed = there(&scenario).await?;
+    let listed = stored_ids(&scenario).await?;
     ensure!(listed.len() == 1, "one is left: {listed:?}");
     ensure!(
         !known.iter().any(|id| listed.contains(id)),
@@ -73,14 +73,14 @@ async fn a_pin_is_written_taken_back_and_goes_with_its_object() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_somebody_pinned_with_the_program_is_known_kept_and_not_unpinned() -> Result<()> {
+async fn external_pin_is_detected_and_preserved() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     match objects::engine() {
         Engine::Kopia => {}
         Engine::Restic | Engine::Unknown => {
-            println!("skipped: no program that pins in this format is in the images");
+            println!("skipped: requires the Kopia engine");
             return Ok(());
         }
     }
@@ -89,16 +89,16 @@ async fn what_somebody_pinned_with_the_program_is_known_kept_and_not_unpinned() 
     let old = id(&taken.status.context("a status")?)?;
     let ns = &scenario.namespace;
     let pin = ["snapshot", "pin", old.as_str(), "--add", "audit"];
-    count::kopia(&lab, ns, VAULT_CLAIM, "pin-by-hand", None, &pin).await?;
+    count::kopia(&lab, ns, VAULT_PVC, "pin-by-hand", None, &pin).await?;
     count::scan(&lab, ns, REPOSITORY).await?;
-    let status = says(&scenario, "first", "PinnedInRepository").await?;
+    let status = wait_for_reason(&scenario, "first", "PinnedInRepository").await?;
     assert_eq!(status.pinned, Some(true));
     let now = id(&status)?;
-    ensure!(now != old, "its record was written anew");
+    ensure!(now != old, "pinning must change the id");
 
-    // Asked for and taken back here, it stays what somebody else wants.
-    ask(&scenario, "first", true).await?;
-    ask(&scenario, "first", false).await?;
+    // Toggling `spec.pin` must not remove the external pin.
+    set_pin(&scenario, "first", true).await?;
+    set_pin(&scenario, "first", false).await?;
     let policies: Api<SnapshotPolicy> = lab.api(ns);
     let keep = Patch::Merge(json!({ "spec": { "retention": { "keepLatest": 1 } } }));
     policies.patch(POLICY, &PatchParams::default(), &keep).await?;
@@ -114,15 +114,15 @@ async fn what_somebody_pinned_with_the_program_is_known_kept_and_not_unpinned() 
         "the pruned snapshot to be gone",
         Duration::from_secs(60),
         || async {
-            let listed = there(&scenario).await?;
+            let listed = stored_ids(&scenario).await?;
             Ok(if listed.len() == 2 && listed.contains(&now) {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{now}: {listed:?}"))
+                Poll::Pending(format!("{now}: {listed:?}"))
             })
         },
     )
     .await?;
-    says(&scenario, "first", "PinnedInRepository").await?;
+    wait_for_reason(&scenario, "first", "PinnedInRepository").await?;
     scenario.end().await
 }

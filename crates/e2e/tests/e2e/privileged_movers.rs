@@ -1,18 +1,17 @@
-//! What only root may read or set is backed up and comes back whole, where the namespace agreed to privileged movers; where
-//! it did not, they wait, and without asking for one a run says what it could not read. What such a mover writes to the
-//! repository every other one can delete.
+//! Tests backup and restore Jobs that run as root: they require the namespace to opt in, preserve all file
+//! metadata, and leave the repository writable for unprivileged Jobs.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::restore::RestoreStatus;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_e2e::restores::{
-    admit, as_root, attributes, carry_over, completed, content, restore, says, set_attribute,
+    admit, as_root, attributes, completed, content, move_pvc, restore, set_attribute, wait_for_reason,
 };
 use holdfast_e2e::scenario::{
-    DATA_CLAIM, POLICY, REPOSITORY, SECRET, Scenario, VAULT_CLAIM, remove_namespace, shell, suffix,
+    DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, remove_namespace, shell, suffix,
 };
-use holdfast_e2e::{Lab, Look, objects, pods, until};
+use holdfast_e2e::{Lab, Poll, objects, pods, until};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::events::v1::Event;
@@ -22,13 +21,13 @@ use std::time::Duration;
 
 const NOT_PERMITTED: &str = "PrivilegedMoverNotPermitted";
 
-/// What a program may do that has the capability to bind low ports, as the kernel keeps it.
+/// CAP_NET_BIND_SERVICE, encoded as a `security.capability` attribute.
 const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
-/// Runs `script` as root in the folder of a claim, in a namespace that admits restricted pods only before and after.
-async fn root(lab: &Lab, namespace: &str, claim: &str, script: &str) -> Result<pods::Ended> {
-    let was: Api<Namespace> = Api::all(lab.client.clone());
-    let labels = was.get(namespace).await?.metadata.labels.unwrap_or_default();
+/// Runs `script` as root on a PVC, temporarily lifting the namespace's Pod Security level.
+async fn root(lab: &Lab, namespace: &str, claim: &str, script: &str) -> Result<pods::JobOutput> {
+    let original: Api<Namespace> = Api::all(lab.client.clone());
+    let labels = original.get(namespace).await?.metadata.labels.unwrap_or_default();
     let level = labels
         .get("pod-security.kubernetes.io/enforce")
         .context("a level")?;
@@ -43,7 +42,7 @@ async fn root(lab: &Lab, namespace: &str, claim: &str, script: &str) -> Result<p
 }
 
 /// Every entry with kind, mode, owner, length, time, links, content, as root sees them.
-async fn everything(lab: &Lab, namespace: &str, claim: &str) -> Result<Vec<String>> {
+async fn list_as_root(lab: &Lab, namespace: &str, claim: &str) -> Result<Vec<String>> {
     let script = r#"find . -mindepth 1 | grep -v -x ./lost+found | sort | while read -r f; do
   what=-; size=-; time=-; links=-
   if [ -L "$f" ]; then what=$(readlink "$f"); mode=link; else mode=$(stat -c %a "$f"); time=$(stat -c %Y "$f"); fi
@@ -59,7 +58,7 @@ done"#;
 }
 
 /// Files of every kind and of many owners, some of which only root may read.
-async fn furnish(lab: &Lab, namespace: &str) -> Result<()> {
+async fn create_files(lab: &Lab, namespace: &str) -> Result<()> {
     let script = "mkdir -p deep/er/est empty locked && echo deep > deep/er/est/file && : > nothing \
          && ln -s deep/er target-of-link && ln -s /nowhere dangling && echo twice > one && ln one two \
          && truncate -s 64M holed && printf x | dd of=holed bs=1 seek=1000000 conv=notrunc 2>/dev/null \
@@ -70,18 +69,18 @@ async fn furnish(lab: &Lab, namespace: &str) -> Result<()> {
          && chmod 0600 private && chmod 0000 nothing && chmod 0700 locked && chmod 4755 tool && chmod 2750 deep \
          && chmod 2775 empty && chmod 2640 groups && chmod 1777 deep/er \
          && touch -d '2020-01-02 03:04:05' one nothing empty locked && chmod 0755 .";
-    root(lab, namespace, DATA_CLAIM, script).await?;
+    root(lab, namespace, DATA_PVC, script).await?;
     Ok(())
 }
 
-async fn ask_for_privileges(lab: &Lab, namespace: &str, asks: Value) -> Result<()> {
+async fn set_mover_options(lab: &Lab, namespace: &str, asks: Value) -> Result<()> {
     let policies: Api<SnapshotPolicy> = lab.api(namespace);
     let patch = Patch::Merge(json!({ "spec": { "mover": asks } }));
     policies.patch(POLICY, &PatchParams::default(), &patch).await?;
     Ok(())
 }
 
-async fn agree(lab: &Lab, namespace: &str) -> Result<()> {
+async fn opt_in(lab: &Lab, namespace: &str) -> Result<()> {
     let namespaces: Api<Namespace> = Api::all(lab.client.clone());
     let patch = json!({ "metadata": { "annotations": { names::PRIVILEGED_MOVERS: "true" } } });
     namespaces
@@ -93,12 +92,17 @@ async fn agree(lab: &Lab, namespace: &str) -> Result<()> {
 /// The pod of a Job.
 async fn pod(lab: &Lab, namespace: &str, job: &str) -> Result<Value> {
     let pods: Api<Pod> = lab.api(namespace);
-    let of_job = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={job}"));
-    let pod = pods.list(&of_job).await?.items.pop().context("the mover's pod")?;
+    let job_selector = ListParams::default().labels(&format!("batch.kubernetes.io/job-name={job}"));
+    let pod = pods
+        .list(&job_selector)
+        .await?
+        .items
+        .pop()
+        .context("the mover's pod")?;
     Ok(serde_json::to_value(pod)?)
 }
 
-fn is_as_it_may_be(pod: &Value, capabilities: &[&str]) {
+fn assert_security_context(pod: &Value, capabilities: &[&str]) {
     let spec = &pod["spec"];
     assert_eq!(spec["serviceAccountName"], names::MOVER_SERVICE_ACCOUNT);
     assert_eq!(spec["automountServiceAccountToken"], false);
@@ -127,14 +131,14 @@ fn condition(status: &RestoreStatus, kind: &str) -> (String, String) {
 }
 
 #[tokio::test]
-async fn without_asking_what_could_not_be_read_is_said_and_nothing_is_recorded() -> Result<()> {
+async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "unreadable", None).await?;
     let ns = &scenario.namespace;
     let script = "mkdir locked && echo private > private && chmod 0600 private && chmod 0700 locked";
-    root(&lab, ns, DATA_CLAIM, script).await?;
+    root(&lab, ns, DATA_PVC, script).await?;
     let mut run = objects::snapshot(ns, "run", POLICY);
     run["spec"]["failurePolicy"] = json!({ "backoffLimit": 0 });
     lab.create(run).await?;
@@ -145,8 +149,8 @@ async fn without_asking_what_could_not_be_read_is_said_and_nothing_is_recorded()
             .and_then(|s| s.status)
             .unwrap_or_default();
         Ok(match status.phase {
-            Some(SnapshotPhase::Failed) => Look::Done(status),
-            other => Look::Not(format!("{other:?}")),
+            Some(SnapshotPhase::Failed) => Poll::Ready(status),
+            other => Poll::Pending(format!("{other:?}")),
         })
     })
     .await?;
@@ -162,29 +166,23 @@ async fn without_asking_what_could_not_be_read_is_said_and_nothing_is_recorded()
     );
     assert!(failure.message.contains("privilegedMode"), "{}", failure.message);
     assert_eq!(status.snapshot, None);
-    // Kopia leaves a record that it calls incomplete itself, clears itself, and that nothing takes for a snapshot.
+    // Kopia leaves an incomplete manifest, which it cleans up itself.
     if objects::keeps_every_kind_of_file() {
-        assert_eq!(scenario.count().await?, 0, "a snapshot with gaps is none");
+        assert_eq!(scenario.count().await?, 0, "a partial snapshot was kept");
     }
     scenario.end().await
 }
 
 #[tokio::test]
-async fn a_privileged_mover_waits_for_the_namespace_and_its_pod_security() -> Result<()> {
+async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "agrees", None).await?;
     let ns = &scenario.namespace;
-    root(
-        &lab,
-        ns,
-        DATA_CLAIM,
-        "echo private > private && chmod 0600 private",
-    )
-    .await?;
-    ask_for_privileges(&lab, ns, json!({ "privilegedMode": true })).await?;
-    // Nothing on the policy is an agreement, nor is any other word on the namespace.
+    root(&lab, ns, DATA_PVC, "echo private > private && chmod 0600 private").await?;
+    set_mover_options(&lab, ns, json!({ "privilegedMode": true })).await?;
+    // Only the value "true" on the namespace opts in.
     let policies: Api<SnapshotPolicy> = lab.api(ns);
     let namespaces: Api<Namespace> = Api::all(lab.client.clone());
     let on = |value: &str| {
@@ -201,16 +199,16 @@ async fn a_privileged_mover_waits_for_the_namespace_and_its_pod_security() -> Re
     scenario
         .snapshot_condition("asks", conditions::READY, held)
         .await?;
-    let said = scenario
+    let reported = scenario
         .snapshot_condition("asks", conditions::MOVER_PERMITTED, held)
         .await?;
-    assert_eq!(said.status, "False");
+    assert_eq!(reported.status, "False");
     let command = format!(
         "kubectl annotate namespace {ns} {}=true",
         names::PRIVILEGED_MOVERS
     );
-    assert!(said.message.contains(&command), "{}", said.message);
-    // It is looked at again meanwhile, and said once.
+    assert!(reported.message.contains(&command), "{}", reported.message);
+    // A requeue must not repeat the event.
     tokio::time::sleep(Duration::from_secs(15)).await;
     let events: Api<Event> = lab.api(ns);
     let warned = ListParams::default().fields(&format!("reason={NOT_PERMITTED}"));
@@ -218,9 +216,9 @@ async fn a_privileged_mover_waits_for_the_namespace_and_its_pod_security() -> Re
     let jobs: Api<Job> = lab.api(ns);
     assert!(jobs.get_opt("asks").await?.is_none(), "nothing runs");
 
-    // The command of the message is enough for us, and not for a namespace that admits restricted pods only.
+    // The suggested command satisfies the operator, but Pod Security admission still rejects the pod.
     shell(&lab, &format!("{command} --overwrite"), lab.kubeconfig.parent()).await?;
-    let refused = scenario
+    let rejected = scenario
         .snapshot_condition("asks", conditions::READY, |c| c.reason == "JobRefused")
         .await?;
     for word in [
@@ -228,7 +226,7 @@ async fn a_privileged_mover_waits_for_the_namespace_and_its_pod_security() -> Re
         "baseline",
         ns.as_str(),
     ] {
-        assert!(refused.message.contains(word), "{word}: {}", refused.message);
+        assert!(rejected.message.contains(word), "{word}: {}", rejected.message);
     }
     let agreed = scenario
         .snapshot_condition("asks", conditions::MOVER_PERMITTED, |c| c.status == "True")
@@ -238,10 +236,10 @@ async fn a_privileged_mover_waits_for_the_namespace_and_its_pod_security() -> Re
     scenario
         .succeeded_within("asks", Duration::from_secs(300))
         .await?;
-    is_as_it_may_be(&pod(&lab, ns, "asks").await?, &["DAC_OVERRIDE", "SETUID"]);
+    assert_security_context(&pod(&lab, ns, "asks").await?, &["DAC_OVERRIDE", "SETUID"]);
 
-    // What it wrote is the repository's user's: an unprivileged mover deletes it.
-    let owners = content(&lab, ns, VAULT_CLAIM).await?.owners;
+    // Repository files belong to the unprivileged user, so an ordinary mover can delete them.
+    let owners = content(&lab, ns, VAULT_PVC).await?.owners;
     let others: Vec<_> = owners.iter().filter(|o| !o.starts_with("65532:65532 ")).collect();
     ensure!(others.is_empty() && owners.len() > 5, "{others:?} of {owners:?}");
     scenario.delete("asks").await?;
@@ -251,14 +249,14 @@ async fn a_privileged_mover_waits_for_the_namespace_and_its_pod_security() -> Re
 }
 
 #[tokio::test]
-async fn with_the_namespaces_agreement_everything_comes_back_into_a_new_one() -> Result<()> {
+async fn privileged_restore_preserves_all_metadata() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let old = Scenario::with_repository(&lab, "whole", None).await?;
     let host = old.namespace.clone();
-    furnish(&lab, &host).await?;
-    let at = (host.as_str(), DATA_CLAIM);
+    create_files(&lab, &host).await?;
+    let at = (host.as_str(), DATA_PVC);
     for (file, name, value) in [
         ("one", "user.note", &b"kept"[..]),
         ("private", "user.note", b"of another"),
@@ -271,34 +269,34 @@ async fn with_the_namespaces_agreement_everything_comes_back_into_a_new_one() ->
             "{name} of {file}: the volumes of the cluster have to be on this machine"
         );
     }
-    agree(&lab, &host).await?;
+    opt_in(&lab, &host).await?;
     admit(&lab, &host, "baseline").await?;
-    ask_for_privileges(
+    set_mover_options(
         &lab,
         &host,
         json!({ "securityContext": { "runAsUser": 0, "runAsGroup": 0 } }),
     )
     .await?;
-    let had = attributes(&lab, &host, DATA_CLAIM).await?;
+    let had = attributes(&lab, &host, DATA_PVC).await?;
     assert_eq!(
         had.len(),
         5,
         "four were set, one of them on a file of two names: {had:?}"
     );
-    let was = everything(&lab, &host, DATA_CLAIM).await?;
-    let blocks = content_blocks(&lab, &host, DATA_CLAIM).await?;
+    let original = list_as_root(&lab, &host, DATA_PVC).await?;
+    let blocks = content_blocks(&lab, &host, DATA_PVC).await?;
     old.back_up("kept", POLICY).await?;
     assert_eq!(
-        was,
-        everything(&lab, &host, DATA_CLAIM).await?,
+        original,
+        list_as_root(&lab, &host, DATA_PVC).await?,
         "a backup changes nothing in its source"
     );
 
     let ns = format!("{host}-again");
-    carry_over(&lab, &host, &ns, VAULT_CLAIM).await?;
+    move_pvc(&lab, &host, &ns, VAULT_PVC).await?;
     lab.create(objects::secret(&ns, SECRET, objects::PASSWORD))
         .await?;
-    let mut repository = objects::repository(&ns, REPOSITORY, VAULT_CLAIM, SECRET, None);
+    let mut repository = objects::repository(&ns, REPOSITORY, VAULT_PVC, SECRET, None);
     repository["spec"]["create"]["enabled"] = json!(false);
     lab.create(repository).await?;
     let identity = json!({ "identity": { "username": POLICY, "hostname": host, "sourcePath": "/pvc/data" } });
@@ -313,39 +311,39 @@ async fn with_the_namespaces_agreement_everything_comes_back_into_a_new_one() ->
     wanted["spec"]["mover"] = json!({ "privilegedMode": true });
     lab.create(wanted).await?;
 
-    // Another namespace is another agreement.
-    let held = says(&lab, &ns, "back", NOT_PERMITTED).await?;
+    // Each namespace opts in separately.
+    let held = wait_for_reason(&lab, &ns, "back", NOT_PERMITTED).await?;
     let no = |word: &str| ("False".to_owned(), word.to_owned());
     assert_eq!(condition(&held, conditions::MOVER_PERMITTED), no(NOT_PERMITTED));
-    agree(&lab, &ns).await?;
+    opt_in(&lab, &ns).await?;
     admit(&lab, &ns, "baseline").await?;
     let status = completed(&lab, &ns, "back").await?;
     let yes = ("True".to_owned(), "Permitted".to_owned());
     assert_eq!(condition(&status, conditions::MOVER_PERMITTED), yes);
     let job = status.job.clone().context("the Job")?.name;
     let given = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
-    is_as_it_may_be(&pod(&lab, &ns, &job).await?, &given);
+    assert_security_context(&pod(&lab, &ns, &job).await?, &given);
 
-    let lacks = status.not_restored.context("what could not be set")?;
+    let not_restored = status.not_restored.context("what could not be set")?;
     assert_eq!(
         (
-            lacks.owners,
-            lacks.modes,
-            lacks.times,
-            lacks.xattrs,
-            lacks.special_files
+            not_restored.owners,
+            not_restored.modes,
+            not_restored.times,
+            not_restored.xattrs,
+            not_restored.special_files
         ),
         (0, 0, 0, 0, 0),
-        "{lacks:?}"
+        "{not_restored:?}"
     );
-    let is = everything(&lab, &ns, "back").await?;
+    let actual = list_as_root(&lab, &ns, "back").await?;
     if objects::keeps_every_kind_of_file() {
-        assert_eq!(is, was, "bytes, modes, owners, links, times");
+        assert_eq!(actual, original, "bytes, modes, owners, links, times");
         assert_eq!(attributes(&lab, &ns, "back").await?, had, "extended attributes");
     } else {
         let in_it = |line: &&String| !line.starts_with("fifo ");
-        // Kopia's time of a folder is that of the newest thing in it, and two names of one file are two files.
-        let as_it_is_kept = |line: &String| {
+        // Kopia derives a directory's mtime from its newest entry and does not preserve hard links.
+        let normalize = |line: &String| {
             let mut parts: Vec<&str> = line.splitn(8, ' ').collect();
             match parts.first().copied() {
                 Some("directory") => parts[5] = "-",
@@ -354,10 +352,10 @@ async fn with_the_namespaces_agreement_everything_comes_back_into_a_new_one() ->
             }
             parts.join(" ")
         };
-        let kept = |all: &[String]| -> Vec<String> { all.iter().filter(in_it).map(as_it_is_kept).collect() };
+        let kept = |all: &[String]| -> Vec<String> { all.iter().filter(in_it).map(normalize).collect() };
         assert_eq!(
-            kept(&is),
-            kept(&was),
+            kept(&actual),
+            kept(&original),
             "bytes, modes, owners, symbolic links, times"
         );
     }
@@ -369,9 +367,9 @@ async fn with_the_namespaces_agreement_everything_comes_back_into_a_new_one() ->
     remove_namespace(&lab, &ns).await
 }
 
-/// Bytes that the file with holes takes.
+/// Disk usage of the sparse file in bytes.
 async fn content_blocks(lab: &Lab, namespace: &str, claim: &str) -> Result<u64> {
-    let said = root(lab, namespace, claim, "echo BLOCKS $(stat -c %b holed)").await?;
-    let line = said.log.lines().find_map(|line| line.strip_prefix("BLOCKS "));
+    let reported = root(lab, namespace, claim, "echo BLOCKS $(stat -c %b holed)").await?;
+    let line = reported.log.lines().find_map(|line| line.strip_prefix("BLOCKS "));
     Ok(line.context("blocks")?.parse::<u64>()? * 512)
 }

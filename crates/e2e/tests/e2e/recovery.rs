@@ -1,35 +1,36 @@
-//! What is missing is named in a condition; once it is there, the work goes on by itself.
+//! Tests that a missing Secret or PVC, a wrong password and a backend outage are reported in conditions, and
+//! that backups resume once the cause is fixed.
 
 use anyhow::Result;
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{Repository, conditions};
-use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, REPOSITORY, SECRET, Scenario, VAULT_CLAIM, suffix};
-use holdfast_e2e::{Lab, Look, objects, pods, until};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, suffix};
+use holdfast_e2e::{Lab, Poll, objects, pods, until};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_missing_secret_is_named_and_waited_for() -> Result<()> {
+async fn recovers_from_missing_secret() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::bare(&lab, "no-secret").await?;
     let ns = &scenario.namespace;
-    lab.create(objects::repository(ns, REPOSITORY, VAULT_CLAIM, SECRET, None))
+    lab.create(objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None))
         .await?;
-    let said = scenario
+    let reported = scenario
         .repository_condition(conditions::READY, |c| c.reason == "MissingCredentialsSecret")
         .await?;
-    assert_eq!(said.status, "False");
+    assert_eq!(reported.status, "False");
     assert!(
-        said.message.contains(&format!("Secret {ns}/{SECRET}")),
+        reported.message.contains(&format!("Secret {ns}/{SECRET}")),
         "{}",
-        said.message
+        reported.message
     );
-    // A backup that is asked for meanwhile waits too, and says for what.
-    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_CLAIM, None))
+    // A backup requested meanwhile waits too.
+    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
         .await?;
     lab.create(objects::snapshot(ns, "early", POLICY)).await?;
     scenario
@@ -51,7 +52,7 @@ async fn a_missing_secret_is_named_and_waited_for() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_wrong_password_is_said_and_a_right_one_heals() -> Result<()> {
+async fn recovers_from_wrong_password() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -68,29 +69,30 @@ async fn a_wrong_password_is_said_and_a_right_one_heals() -> Result<()> {
         .delete(REPOSITORY, &DeleteParams::background())
         .await?;
     until("the object to be gone", Duration::from_secs(30), || async {
-        let there = repositories.get_opt(REPOSITORY).await?.is_some();
-        Ok(if there {
-            Look::Not("it is there".into())
+        let existing = repositories.get_opt(REPOSITORY).await?.is_some();
+        Ok(if existing {
+            Poll::Pending("still exists".into())
         } else {
-            Look::Done(())
+            Poll::Ready(())
         })
     })
     .await?;
     let secrets: Api<Secret> = lab.api(ns);
-    let say = |password: &str| Patch::Merge(json!({ "stringData": { objects::PASSWORD_KEY: password } }));
+    let password_patch =
+        |password: &str| Patch::Merge(json!({ "stringData": { objects::PASSWORD_KEY: password } }));
     secrets
-        .patch(SECRET, &PatchParams::default(), &say("wrong"))
+        .patch(SECRET, &PatchParams::default(), &password_patch("wrong"))
         .await?;
-    lab.create(objects::repository(ns, REPOSITORY, VAULT_CLAIM, SECRET, None))
+    lab.create(objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None))
         .await?;
-    let said = scenario
+    let reported = scenario
         .repository_condition(conditions::BOOTSTRAPPED, |c| c.reason == "InvalidPassword")
         .await?;
-    assert_eq!(said.status, "False");
+    assert_eq!(reported.status, "False");
     assert!(
-        !said.message.contains("wrong"),
+        !reported.message.contains("wrong"),
         "the password is in the message: {}",
-        said.message
+        reported.message
     );
     scenario
         .repository_condition(conditions::STALLED, |c| c.status == "True")
@@ -100,17 +102,17 @@ async fn a_wrong_password_is_said_and_a_right_one_heals() -> Result<()> {
         .patch(
             SECRET,
             &PatchParams::default(),
-            &say("correct horse battery staple"),
+            &password_patch("correct horse battery staple"),
         )
         .await?;
     let healed = scenario.repository_ready().await?;
     let again = healed.status.unwrap_or_default().unique_id;
-    assert_eq!(again, first, "the repository was made anew");
+    assert_eq!(again, first, "the repository was reinitialised");
     scenario.end().await
 }
 
 #[tokio::test]
-async fn a_missing_source_claim_is_named_and_waited_for() -> Result<()> {
+async fn recovers_from_missing_source_pvc() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -119,12 +121,16 @@ async fn a_missing_source_claim_is_named_and_waited_for() -> Result<()> {
     lab.create(objects::policy(ns, "later", REPOSITORY, "later", None))
         .await?;
     lab.create(objects::snapshot(ns, "waits", "later")).await?;
-    let said = scenario
+    let reported = scenario
         .snapshot_condition("waits", conditions::SOURCE_PVC_AVAILABLE, |c| c.status == "False")
         .await?;
-    assert_eq!(said.reason, "SourcePvcMissing");
-    assert!(said.message.contains(&format!("{ns}/later")), "{}", said.message);
-    lab.create(objects::claim(ns, "later")).await?;
+    assert_eq!(reported.reason, "SourcePvcMissing");
+    assert!(
+        reported.message.contains(&format!("{ns}/later")),
+        "{}",
+        reported.message
+    );
+    lab.create(objects::pvc(ns, "later")).await?;
     scenario.succeeded("waits").await?;
     scenario
         .snapshot_condition("waits", conditions::SOURCE_PVC_AVAILABLE, |c| c.status == "True")
@@ -133,48 +139,48 @@ async fn a_missing_source_claim_is_named_and_waited_for() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_backend_that_goes_away_parks_one_run_and_comes_back_by_itself() -> Result<()> {
+async fn backend_outage_queues_one_scheduled_run_and_recovers() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::bare(&lab, "goes-away").await?;
     let ns = &scenario.namespace;
     lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
-    let mut repository = objects::repository(ns, REPOSITORY, VAULT_CLAIM, SECRET, None);
+    let mut repository = objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None);
     repository["spec"]["health"] = json!({ "probe": { "interval": "30s", "failureThreshold": 1 } });
     lab.create(repository).await?;
     scenario.repository_ready().await?;
     scenario
         .repository_condition(conditions::BACKEND_REACHABLE, |c| c.status == "True")
         .await?;
-    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_CLAIM, None))
+    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
         .await?;
 
-    // All of it is there, and none of it may be read.
-    locked(&lab, ns, true).await?;
-    // One that is asked for before anybody knows: its run meets the outage, and is made again after it.
+    // Simulate an outage by making the repository unreadable.
+    set_unreadable(&lab, ns, true).await?;
+    // This backup starts before the outage is detected and is retried afterwards.
     lab.create(objects::snapshot(ns, "caught", POLICY)).await?;
     scenario
         .repository_condition(conditions::READY, |c| c.status == "False")
         .await?;
-    let said = scenario
+    let reported = scenario
         .repository_condition(conditions::BACKEND_REACHABLE, |c| c.status == "False")
         .await?;
-    assert_eq!(said.reason, "BackendUnreachable", "{}", said.message);
+    assert_eq!(reported.reason, "BackendUnreachable", "{}", reported.message);
     let mut schedule = objects::schedule(ns, "often", POLICY, true, None);
     schedule["spec"]["schedule"]["cron"] = json!("* * * * *");
     schedule["spec"]["schedule"]["concurrencyPolicy"] = json!("Allow");
     lab.create(schedule).await?;
-    // Two slots and more pass.
+    // Let at least two cron slots pass.
     let began = jiff::Timestamp::now();
     until("two slots to pass", Duration::from_secs(180), || async {
         let waited = jiff::Timestamp::now().duration_since(began).as_secs();
         let runs = parked(&scenario).await?.len();
         anyhow::ensure!(runs <= 1, "{runs} runs while the backend is away");
         Ok(if waited > 130 && runs == 1 {
-            Look::Done(())
+            Poll::Ready(())
         } else {
-            Look::Not(format!("{waited} s, {runs} runs"))
+            Poll::Pending(format!("{waited} s, {runs} runs"))
         })
     })
     .await?;
@@ -188,7 +194,7 @@ async fn a_backend_that_goes_away_parks_one_run_and_comes_back_by_itself() -> Re
         .unwrap_or_default();
     assert_eq!(caught.phase, Some(SnapshotPhase::Pending), "{caught:?}");
 
-    locked(&lab, ns, false).await?;
+    set_unreadable(&lab, ns, false).await?;
     scenario.repository_ready().await?;
     let parked = parked.metadata.name.clone().unwrap_or_default();
     scenario.succeeded(&parked).await?;
@@ -203,10 +209,10 @@ async fn parked(scenario: &Scenario) -> Result<Vec<Snapshot>> {
     Ok(runs)
 }
 
-/// Takes the rights on the repository's files away from everybody, or gives them back.
-async fn locked(lab: &Lab, namespace: &str, is: bool) -> Result<()> {
-    let files = format!("/volumes/{VAULT_CLAIM}/*");
-    let script = if is {
+/// Removes or restores all permissions on the repository's files.
+async fn set_unreadable(lab: &Lab, namespace: &str, unreadable: bool) -> Result<()> {
+    let files = format!("/volumes/{VAULT_PVC}/*");
+    let script = if unreadable {
         format!("chmod a-rwx {files}")
     } else {
         format!("chmod u+rwx {files} && chmod -R u+rwX {files}")
@@ -216,7 +222,7 @@ async fn locked(lab: &Lab, namespace: &str, is: bool) -> Result<()> {
         namespace,
         &name,
         &lab.tools_image,
-        &[VAULT_CLAIM.to_owned()],
+        &[VAULT_PVC.to_owned()],
         &script,
     );
     pods::run(lab, job, Duration::from_secs(120)).await.map(drop)

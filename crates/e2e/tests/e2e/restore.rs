@@ -1,17 +1,14 @@
-//! What was backed up comes back: after its namespace is gone, into claims that are there, that are made, and that ask
-//! for it; also while a wave is held. What could not be set is said.
+//! Tests restoring into existing, new and populated PVCs, into a new namespace, and while deletions are held.
 
 use anyhow::{Context, Result};
 use holdfast_api::restore::{Resolution, RestorePhase, RestoreStatus};
 use holdfast_api::{Restore, conditions, names};
 use holdfast_e2e::restores::{
-    admit, as_root, asking_claim, attributes, carry_over, claim, completed, content, ended, restore, says,
-    set_attribute,
+    admit, as_root, attributes, claim, completed, content, ended, move_pvc, populated_pvc, restore,
+    set_attribute, wait_for_reason,
 };
-use holdfast_e2e::scenario::{
-    DATA_CLAIM, POLICY, REPOSITORY, SECRET, Scenario, VAULT_CLAIM, remove_namespace,
-};
-use holdfast_e2e::{Lab, Look, none_left, objects, pods, until};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, remove_namespace};
+use holdfast_e2e::{Lab, Poll, none_left, objects, pods, until};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt;
@@ -24,10 +21,10 @@ fn reason(status: &RestoreStatus) -> &str {
 }
 
 /// Files of every kind that an unprivileged mover may read, some of another owner.
-async fn furnish(lab: &Lab, namespace: &str) -> Result<()> {
+async fn create_files(lab: &Lab, namespace: &str) -> Result<()> {
     admit(lab, namespace, "privileged").await?;
     let script = format!(
-        "cd /volumes/{DATA_CLAIM} && mkdir -p deep/er/est empty && echo deep > deep/er/est/file && : > nothing \
+        "cd /volumes/{DATA_PVC} && mkdir -p deep/er/est empty && echo deep > deep/er/est/file && : > nothing \
          && ln -s deep/er target-of-link && ln -s /nowhere dangling && echo twice > one && ln one two \
          && truncate -s 64M holed && printf x | dd of=holed bs=1 seek=1000000 conv=notrunc 2>/dev/null \
          && mkfifo pipe && echo run > tool && chmod 0755 tool && chmod 0750 deep && echo 'odd name' > 'with space' \
@@ -39,7 +36,7 @@ async fn furnish(lab: &Lab, namespace: &str) -> Result<()> {
         namespace,
         "furnish",
         &lab.tools_image,
-        &[DATA_CLAIM.to_owned()],
+        &[DATA_PVC.to_owned()],
         &script,
     );
     as_root(&mut job);
@@ -47,26 +44,26 @@ async fn furnish(lab: &Lab, namespace: &str) -> Result<()> {
     admit(lab, namespace, "restricted").await
 }
 
-/// What a program may do that has the capability to bind low ports, as the kernel keeps it.
+/// CAP_NET_BIND_SERVICE, encoded as a `security.capability` attribute.
 const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 #[tokio::test]
-async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
+async fn restores_into_a_new_namespace() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let old = Scenario::with_repository(&lab, "before", None).await?;
-    furnish(&lab, &old.namespace).await?;
-    let at = (old.namespace.as_str(), DATA_CLAIM);
+    create_files(&lab, &old.namespace).await?;
+    let at = (old.namespace.as_str(), DATA_PVC);
     let local = set_attribute(&lab, at, "one", "user.note", b"kept").await?
         && set_attribute(&lab, at, "deep/er/est/file", "security.capability", &CAPABILITY).await?;
-    let had = attributes(&lab, &old.namespace, DATA_CLAIM).await?;
+    let had = attributes(&lab, &old.namespace, DATA_PVC).await?;
     assert_eq!(
         had.len(),
         if local { 3 } else { 0 },
         "two names are of one file: {had:?}"
     );
-    let was = content(&lab, &old.namespace, DATA_CLAIM).await?;
+    let original = content(&lab, &old.namespace, DATA_PVC).await?;
     let snapshot = old.back_up("kept", POLICY).await?;
     let id = snapshot
         .status
@@ -74,14 +71,14 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
         .context("recorded")?
         .kopia_snapshot_id;
     let (host, ns) = (old.namespace.clone(), format!("{}-again", old.namespace));
-    carry_over(&lab, &host, &ns, VAULT_CLAIM).await?;
+    move_pvc(&lab, &host, &ns, VAULT_PVC).await?;
 
     lab.create(objects::secret(&ns, SECRET, objects::PASSWORD))
         .await?;
-    let mut repository = objects::repository(&ns, REPOSITORY, VAULT_CLAIM, SECRET, None);
+    let mut repository = objects::repository(&ns, REPOSITORY, VAULT_PVC, SECRET, None);
     repository["spec"]["create"]["enabled"] = json!(false);
     lab.create(repository).await?;
-    lab.create(objects::claim(&ns, "back")).await?;
+    lab.create(objects::pvc(&ns, "back")).await?;
     let identity = json!({ "identity": { "username": POLICY, "hostname": host, "sourcePath": "/pvc/data" } });
     let mut wanted = restore(&ns, "back", identity, json!({ "pvcRef": { "name": "back" } }));
     wanted["spec"]["repository"] = json!({ "name": REPOSITORY });
@@ -94,35 +91,42 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
     let resolved = status.resolved.context("what was restored")?;
     assert_eq!(resolved.kopia_snapshot_id.as_deref(), Some(id.as_str()));
 
-    let is = content(&lab, &ns, "back").await?;
-    assert_eq!(is.entries, was.in_a_snapshot(), "bytes, modes, links, times");
-    assert!(
-        was.entries.iter().any(|e| e.starts_with("fifo ")),
-        "{:?}",
-        was.entries
+    let actual = content(&lab, &ns, "back").await?;
+    assert_eq!(
+        actual.entries,
+        original.in_a_snapshot(),
+        "bytes, modes, links, times"
     );
-    assert!(is.entries.iter().any(|e| e.contains(" 4755 ")), "a setuid bit");
-    let blocks = is.blocks_of("holed")?;
+    assert!(
+        original.entries.iter().any(|e| e.starts_with("fifo ")),
+        "{:?}",
+        original.entries
+    );
+    assert!(
+        actual.entries.iter().any(|e| e.contains(" 4755 ")),
+        "a setuid bit"
+    );
+    let blocks = actual.blocks_of("holed")?;
     assert!(
         blocks * 512 < 8 * 1024 * 1024,
         "the holes are back: {blocks} blocks"
     );
 
-    // Unprivileged movers own what they write: said, and of nothing else. Kopia has no extended attributes to set.
+    // An unprivileged mover cannot restore ownership and reports that. Kopia stores no extended attributes.
     let local = local && objects::keeps_every_kind_of_file();
-    let lacks = status.not_restored.context("what could not be set")?;
+    let not_restored = status.not_restored.context("what could not be set")?;
     assert_eq!(
         (
-            lacks.owners,
-            lacks.modes,
-            lacks.times,
-            lacks.xattrs,
-            lacks.special_files
+            not_restored.owners,
+            not_restored.modes,
+            not_restored.times,
+            not_restored.xattrs,
+            not_restored.special_files
         ),
         (1, 0, 0, i64::from(local), 0),
-        "{lacks:?}"
+        "{not_restored:?}"
     );
-    let mut examples = lacks.examples;
+    let mut examples = not_restored.examples;
     examples.sort();
     let mut expected = vec!["theirs: owner 1000:2000"];
     if local {
@@ -138,7 +142,11 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
             .collect();
         assert_eq!(has, may, "attributes that its owner may set");
     }
-    let differ: Vec<_> = is.owners.iter().filter(|one| !was.owners.contains(one)).collect();
+    let differ: Vec<_> = actual
+        .owners
+        .iter()
+        .filter(|one| !original.owners.contains(one))
+        .collect();
     assert_eq!(differ.len(), 1, "{differ:?}");
     assert!(differ[0].ends_with(" ./theirs"), "{differ:?}");
     let progress = status.progress.context("how much")?;
@@ -147,7 +155,7 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
     let timing = status.timing.context("when")?;
     assert!(timing.start_time <= timing.end_time);
 
-    // A second one into the same claim writes nothing, and says what to do.
+    // A second restore into the non-empty PVC fails without writing.
     let identity = json!({ "identity": { "username": POLICY, "hostname": host } });
     let mut again = restore(
         &ns,
@@ -162,7 +170,7 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
         (status.phase, reason(&status)),
         (Some(RestorePhase::Failed), "TargetNotEmpty")
     );
-    assert_eq!(content(&lab, &ns, "back").await?.entries, is.entries);
+    assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
     again["metadata"]["name"] = json!("over");
     again["spec"]["options"] = json!({ "overwriteFiles": true, "ignorePermissionErrors": false });
     lab.create(again).await?;
@@ -171,19 +179,20 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
     if objects::keeps_every_kind_of_file() {
         assert_eq!(reason(&status), "NotAllSet");
     } else {
-        // Not even that far: the program would write through a link.
-        let said = conditions::get(&status.conditions, conditions::READY).context("why")?;
-        assert_eq!(said.reason, "RestoreFailed");
+        // Fails earlier, because kopia would write through a symlink.
+        let reported = conditions::get(&status.conditions, conditions::READY).context("why")?;
+        assert_eq!(reported.reason, "RestoreFailed");
         assert!(
-            said.message
+            reported
+                .message
                 .contains("dangling is a link to a directory or to nothing"),
             "{}",
-            said.message
+            reported.message
         );
     }
-    assert_eq!(content(&lab, &ns, "back").await?.entries, is.entries);
+    assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
 
-    // A Restore that goes takes nothing with it.
+    // Deleting a Restore keeps its PVC.
     let api: Api<Restore> = lab.api(&ns);
     api.delete("back", &DeleteParams::default()).await?;
     claim(&lab, &ns, "back").await?;
@@ -191,19 +200,19 @@ async fn everything_comes_back_into_a_new_namespace() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_claim_is_made_and_stays() -> Result<()> {
+async fn created_pvc_outlives_the_restore() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "makes", None).await?;
     let ns = &scenario.namespace;
     scenario.back_up("first", POLICY).await?;
-    let first = content(&lab, ns, DATA_CLAIM).await?;
-    let change = format!("echo changed > /volumes/{DATA_CLAIM}/blob");
-    let job = objects::shell_job(ns, "change", &lab.tools_image, &[DATA_CLAIM.to_owned()], &change);
+    let first = content(&lab, ns, DATA_PVC).await?;
+    let change = format!("echo changed > /volumes/{DATA_PVC}/blob");
+    let job = objects::shell_job(ns, "change", &lab.tools_image, &[DATA_PVC.to_owned()], &change);
     pods::run(&lab, job, Duration::from_secs(60)).await?;
     scenario.back_up("second", POLICY).await?;
-    let second = content(&lab, ns, DATA_CLAIM).await?;
+    let second = content(&lab, ns, DATA_PVC).await?;
     assert_ne!(first.entries, second.entries);
 
     let cases = [
@@ -221,21 +230,21 @@ async fn a_claim_is_made_and_stays() -> Result<()> {
         let status = completed(&lab, ns, name).await?;
         assert_eq!(status.not_restored.unwrap_or_default().examples, [""; 0]);
         assert_eq!(content(&lab, ns, name).await?.entries, expected.entries, "{name}");
-        let made = claim(&lab, ns, name).await?;
-        assert_eq!(made.metadata.owner_references, None, "it belongs to nobody");
+        let created = claim(&lab, ns, name).await?;
+        assert_eq!(created.metadata.owner_references, None, "it belongs to nobody");
     }
     let api: Api<Restore> = lab.api(ns);
     api.delete("named", &DeleteParams::default()).await?;
     tokio::time::sleep(Duration::from_secs(5)).await;
     claim(&lab, ns, "named").await?;
 
-    // A claim that is there is not taken for one that was made.
+    // An existing PVC is not adopted.
     let source = json!({ "snapshotRef": { "name": "first" } });
     lab.create(restore(
         ns,
         "taken",
         source,
-        json!({ "pvc": { "name": DATA_CLAIM } }),
+        json!({ "pvc": { "name": DATA_PVC } }),
     ))
     .await?;
     let status = ended(&lab, ns, "taken").await?;
@@ -243,12 +252,12 @@ async fn a_claim_is_made_and_stays() -> Result<()> {
         (status.phase, reason(&status)),
         (Some(RestorePhase::Failed), "TargetExists")
     );
-    assert_eq!(content(&lab, ns, DATA_CLAIM).await?.entries, second.entries);
+    assert_eq!(content(&lab, ns, DATA_PVC).await?.entries, second.entries);
     scenario.end().await
 }
 
 #[tokio::test]
-async fn without_a_snapshot_it_fails_or_goes_on_as_it_says() -> Result<()> {
+async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -295,34 +304,33 @@ async fn without_a_snapshot_it_fails_or_goes_on_as_it_says() -> Result<()> {
     let claims: Api<PersistentVolumeClaim> = lab.api(ns);
     assert!(
         claims.get_opt("never").await?.is_none(),
-        "nothing is made for nothing"
+        "a failed Restore created a PVC"
     );
     let events: Api<Event> = lab.api(ns);
     let warned = ListParams::default().fields("reason=SnapshotMissing");
     assert_eq!(events.list(&warned).await?.items.len(), 2);
 
-    // The one that waits takes what comes.
-    says(&lab, ns, "waits", "SnapshotNotFound").await?;
+    // The waiting Restore uses the next snapshot.
+    wait_for_reason(&lab, ns, "waits", "SnapshotNotFound").await?;
     scenario.back_up("late", POLICY).await?;
     let status = completed(&lab, ns, "waits").await?;
     assert_eq!(reason(&status), "RestoreSucceeded");
-    let was = content(&lab, ns, DATA_CLAIM).await?;
-    assert_eq!(content(&lab, ns, "late").await?.entries, was.entries);
+    let original = content(&lab, ns, DATA_PVC).await?;
+    assert_eq!(content(&lab, ns, "late").await?.entries, original.entries);
     scenario.end().await
 }
 
 #[tokio::test]
-async fn a_held_wave_a_suspended_repository_and_its_members_restore() -> Result<()> {
+async fn restores_a_held_snapshot_from_a_suspended_repository() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "held", Some(3)).await?;
     let ns = &scenario.namespace;
-    let was = content(&lab, ns, DATA_CLAIM).await?;
+    let original = content(&lab, ns, DATA_PVC).await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 4).await?;
     scenario.delete_each(&members).await?;
     scenario.held(&members).await?;
-    // One of those whose deletion is held, in a repository that is not to be touched by deletions.
     let repositories: Api<holdfast_api::Repository> = lab.api(ns);
     let suspend = Patch::Merge(json!({ "spec": { "suspend": true } }));
     repositories
@@ -337,7 +345,7 @@ async fn a_held_wave_a_suspended_repository_and_its_members_restore() -> Result<
     ))
     .await?;
     completed(&lab, ns, "rescue").await?;
-    assert_eq!(content(&lab, ns, "rescue").await?.entries, was.entries);
+    assert_eq!(content(&lab, ns, "rescue").await?.entries, original.entries);
     scenario.held(&members).await?;
     assert_eq!(
         scenario.count().await?,
@@ -355,69 +363,69 @@ async fn a_held_wave_a_suspended_repository_and_its_members_restore() -> Result<
 }
 
 #[tokio::test]
-async fn a_claim_that_asks_is_filled_before_it_is_bound_and_again_when_it_is_made_anew() -> Result<()> {
+async fn populator_fills_new_and_recreated_pvcs() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "populates", None).await?;
     let ns = &scenario.namespace;
-    let was = content(&lab, ns, DATA_CLAIM).await?;
+    let original = content(&lab, ns, DATA_PVC).await?;
     scenario.back_up("one", POLICY).await?;
     let source = json!({ "fromPolicy": { "name": POLICY } });
     lab.create(restore(ns, "fill", source, json!({ "populator": {} })))
         .await?;
-    says(&lab, ns, "fill", "WaitingForClaim").await?;
-    lab.create(asking_claim(ns, "app", "fill")).await?;
+    wait_for_reason(&lab, ns, "fill", "WaitingForClaim").await?;
+    lab.create(populated_pvc(ns, "app", "fill")).await?;
     let first = claim(&lab, ns, "app").await?;
-    let status = says(&lab, ns, "fill", "RestoreSucceeded").await?;
+    let status = wait_for_reason(&lab, ns, "fill", "RestoreSucceeded").await?;
     let filled = status.target.and_then(|t| t.pvc_ref).context("a target")?;
     assert_eq!((filled.name.as_str(), filled.uid), ("app", first.uid()));
-    assert_eq!(content(&lab, ns, "app").await?.entries, was.entries);
+    assert_eq!(content(&lab, ns, "app").await?.entries, original.entries);
     no_primes(&lab, ns).await?;
 
-    // Made anew, as after a namespace came back from Git: it is filled anew, with what is the newest then.
-    let more = format!("echo more > /volumes/{DATA_CLAIM}/more");
-    let job = objects::shell_job(ns, "more", &lab.tools_image, &[DATA_CLAIM.to_owned()], &more);
+    // A recreated PVC is populated from the latest snapshot.
+    let more = format!("echo more > /volumes/{DATA_PVC}/more");
+    let job = objects::shell_job(ns, "more", &lab.tools_image, &[DATA_PVC.to_owned()], &more);
     pods::run(&lab, job, Duration::from_secs(60)).await?;
     scenario.back_up("two", POLICY).await?;
-    let now = content(&lab, ns, DATA_CLAIM).await?;
+    let now = content(&lab, ns, DATA_PVC).await?;
     let claims: Api<PersistentVolumeClaim> = lab.api(ns);
     claims.delete("app", &DeleteParams::default()).await?;
     until("the claim to be gone", Duration::from_secs(60), || async {
         let left = claims.get_opt("app").await?.is_some();
         Ok(if left {
-            Look::Not("it is there".into())
+            Poll::Pending("still exists".into())
         } else {
-            Look::Done(())
+            Poll::Ready(())
         })
     })
     .await?;
-    lab.create(asking_claim(ns, "app", "fill")).await?;
+    lab.create(populated_pvc(ns, "app", "fill")).await?;
     let second = claim(&lab, ns, "app").await?;
     assert_ne!(first.uid(), second.uid());
     assert_eq!(content(&lab, ns, "app").await?.entries, now.entries);
     no_primes(&lab, ns).await?;
 
-    // Without a snapshot, and told to go on: an empty volume.
+    // Without a snapshot, the default is an empty volume.
     lab.create(objects::policy(ns, "new", REPOSITORY, "new", None))
         .await?;
     let source = json!({ "fromPolicy": { "name": "new" } });
     lab.create(restore(ns, "nothing", source, json!({ "populator": {} })))
         .await?;
-    lab.create(asking_claim(ns, "new", "nothing")).await?;
+    lab.create(populated_pvc(ns, "new", "nothing")).await?;
     claim(&lab, ns, "new").await?;
     assert_eq!(content(&lab, ns, "new").await?.entries, [""; 0]);
-    says(&lab, ns, "nothing", "NoSnapshot").await?;
+    wait_for_reason(&lab, ns, "nothing", "NoSnapshot").await?;
     no_primes(&lab, ns).await?;
     scenario.end().await
 }
 
-/// The claims that stood in for others are gone.
+/// Waits until the populator's temporary PVCs are gone.
 async fn no_primes(lab: &Lab, namespace: &str) -> Result<()> {
     let claims: Api<PersistentVolumeClaim> = lab.api(namespace);
     none_left(
         &claims,
-        "the claims that stood in to be gone",
+        "the temporary PVCs to be gone",
         Duration::from_secs(60),
         |name| name.starts_with(names::PRIME_PREFIX),
     )
@@ -425,13 +433,13 @@ async fn no_primes(lab: &Lab, namespace: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_source_and_a_target_have_to_be_one_each() -> Result<()> {
+async fn invalid_restore_specs_are_rejected() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let source = json!({ "snapshotRef": { "name": "s" } });
     let good = restore("default", "r", source, json!({ "pvcRef": { "name": "c" } }));
-    assert_eq!(lab.refusal(good.clone()).await?, None);
+    assert_eq!(lab.rejection(good.clone()).await?, None);
     let with = |path: &[&str], value: Value| {
         let mut bad = good.clone();
         let mut node = &mut bad["spec"];
@@ -486,8 +494,8 @@ async fn a_source_and_a_target_have_to_be_one_each() -> Result<()> {
             "spec.policy.waitTimeout",
         ),
     ] {
-        let refusal = lab.refusal(bad).await?.context(word)?;
-        assert!(refusal.contains(word), "{word}: {refusal}");
+        let rejection = lab.rejection(bad).await?.context(word)?;
+        assert!(rejection.contains(word), "{word}: {rejection}");
     }
     Ok(())
 }

@@ -1,13 +1,13 @@
-//! A repository in a bucket of an S3 server whose authority nobody else trusts: backed up to, listed, deleted from, shared;
-//! its keys are seen nowhere.
+//! Tests backup, catalog scan and deletion on an S3 repository with a private CA, and that credentials never
+//! appear in pods or logs.
 
 use anyhow::{Context, Result};
 use holdfast_api::conditions;
 use holdfast_api::repository::{Repository, RepositoryPhase};
 use holdfast_e2e::scenario::{
-    DATA_CLAIM, POLICY, REPOSITORY, SECRET, Scenario, json, remove_namespace, suffix, told,
+    DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, describe_condition, json, remove_namespace, suffix,
 };
-use holdfast_e2e::{Lab, Look, count, objects, standin, until};
+use holdfast_e2e::{Lab, Poll, count, objects, testkit, until};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, ListParams};
@@ -15,17 +15,17 @@ use serde_json::json;
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_bucket_is_backed_up_to_and_deleted_from_by_one_lane() -> Result<()> {
+async fn s3_repository_supports_backup_and_deletion() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let store = format!("s3-{}", suffix());
-    let (endpoint, authority) = standin::s3_behind_tls(&lab, &store).await?;
+    let (endpoint, ca) = testkit::s3_behind_tls(&lab, &store).await?;
     let scenario = Scenario::bare(&lab, "bucket").await?;
     let ns = &scenario.namespace;
     lab.create(json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": "private-ca", "namespace": ns },
-        "data": { "root.pem": authority },
+        "data": { "root.pem": ca },
     }))
     .await?;
     let repository = |name: &str| {
@@ -35,7 +35,7 @@ async fn a_bucket_is_backed_up_to_and_deleted_from_by_one_lane() -> Result<()> {
         object
     };
     lab.create(repository(REPOSITORY)).await?;
-    // What is missing is said, with its name, and nothing runs.
+    // The missing Secret is reported.
     scenario
         .repository_condition(conditions::READY, |c| c.reason == "MissingCredentialsSecret")
         .await?;
@@ -43,24 +43,24 @@ async fn a_bucket_is_backed_up_to_and_deleted_from_by_one_lane() -> Result<()> {
         "apiVersion": "v1", "kind": "Secret", "metadata": { "name": SECRET, "namespace": ns },
         "stringData": {
             objects::PASSWORD_KEY: objects::PASSWORD,
-            "AWS_ACCESS_KEY_ID": standin::KEYS.0,
-            "AWS_SECRET_ACCESS_KEY": standin::KEYS.1,
+            "AWS_ACCESS_KEY_ID": testkit::KEYS.0,
+            "AWS_SECRET_ACCESS_KEY": testkit::KEYS.1,
         },
     }))
     .await?;
     let ready = scenario.repository_ready().await?.status.unwrap_or_default();
     assert_eq!(ready.backend.as_deref(), Some("s3"));
-    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_CLAIM, None))
+    lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
         .await?;
     scenario.back_up("one", POLICY).await?;
     scenario.back_up("two", POLICY).await?;
 
-    // Keys are files of the mover: neither in its pod nor in its Job.
+    // Credentials are mounted as files, not embedded in the pod or Job.
     let pods: Api<Pod> = lab.api(ns);
     let jobs: Api<Job> = lab.api(ns);
-    let of_job = ListParams::default().labels("batch.kubernetes.io/job-name=one");
+    let job_selector = ListParams::default().labels("batch.kubernetes.io/job-name=one");
     let pod = pods
-        .list(&of_job)
+        .list(&job_selector)
         .await?
         .items
         .into_iter()
@@ -69,7 +69,7 @@ async fn a_bucket_is_backed_up_to_and_deleted_from_by_one_lane() -> Result<()> {
     for object in [json(&pod)?, json(&jobs.get("one").await?)?] {
         let text = object.to_string();
         assert!(
-            !text.contains(standin::KEYS.1) && !text.contains(objects::PASSWORD),
+            !text.contains(testkit::KEYS.1) && !text.contains(objects::PASSWORD),
             "{text}"
         );
     }
@@ -80,7 +80,7 @@ async fn a_bucket_is_backed_up_to_and_deleted_from_by_one_lane() -> Result<()> {
         )
         .await?;
     assert!(
-        log.contains("cluster-a/") && !log.contains(standin::KEYS.1),
+        log.contains("cluster-a/") && !log.contains(testkit::KEYS.1),
         "{log}"
     );
 
@@ -93,8 +93,8 @@ async fn a_bucket_is_backed_up_to_and_deleted_from_by_one_lane() -> Result<()> {
         || async {
             let status = repositories.get("second").await?.status.unwrap_or_default();
             Ok(match status.phase {
-                Some(RepositoryPhase::Ready) if status.unique_id.is_some() => Look::Done(status),
-                _ => Look::Not(told(&status.conditions, conditions::READY)),
+                Some(RepositoryPhase::Ready) if status.unique_id.is_some() => Poll::Ready(status),
+                _ => Poll::Pending(describe_condition(&status.conditions, conditions::READY)),
             })
         },
     )
@@ -106,16 +106,19 @@ async fn a_bucket_is_backed_up_to_and_deleted_from_by_one_lane() -> Result<()> {
         })
         .await?;
 
-    // Deleted means read back: the object goes when the bucket no longer lists its data.
+    // The finalizer is removed only after the bucket no longer lists the snapshot.
     assert_eq!(count::scan(&lab, ns, REPOSITORY).await?, 2);
     let snapshots: Api<holdfast_api::Snapshot> = lab.api(ns);
     snapshots.delete("one", &DeleteParams::default()).await?;
     until("Snapshot one to be gone", Duration::from_secs(180), || async {
         let Some(left) = scenario.snapshot("one").await? else {
-            return Ok(Look::Done(()));
+            return Ok(Poll::Ready(()));
         };
         let status = left.status.unwrap_or_default();
-        Ok(Look::Not(told(&status.conditions, conditions::DELETION_BLOCKED)))
+        Ok(Poll::Pending(describe_condition(
+            &status.conditions,
+            conditions::DELETION_BLOCKED,
+        )))
     })
     .await?;
     assert_eq!(count::scan(&lab, ns, REPOSITORY).await?, 1);

@@ -1,16 +1,17 @@
-//! A schedule runs every policy it selects, with the settings that repository and policy give the movers.
+//! Tests that a schedule backs up every policy matching its selector, with the pod settings from the
+//! repository and policy.
 
 use anyhow::{Context, Result};
 use holdfast_api::{Repository, SnapshotSchedule};
-use holdfast_e2e::scenario::{DATA_CLAIM, REPOSITORY, Scenario, json};
-use holdfast_e2e::{Lab, Look, objects, until};
+use holdfast_e2e::scenario::{DATA_PVC, REPOSITORY, Scenario, json};
+use holdfast_e2e::{Lab, Poll, objects, until};
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 use std::time::Duration;
 
 #[tokio::test]
-async fn each_selected_policy_is_backed_up_as_its_movers_are_set() -> Result<()> {
+async fn selected_policies_run_with_their_mover_settings() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -28,7 +29,7 @@ async fn each_selected_policy_is_backed_up_as_its_movers_are_set() -> Result<()>
         .patch(REPOSITORY, &PatchParams::default(), &Patch::Merge(defaults))
         .await?;
     for (name, tier) in [("one", "gold"), ("two", "gold"), ("three", "iron")] {
-        let mut policy = objects::policy(ns, name, REPOSITORY, DATA_CLAIM, None);
+        let mut policy = objects::policy(ns, name, REPOSITORY, DATA_PVC, None);
         policy["metadata"]["labels"] = json!({ "tier": tier });
         if name == "two" {
             policy["spec"]["mover"] = json!({ "resources": { "requests": { "cpu": "20m" } } });
@@ -43,17 +44,17 @@ async fn each_selected_policy_is_backed_up_as_its_movers_are_set() -> Result<()>
     schedule["spec"]["policySelector"] =
         json!({ "matchExpressions": [{ "key": "tier", "operator": "In", "values": ["gold", "silver"] }] });
     lab.create(schedule).await?;
-    let made = until("two Snapshots", Duration::from_secs(60), || async {
-        let made = scenario.snapshots().await?;
-        Ok(match made.len() {
-            2 => Look::Done(made),
-            count => Look::Not(format!("{count} Snapshots")),
+    let created = until("two Snapshots", Duration::from_secs(60), || async {
+        let created = scenario.snapshots().await?;
+        Ok(match created.len() {
+            2 => Poll::Ready(created),
+            count => Poll::Pending(format!("{count} Snapshots")),
         })
     })
     .await?;
     let jobs: Api<Job> = lab.api(ns);
     let mut policies = Vec::new();
-    for snapshot in made {
+    for snapshot in created {
         let name = snapshot.metadata.name.context("a name")?;
         let taken = scenario.succeeded(&name).await?;
         let identity = taken
@@ -77,9 +78,9 @@ async fn each_selected_policy_is_backed_up_as_its_movers_are_set() -> Result<()>
         let schedule = json(&schedules.get("all").await?)?;
         let next = schedule["status"]["nextSchedule"].clone();
         Ok(if next["timezone"].is_string() {
-            Look::Done(next)
+            Poll::Ready(next)
         } else {
-            Look::Not(next.to_string())
+            Poll::Pending(next.to_string())
         })
     })
     .await?;

@@ -1,10 +1,10 @@
-//! A backup reads a volume on the node that has it, and changes nothing of it.
+//! Tests that a backup Job runs on the node where the source PVC is mounted and does not modify the volume.
 
 use anyhow::{Context as _, Result};
 use holdfast_api::names;
-use holdfast_e2e::restores::folder;
-use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, REPOSITORY, Scenario, json};
-use holdfast_e2e::{Lab, Look, objects, pods, until};
+use holdfast_e2e::restores::directory;
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, Scenario, json};
+use holdfast_e2e::{Lab, Poll, objects, pods, until};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::api::{Api, DeleteParams, ListParams};
@@ -13,16 +13,16 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::time::Duration;
 
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 #[tokio::test]
-async fn the_kubelet_gives_no_file_of_the_source_to_the_movers_group() -> Result<()> {
+async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "untouched", None).await?;
     let ns = &scenario.namespace;
-    let Some(data) = folder(&lab, ns, DATA_CLAIM).await? else {
+    let Some(data) = directory(&lab, ns, DATA_PVC).await? else {
         eprintln!("skipped: the cluster's volumes are not on this machine");
         return scenario.end().await;
     };
@@ -33,7 +33,7 @@ async fn the_kubelet_gives_no_file_of_the_source_to_the_movers_group() -> Result
     }
     let seen = || [&root, &file].map(|path| fs::metadata(path).ok().map(|m| (m.gid(), m.mode() & 0o7777)));
     let before = seen();
-    // The kubelet heeds fsGroup for a local volume as for a disk of a CSI driver, and not for a hostPath.
+    // The kubelet applies fsGroup to local volumes, but not to hostPath volumes.
     let any_node = json!({ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "Exists" }] });
     lab.create(json!({
         "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": ns },
@@ -43,7 +43,7 @@ async fn the_kubelet_gives_no_file_of_the_source_to_the_movers_group() -> Result
         },
     }))
     .await?;
-    let mut claim = objects::claim(ns, "disk");
+    let mut claim = objects::pvc(ns, "disk");
     claim["spec"]["storageClassName"] = json!(ns);
     lab.create(claim).await?;
     lab.create(objects::policy(ns, "disk", REPOSITORY, "disk", None))
@@ -51,10 +51,10 @@ async fn the_kubelet_gives_no_file_of_the_source_to_the_movers_group() -> Result
     scenario.back_up("one", "disk").await?;
     assert_eq!(seen(), before);
 
-    // That it would have: a pod whose mount alone is read-only.
+    // Control: with only a read-only mount, the kubelet does change ownership.
     let mut other = objects::shell_job(ns, "other", &lab.tools_image, &["disk".to_owned()], "true");
     other["spec"]["template"]["spec"]["containers"][0]["volumeMounts"][0]["readOnly"] = json!(true);
-    pods::run(&lab, other, PATIENCE).await?;
+    pods::run(&lab, other, TIMEOUT).await?;
     assert_ne!(seen(), before);
     let volumes: Api<PersistentVolume> = Api::all(lab.client.clone());
     volumes.delete(ns, &DeleteParams::default()).await?;
@@ -62,7 +62,7 @@ async fn the_kubelet_gives_no_file_of_the_source_to_the_movers_group() -> Result
 }
 
 #[tokio::test]
-async fn the_mover_goes_where_the_application_is_and_follows_it() -> Result<()> {
+async fn mover_follows_the_application_node() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -70,7 +70,7 @@ async fn the_mover_goes_where_the_application_is_and_follows_it() -> Result<()> 
     let ns = &scenario.namespace;
     let pods: Api<Pod> = lab.api(ns);
     let application = |name: &str, node: Option<&str>| {
-        let mut job = objects::shell_job(ns, name, &lab.tools_image, &[DATA_CLAIM.to_owned()], "sleep 900");
+        let mut job = objects::shell_job(ns, name, &lab.tools_image, &[DATA_PVC.to_owned()], "sleep 900");
         let mut spec = job["spec"]["template"]["spec"].take();
         spec["nodeName"] = json!(node);
         spec["terminationGracePeriodSeconds"] = json!(0);
@@ -79,18 +79,18 @@ async fn the_mover_goes_where_the_application_is_and_follows_it() -> Result<()> 
     application("before", Some("a-node-that-was-lost")).await?;
     lab.create(objects::snapshot(ns, "one", POLICY)).await?;
     let movers = ListParams::default().labels("batch.kubernetes.io/job-name=one");
-    until("a mover that no other node is given", PATIENCE, || async {
-        let said = json(&pods.list(&movers).await?.items)?[0]["status"]["conditions"].to_string();
-        Ok(if said.contains("Unschedulable") {
-            Look::Done(())
+    until("the mover to be unschedulable", TIMEOUT, || async {
+        let reported = json(&pods.list(&movers).await?.items)?[0]["status"]["conditions"].to_string();
+        Ok(if reported.contains("Unschedulable") {
+            Poll::Ready(())
         } else {
-            Look::Not(said)
+            Poll::Pending(reported)
         })
     })
     .await?;
 
     application("after", None).await?;
-    scenario.succeeded_within("one", PATIENCE).await?;
+    scenario.succeeded_within("one", TIMEOUT).await?;
     let node = pods
         .get("after")
         .await?

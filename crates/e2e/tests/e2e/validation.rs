@@ -1,14 +1,13 @@
-//! Bad input is refused by the API server, in a sentence that names the field.
-//!
-//! Everything is sent as a dry run: nothing is created.
+//! Tests that a real API server enforces the CRDs' validation rules, with messages that name the invalid
+//! field.
 
 use anyhow::{Context, Result};
 use holdfast_api::crd::{Rule, rules};
 use holdfast_api::unsupported::{self, Shape, Unsupported};
 use holdfast_api::{conditions, names, written};
 use holdfast_e2e::restores::restore;
-use holdfast_e2e::scenario::{POLICY, Scenario, told};
-use holdfast_e2e::{Lab, Look, objects, until};
+use holdfast_e2e::scenario::{POLICY, Scenario, describe_condition};
+use holdfast_e2e::{Lab, Poll, objects, until};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,13 +23,13 @@ fn cluster_repository() -> Value {
     object
 }
 
-/// Without those that an edit alone breaks: that is no object to be made.
+/// Drops transition rules, which apply only to updates.
 fn new(mut rules: Vec<Rule>) -> Vec<Rule> {
     rules.retain(|r| !r.rule.contains("oldSelf"));
     rules
 }
 
-/// A good object of each kind, and the fields and rules that are refused of it.
+/// A valid object of each kind, with the kind's unsupported fields and validation rules.
 fn kinds() -> Vec<(Value, Vec<Unsupported>, Vec<Rule>)> {
     vec![
         (
@@ -89,7 +88,7 @@ fn a_restore() -> Value {
     restore(NS, "r", source, json!({ "pvcRef": { "name": "claim" } }))
 }
 
-/// A bucket with these fields, and keys that a repository of this kind can name.
+/// An S3 backend with these fields and a Secret reference valid for `kind`.
 fn bucket(kind: &str, fields: Value) -> Value {
     let mut secret = json!({ "name": "secret" });
     if kind == "ClusterRepository" {
@@ -139,7 +138,7 @@ fn sample(shape: Shape) -> Value {
 }
 
 #[tokio::test]
-async fn every_unsupported_field_is_refused_by_its_name() -> Result<()> {
+async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -147,7 +146,7 @@ async fn every_unsupported_field_is_refused_by_its_name() -> Result<()> {
     for (good, fields, _) in kinds() {
         let kind = good["kind"].clone();
         assert_eq!(
-            lab.refusal(good.clone()).await?,
+            lab.rejection(good.clone()).await?,
             None,
             "the good {kind} must be accepted"
         );
@@ -156,7 +155,7 @@ async fn every_unsupported_field_is_refused_by_its_name() -> Result<()> {
             if field.parent.starts_with("spec.backend.s3") {
                 good["spec"]["backend"] = json!({ "s3": { "bucket": "b", "auth": {} } });
             }
-            // A rule is asked only of what is whole otherwise.
+            // CEL rules run only on objects that satisfy the schema.
             match field.parent {
                 "spec.source.fromPolicy" => good["spec"]["source"] = json!({ "fromPolicy": { "name": "p" } }),
                 "spec.target.pvc" => good["spec"]["target"] = json!({ "pvc": { "name": "c" } }),
@@ -169,11 +168,15 @@ async fn every_unsupported_field_is_refused_by_its_name() -> Result<()> {
                 _ => {}
             }
             let bad = with(&good, &field.path(), sample(field.shape));
-            let said = lab
-                .refusal(bad)
+            let reported = lab
+                .rejection(bad)
                 .await?
                 .with_context(|| format!("{kind} {} was accepted", field.path()))?;
-            assert!(said.contains(&field.message()), "{kind} {}: {said}", field.path());
+            assert!(
+                reported.contains(&field.message()),
+                "{kind} {}: {reported}",
+                field.path()
+            );
             asked += 1;
         }
     }
@@ -189,8 +192,8 @@ fn window(duration: &str, threshold: Option<u32>) -> Value {
     protection
 }
 
-/// What breaks each rule: kind, path, and a value (none takes the field away).
-fn breaches() -> Vec<(&'static str, &'static str, Option<Value>)> {
+/// A violation of each rule: kind, path and value (`None` removes the field).
+fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
     let claim = || json!({ "pvc": { "name": "claim" } });
     let mut list = Vec::new();
     for kind in ["Repository", "ClusterRepository"] {
@@ -241,7 +244,7 @@ fn breaches() -> Vec<(&'static str, &'static str, Option<Value>)> {
         kopia["spec"]["engine"] = json!("Kopia");
         kopia["spec"]["backend"] = bucket(kind, json!({ "prefix": "prod" }));
         list.push((kind, "spec", Some(kopia["spec"].clone())));
-        // The Secret's namespace, there where it has no place and absent where it has one.
+        // The Secret's namespace is required for one kind and forbidden for the other.
         let other = match kind {
             "ClusterRepository" => bucket("Repository", json!({})),
             _ => bucket("ClusterRepository", json!({})),
@@ -465,26 +468,30 @@ fn breaches() -> Vec<(&'static str, &'static str, Option<Value>)> {
 }
 
 #[tokio::test]
-async fn every_rule_is_in_force_and_says_its_sentence() -> Result<()> {
+async fn every_rule_is_enforced_with_its_message() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     for (good, _, rules) in kinds() {
         let kind = good["kind"].as_str().unwrap_or_default().to_owned();
         let mut unbroken: BTreeSet<&str> = rules.iter().map(|r| r.message).collect();
-        for (_, path, value) in breaches().into_iter().filter(|(of, ..)| *of == kind) {
+        for (_, path, value) in violations().into_iter().filter(|(of, ..)| *of == kind) {
             let bad = match value {
                 Some(value) => with(&good, path, value),
                 None => without(&good, path),
             };
-            let said = lab
-                .refusal(bad)
+            let reported = lab
+                .rejection(bad)
                 .await?
                 .with_context(|| format!("{kind} {path} was accepted"))?;
-            let hit: Vec<&str> = unbroken.iter().copied().filter(|m| said.contains(*m)).collect();
+            let hit: Vec<&str> = unbroken
+                .iter()
+                .copied()
+                .filter(|m| reported.contains(*m))
+                .collect();
             assert!(
                 !hit.is_empty(),
-                "{kind} {path} was refused by no rule of its own: {said}"
+                "{kind} {path} was refused by no rule of its own: {reported}"
             );
             for message in hit {
                 unbroken.remove(message);
@@ -500,7 +507,7 @@ async fn every_rule_is_in_force_and_says_its_sentence() -> Result<()> {
 }
 
 #[tokio::test]
-async fn values_out_of_range_are_refused_by_their_field() -> Result<()> {
+async fn out_of_range_values_are_rejected() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -509,18 +516,19 @@ async fn values_out_of_range_are_refused_by_their_field() -> Result<()> {
     let schedule = objects::schedule(NS, "s", "p", false, None);
     let snapshot = objects::snapshot(NS, "s", "p");
     // Without an engine it is Kopia.
-    let said = lab.refusal(without(&repository, "spec.engine")).await?;
-    assert!(said.is_none(), "{said:?}");
-    // A backend that no release knows is pruned; what is left is none.
-    let said = lab
-        .refusal(with(
+    let reported = lab.rejection(without(&repository, "spec.engine")).await?;
+    assert!(reported.is_none(), "{reported:?}");
+    // An unknown backend is pruned, which leaves none.
+    let reported = lab
+        .rejection(with(
             &repository,
             "spec.backend",
             json!({ "ftp": { "host": "h" } }),
         ))
         .await?;
     assert!(
-        said.context("accepted")?
+        reported
+            .context("accepted")?
             .contains("spec.backend needs exactly one key")
     );
     for (good, path, value) in [
@@ -566,22 +574,22 @@ async fn values_out_of_range_are_refused_by_their_field() -> Result<()> {
         (&snapshot, "spec.deletionPolicy", json!("Shred")),
         (&snapshot, "spec.failurePolicy.backoffLimit", json!(-1)),
     ] {
-        let said = lab.refusal(with(good, path, value.clone())).await?;
-        let said = said.with_context(|| format!("{path}: {value} was accepted"))?;
-        assert!(said.contains(path), "{path}: {said}");
+        let reported = lab.rejection(with(good, path, value.clone())).await?;
+        let reported = reported.with_context(|| format!("{path}: {value} was accepted"))?;
+        assert!(reported.contains(path), "{path}: {reported}");
     }
     Ok(())
 }
 
-/// The page `docs/reference/manifests.md` is made of the same sentences.
+/// `docs/reference/manifests.md` shows the same messages.
 #[tokio::test]
-async fn manifests_as_people_write_them_are_accepted_or_refused_in_these_words() -> Result<()> {
+async fn example_manifests_match_documented_validation() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../api/tests/fixtures/kopia");
-    let (mut accepted, mut refused) = (0, 0);
-    for entry in std::fs::read_dir(folder)? {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../api/tests/fixtures/kopia");
+    let (mut accepted, mut rejected) = (0, 0);
+    for entry in std::fs::read_dir(directory)? {
         let path = entry?.path();
         for document in std::fs::read_to_string(&path)?.split("\n---\n") {
             let mut object: Value = serde_saphyr::from_str(document)?;
@@ -589,40 +597,43 @@ async fn manifests_as_people_write_them_are_accepted_or_refused_in_these_words()
                 continue;
             }
             if object["metadata"]["namespace"].is_string() {
-                // Whether its namespace is there is not what is asked.
+                // The manifest's own namespace does not exist here.
                 object["metadata"]["namespace"] = json!(NS);
             }
             let foreseen = match written::refusals(&object) {
                 Ok(refusals) => refusals,
                 Err(written::Unreadable::NoSuchKind(_)) => {
-                    assert!(lab.refusal(object).await?.is_some(), "{}", path.display());
+                    assert!(lab.rejection(object).await?.is_some(), "{}", path.display());
                     continue;
                 }
                 Err(other) => anyhow::bail!("{}: {other}", path.display()),
             };
-            let said = lab.refusal(object).await?;
-            let Some(said) = said else {
+            let reported = lab.rejection(object).await?;
+            let Some(reported) = reported else {
                 assert_eq!(foreseen, [], "{} was accepted", path.display());
                 accepted += 1;
                 continue;
             };
-            assert!(!foreseen.is_empty(), "{} was refused: {said}", path.display());
+            assert!(!foreseen.is_empty(), "{} was refused: {reported}", path.display());
             for sentence in foreseen {
                 assert!(
-                    said.contains(&sentence.0),
-                    "{}: {sentence} is not in: {said}",
+                    reported.contains(&sentence.0),
+                    "{}: {sentence} is not in: {reported}",
                     path.display()
                 );
             }
-            refused += 1;
+            rejected += 1;
         }
     }
-    assert!(accepted + refused >= 10, "{accepted} accepted, {refused} refused");
+    assert!(
+        accepted + rejected >= 10,
+        "{accepted} accepted, {rejected} refused"
+    );
     Ok(())
 }
 
 #[tokio::test]
-async fn a_schedule_that_cannot_be_read_is_stalled_and_says_why() -> Result<()> {
+async fn invalid_schedule_is_stalled() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -637,24 +648,24 @@ async fn a_schedule_that_cannot_be_read_is_stalled_and_says_why() -> Result<()> 
         lab.create(with(&good, &format!("spec.schedule.{field}"), json!(value)))
             .await?;
         let api: kube::Api<holdfast_api::SnapshotSchedule> = lab.api(ns);
-        let said = until(
+        let reported = until(
             &format!("schedule {name} to be Stalled"),
             Duration::from_secs(30),
             || async {
                 let status = api.get(name).await?.status.unwrap_or_default();
                 let condition = conditions::get(&status.conditions, conditions::STALLED).cloned();
                 Ok(match condition.filter(|c| c.status == "True") {
-                    Some(condition) => Look::Done(condition),
-                    None => Look::Not(told(&status.conditions, conditions::READY)),
+                    Some(condition) => Poll::Ready(condition),
+                    None => Poll::Pending(describe_condition(&status.conditions, conditions::READY)),
                 })
             },
         )
         .await?;
-        assert_eq!(said.reason, "InvalidSchedule");
+        assert_eq!(reported.reason, "InvalidSchedule");
         assert!(
-            said.message.contains(&format!("spec.schedule.{field}")),
+            reported.message.contains(&format!("spec.schedule.{field}")),
             "{}",
-            said.message
+            reported.message
         );
     }
     assert!(

@@ -5,7 +5,7 @@
 //! is a panic, which would otherwise leave its key in nobody's hands for ever. Told to end, a worker finishes the
 //! pass it is in and takes no other.
 
-use super::wave;
+use super::deletion;
 use crate::context::{Context, Error};
 use crate::runtime::leader::{Leadership, Standing};
 use crate::runtime::metrics::{ErrorClass, Kind, Metrics};

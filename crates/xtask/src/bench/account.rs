@@ -1,7 +1,5 @@
-//! `cargo xtask bench account`: an operator beside a real etcd and API server that hold many Backups.
-//!
-//! Promise: a control plane of its own, ended whatever happens; the operator is a process of its own, so its memory
-//! is its own. What does not depend on the machine (writes for each change, conflicts) is judged at every size.
+//! `cargo xtask bench account`: benchmarks quota accounting with many Backups on a dedicated control plane,
+//! and checks the results against their limits.
 
 use std::path::Path;
 
@@ -12,38 +10,38 @@ use serde::Deserialize;
 use crate::progress::{Step, say};
 use crate::{checks, cluster, sh};
 
-/// Backups of the named bench.
+/// The default number of Backups.
 pub const MANY: usize = 100_000;
 /// Backups of each namespace.
-const EACH: usize = 100;
+const PER_NAMESPACE: usize = 100;
 /// Name of the control plane.
 const CLUSTER: &str = "bench-account";
 
-/// What is too slow or too much.
+/// Upper limits of the results.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
-    /// From the start of the operator to the last published figure when every record is there, for each 1,000 Backups,
+    /// Time from a restart until all usage is published, per 1,000 Backups.
     start_millis_per_thousand: f64,
-    /// plus this, which goes by before the first one is read.
+    /// Fixed allowance added to both startup limits.
     start_base_seconds: f64,
-    /// The same for the very first start, which writes every record.
+    /// Like `start_millis_per_thousand`, for the first start, which creates every Artifact.
     first_start_seconds_per_thousand: f64,
-    /// The most memory that it ever held, for each 1,000 Backups, in MiB,
+    /// Peak memory per 1,000 Backups.
     memory_mebibytes_per_thousand: f64,
-    /// plus this.
+    /// Fixed allowance added to the memory limit.
     memory_base_mebibytes: f64,
-    /// Writes for each changed Backup when each is in a namespace of its own: a record and a figure.
+    /// API writes per changed Backup in distinct namespaces: one Artifact and one ResourceQuota.
     writes_per_change: f64,
-    /// The same when all are in one namespace: the figure is written once in a while.
+    /// API writes per changed Backup in one namespace, where ResourceQuota writes are debounced.
     writes_per_change_in_one_namespace: f64,
-    /// An answer of the gate inside the operator, at the 99th percentile.
+    /// Webhook latency inside the operator.
     pub admission_p99_millis: f64,
-    /// Conflicts of ordinary creates beside figures that change every second.
+    /// Conflicts of unrelated creates while usage changes every second.
     pub conflicts: u64,
 }
 
-/// What the measuring program says.
+/// The benchmark binary's output.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Measured {
@@ -94,12 +92,12 @@ struct Conflicts {
 /// A number of Backups that can be spread evenly.
 pub fn backups(text: &str) -> Result<usize, String> {
     match text.parse() {
-        Ok(number) if number > 0 && usize::is_multiple_of(number, EACH) => Ok(number),
-        Ok(_) | Err(_) => Err(format!("has to be a multiple of {EACH}")),
+        Ok(number) if number > 0 && usize::is_multiple_of(number, PER_NAMESPACE) => Ok(number),
+        Ok(_) | Err(_) => Err(format!("has to be a multiple of {PER_NAMESPACE}")),
     }
 }
 
-/// Builds, measures, shows and judges.
+/// Runs the benchmark and checks its limits.
 pub fn run(workspace: &Path, limits: &Limits, backups: usize) -> Result<()> {
     let step = Step::start("building the operator and the bench, optimised");
     let mut build = checks::cargo();
@@ -111,10 +109,10 @@ pub fn run(workspace: &Path, limits: &Limits, backups: usize) -> Result<()> {
         "--package=holdfast-bench",
         "--bin=bench_account",
     ]);
-    sh::run_heard("build the bench", &mut build, |line| step.note(line.trim()))?;
+    sh::run_streaming("build the bench", &mut build, |line| step.note(line.trim()))?;
     step.done("built");
-    // What an interrupted run left is full already.
-    let end = || cluster::Ended {
+    // Delete any control plane left by an interrupted run.
+    let end = || cluster::ClusterGuard {
         workspace,
         name: CLUSTER,
     };
@@ -137,123 +135,125 @@ pub fn run(workspace: &Path, limits: &Limits, backups: usize) -> Result<()> {
         .arg(format!("--kubeconfig={}", running.kubeconfig().display()))
         .arg(format!("--log={}", log.display()))
         .arg(format!("--backups={backups}"))
-        .arg(format!("--namespaces={}", backups / EACH));
-    let said = sh::run_heard("measure Account", &mut command, |line| step.note(line.trim()))
-        .with_context(|| format!("the operator's log is {}", log.display()))?;
+        .arg(format!("--namespaces={}", backups / PER_NAMESPACE));
+    let output = sh::run_streaming("run the quota benchmark", &mut command, |line| {
+        step.note(line.trim())
+    })
+    .with_context(|| format!("the operator's log is {}", log.display()))?;
     step.done("measured");
-    let measured: Measured =
-        serde_json::from_str(said.trim()).with_context(|| format!("the bench said {said:?}"))?;
+    let measured: Measured = serde_json::from_str(output.trim())
+        .with_context(|| format!("unexpected benchmark output: {output:?}"))?;
     show(&measured, limits);
-    judge(&measured, limits)
+    check_limits(&measured, limits)
 }
 
-/// One figure that has a limit.
-struct Figure {
-    what: &'static str,
+/// A result and its limit.
+struct Metric {
+    label: &'static str,
     value: f64,
     limit: f64,
     unit: &'static str,
 }
 
-fn figures(of: &Measured, limits: &Limits) -> Vec<Figure> {
-    let thousands = of.backups as f64 / 1_000.0;
-    let peak = [&of.first_memory, &of.memory, &of.last_memory].map(|memory| memory.peak);
-    let figure = |what, value, limit, unit| Figure {
-        what,
+fn metrics(results: &Measured, limits: &Limits) -> Vec<Metric> {
+    let thousands = results.backups as f64 / 1_000.0;
+    let peak = [&results.first_memory, &results.memory, &results.last_memory].map(|memory| memory.peak);
+    let metric = |label, value, limit, unit| Metric {
+        label,
         value,
         limit,
         unit,
     };
     vec![
-        figure(
-            "first start to all figures published (every record is written)",
-            of.first_start_seconds,
+        metric(
+            "first start until all usage is published (creates every Artifact)",
+            results.first_start_seconds,
             limits.start_base_seconds + limits.first_start_seconds_per_thousand * thousands,
             "s",
         ),
-        figure(
-            "start to all figures published",
-            of.start_seconds,
+        metric(
+            "restart until all usage is published",
+            results.start_seconds,
             limits.start_base_seconds + limits.start_millis_per_thousand * thousands / 1_000.0,
             "s",
         ),
-        figure(
-            "memory of the operator, at most",
+        metric(
+            "peak operator memory",
             peak.into_iter().fold(0.0, f64::max),
             limits.memory_base_mebibytes + limits.memory_mebibytes_per_thousand * thousands,
             "MiB",
         ),
-        figure(
+        metric(
             "writes for each changed Backup, one in each namespace",
-            of.writes_per_change.spread,
+            results.writes_per_change.spread,
             limits.writes_per_change,
             "",
         ),
-        figure(
+        metric(
             "writes for each changed Backup, all in one namespace",
-            of.writes_per_change.burst,
+            results.writes_per_change.burst,
             limits.writes_per_change_in_one_namespace,
             "",
         ),
-        figure(
-            "answer of the gate inside the operator, 99 of 100 within",
-            of.admission.p99_at_most_millis.unwrap_or(f64::INFINITY),
+        metric(
+            "webhook latency, p99",
+            results.admission.p99_at_most_millis.unwrap_or(f64::INFINITY),
             limits.admission_p99_millis,
             "ms",
         ),
-        figure(
-            "conflicts (409) of ordinary creates beside a busy ledger",
-            of.conflicts.conflicts as f64,
+        metric(
+            "conflicts (409) of unrelated creates during usage updates",
+            results.conflicts.conflicts as f64,
             limits.conflicts as f64,
             "",
         ),
     ]
 }
 
-fn show(of: &Measured, limits: &Limits) {
+fn show(results: &Measured, limits: &Limits) {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_header([
-        format!("{} Backups in {} namespaces", of.backups, of.namespaces),
+        format!("{} Backups in {} namespaces", results.backups, results.namespaces),
         "measured".to_owned(),
         "limit".to_owned(),
     ]);
     let number = |value: f64, unit: &str| format!("{value:.2} {unit}").trim_end().to_owned();
-    for one in figures(of, limits) {
+    for entry in metrics(results, limits) {
         table.add_row([
-            one.what.to_owned(),
-            number(one.value, one.unit),
-            number(one.limit, one.unit),
+            entry.label.to_owned(),
+            number(entry.value, entry.unit),
+            number(entry.limit, entry.unit),
         ]);
     }
-    for (what, memory) in [
-        ("memory after the first start", &of.first_memory),
-        ("memory after a start", &of.memory),
-        ("memory at the end", &of.last_memory),
+    for (label, memory) in [
+        ("memory after the first start", &results.first_memory),
+        ("memory after a start", &results.memory),
+        ("memory at the end", &results.last_memory),
     ] {
         table.add_row([
-            what.to_owned(),
+            label.to_owned(),
             format!("{:.0} MiB (peak {:.0})", memory.now, memory.peak),
             String::new(),
         ]);
     }
-    let (gate, creates) = (&of.admission, &of.conflicts);
+    let (webhook, creates) = (&results.admission, &results.conflicts);
     table.add_row([
         format!(
-            "{:.0} answers of the gate, {:.0} a second",
-            gate.answers, gate.per_second
+            "{:.0} admission requests, {:.0} per second",
+            webhook.answers, webhook.per_second
         ),
         format!(
             "mean {:.3} ms, {:.2} % within 1 ms",
-            gate.mean_millis,
-            gate.within_one_milli * 100.0
+            webhook.mean_millis,
+            webhook.within_one_milli * 100.0
         ),
         String::new(),
     ]);
     table.add_row([
         format!("{} Secrets and Pods created, 50 at once", creates.creates),
         format!(
-            "{} changes of the figures in {:.0} s",
+            "{} usage updates in {:.0} s",
             creates.figure_changes, creates.seconds
         ),
         String::new(),
@@ -264,36 +264,37 @@ fn show(of: &Measured, limits: &Limits) {
     say(format!("\n{table}"));
 }
 
-fn judge(of: &Measured, limits: &Limits) -> Result<()> {
-    // Figures that stand still would make no conflicts.
-    if (of.conflicts.figure_changes as f64) < of.conflicts.seconds / 2.0 {
+fn check_limits(results: &Measured, limits: &Limits) -> Result<()> {
+    // Without usage updates there could be no conflicts.
+    if (results.conflicts.figure_changes as f64) < results.conflicts.seconds / 2.0 {
         bail!(
-            "figures changed {} times in {:.0} s: the ledger was not busy, so that there was no conflict says nothing",
-            of.conflicts.figure_changes,
-            of.conflicts.seconds
+            "usage changed only {} times in {:.0} s: the ledger was not busy enough to measure \
+             conflicts",
+            results.conflicts.figure_changes,
+            results.conflicts.seconds
         );
     }
-    let above: Vec<String> = figures(of, limits)
+    let above: Vec<String> = metrics(results, limits)
         .into_iter()
-        .filter(|one| one.value > one.limit)
-        .map(|one| {
+        .filter(|entry| entry.value > entry.limit)
+        .map(|entry| {
             format!(
                 "{}: {:.2} {u}, the limit is {:.2} {u}",
-                one.what,
-                one.value,
-                one.limit,
-                u = one.unit
+                entry.label,
+                entry.value,
+                entry.limit,
+                u = entry.unit
             )
         })
         .collect();
     if !above.is_empty() {
         bail!(
             "above the limits among {} Backups: {}",
-            of.backups,
+            results.backups,
             above.join("; ")
         );
     }
-    say(format!("within the limits among {} Backups", of.backups));
+    say(format!("within the limits among {} Backups", results.backups));
     Ok(())
 }
 
@@ -348,32 +349,39 @@ mod tests {
         }
     }
 
-    fn said(change: impl FnOnce(&mut Measured)) -> String {
-        let mut of = measured();
-        change(&mut of);
-        judge(&of, &limits()).map_or_else(|error| error.to_string(), |()| String::new())
+    fn output(change: impl FnOnce(&mut Measured)) -> String {
+        let mut results = measured();
+        change(&mut results);
+        check_limits(&results, &limits()).map_or_else(|error| error.to_string(), |()| String::new())
     }
 
     #[test]
-    fn what_is_above_its_limit_is_named() {
-        assert_eq!(said(|_| {}), "");
-        assert!(said(|of| of.start_seconds = 20.5).contains("20.50 s, the limit is 20.00 s"));
-        assert!(said(|of| of.first_start_seconds = 511.0).contains("the limit is 510.00 s"));
-        assert!(said(|of| of.last_memory.peak = 551.0).contains("551.00 MiB, the limit is 550.00 MiB"));
-        assert!(said(|of| of.writes_per_change.spread = 3.0).contains("one in each namespace: 3.00"));
-        assert!(said(|of| of.writes_per_change.burst = 2.0).contains("all in one namespace: 2.00"));
-        assert!(said(|of| of.admission.p99_at_most_millis = Some(2.5)).contains("2.50 ms"));
-        assert!(said(|of| of.admission.p99_at_most_millis = None).contains("inf ms"));
-        assert!(said(|of| of.conflicts.conflicts = 1).contains("conflicts (409)"));
+    fn exceeded_limits_are_reported() {
+        assert_eq!(output(|_| {}), "");
+        assert!(output(|results| results.start_seconds = 20.5).contains("20.50 s, the limit is 20.00 s"));
+        assert!(output(|results| results.first_start_seconds = 511.0).contains("the limit is 510.00 s"));
+        assert!(
+            output(|results| results.last_memory.peak = 551.0)
+                .contains("551.00 MiB, the limit is 550.00 MiB")
+        );
+        assert!(
+            output(|results| results.writes_per_change.spread = 3.0).contains("one in each namespace: 3.00")
+        );
+        assert!(
+            output(|results| results.writes_per_change.burst = 2.0).contains("all in one namespace: 2.00")
+        );
+        assert!(output(|results| results.admission.p99_at_most_millis = Some(2.5)).contains("2.50 ms"));
+        assert!(output(|results| results.admission.p99_at_most_millis = None).contains("inf ms"));
+        assert!(output(|results| results.conflicts.conflicts = 1).contains("conflicts (409)"));
     }
 
     #[test]
-    fn that_there_was_no_conflict_counts_only_beside_a_busy_ledger() {
-        assert!(said(|of| of.conflicts.figure_changes = 5).contains("was not busy"));
+    fn conflict_result_requires_usage_updates() {
+        assert!(output(|results| results.conflicts.figure_changes = 5).contains("was not busy"));
     }
 
     #[test]
-    fn only_what_can_be_spread_evenly_is_asked_for() {
+    fn backup_count_must_divide_evenly() {
         assert_eq!(backups("5000"), Ok(5_000));
         for wrong in ["0", "150", "x", ""] {
             assert!(backups(wrong).is_err(), "{wrong}");

@@ -1,9 +1,5 @@
-//! `cargo xtask bench data-path`: 100,000 small files and one of 5 GiB through movers that may hold 512 MiB, beside the
-//! same engine's program by hand.
-//!
-//! Promise: a cluster of its own unless one is named, ended whatever happens; movers are optimised. A mover that holds more
-//! than it may is ended by the kernel, and the bench with it. How long it takes is judged as a multiple of the program's
-//! time on the same machine.
+//! `cargo xtask bench data-path`: compares backup and restore through memory-limited Holdfast Jobs with the
+//! engine's CLI on the same machine. Fails if a Job is OOM-killed or too slow.
 
 use std::path::{Path, PathBuf};
 
@@ -14,33 +10,32 @@ use serde::Deserialize;
 use crate::progress::{Step, say};
 use crate::{checks, cluster, deploy, sh};
 
-/// Name of its own cluster.
 const CLUSTER: &str = "bench-data-path";
 
-/// What is too slow or too much.
+/// Upper limits of the results.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
-    /// What a mover's container may hold, in MiB: the limit that the kernel enforces.
+    /// Memory limit of the mover container.
     pub mover_mebibytes: u32,
-    /// A mover may take so many times as long as the program by hand,
+    /// Maximum ratio of the mover's time to the CLI's.
     seconds_ratio: f64,
-    /// plus this, which is what connecting and looking for earlier snapshots takes.
+    /// Fixed allowance for connecting and finding parent snapshots.
     seconds_floor: f64,
 }
 
-/// What is measured with.
+/// Benchmark parameters.
 #[derive(Clone, Debug, clap::Args)]
-// The command's own arguments are a group of this name already.
+// The default group id collides with the parent's `Args`.
 #[group(id = "data-path")]
 pub struct Args {
-    /// For `data-path`: a running cluster of this checkout instead of one of its own.
+    /// For `data-path`: use this running local cluster.
     #[arg(long)]
     cluster: Option<String>,
-    /// For `data-path`: Restic, or Kopia with the program that `KOPIA_BIN` names.
+    /// For `data-path`: Restic, or Kopia (requires `KOPIA_BIN`).
     #[arg(long, default_value = "Restic")]
     engine: String,
-    /// For `data-path`: so many small files.
+    /// For `data-path`: number of small files.
     #[arg(long, default_value_t = 100_000)]
     files: usize,
     /// For `data-path`: MiB of the large file.
@@ -81,7 +76,7 @@ struct Peak {
     peak_mebibytes: f64,
 }
 
-/// Builds, measures, shows and judges.
+/// Runs the benchmark and checks its limits.
 pub fn run(workspace: &Path, limits: &Limits, args: &Args) -> Result<()> {
     let images = deploy::build_images_as(workspace, "localhost", &["--release"])?;
     let (running, _down) = match &args.cluster {
@@ -95,7 +90,7 @@ pub fn run(workspace: &Path, limits: &Limits, args: &Args) -> Result<()> {
             };
             (
                 cluster::up(&options)?,
-                Some(cluster::Ended {
+                Some(cluster::ClusterGuard {
                     workspace,
                     name: CLUSTER,
                 }),
@@ -117,37 +112,37 @@ pub fn run(workspace: &Path, limits: &Limits, args: &Args) -> Result<()> {
             "--",
         ])
         .arg(format!("--kubeconfig={}", running.kubeconfig().display()))
-        .arg(format!("--folder={}", folder(workspace).display()))
+        .arg(format!("--directory={}", directory(workspace).display()))
         .arg(format!("--engine={}", args.engine))
         .arg(format!("--files={}", args.files))
         .arg(format!("--bytes={}", args.large << 20))
         .arg(format!("--mebibytes={}", limits.mover_mebibytes));
-    let said = sh::run_heard("measure the data path", &mut command, |line| {
+    let output = sh::run_streaming("measure the data path", &mut command, |line| {
         step.note(line.trim())
     });
-    let _ = std::fs::remove_dir_all(folder(workspace));
-    let said = said?;
-    step.done("measured; what came back is what was there, byte by byte");
-    let measured: Measured =
-        serde_json::from_str(said.trim()).with_context(|| format!("the bench said {said:?}"))?;
+    let _ = std::fs::remove_dir_all(directory(workspace));
+    let output = output?;
+    step.done("measured; the restored files match");
+    let measured: Measured = serde_json::from_str(output.trim())
+        .with_context(|| format!("unexpected benchmark output: {output:?}"))?;
     show(&measured);
-    judge(&measured, limits)
+    check_limits(&measured, limits)
 }
 
-fn folder(workspace: &Path) -> PathBuf {
+fn directory(workspace: &Path) -> PathBuf {
     workspace.join("target/bench-data-path")
 }
 
-fn show(of: &Measured) {
+fn show(results: &Measured) {
     let mut table = Table::new();
     table.load_style(presets::UTF8_FULL_CONDENSED);
     table.set_header([
-        format!("{}, movers with {} MiB", of.engine, of.limit_mebibytes),
+        format!("{}, movers with {} MiB", results.engine, results.limit_mebibytes),
         "mover".to_owned(),
-        "by hand".to_owned(),
+        "CLI".to_owned(),
     ]);
     let cell = |peak: Peak| format!("{:.1} s, {:.0} MiB", peak.seconds, peak.peak_mebibytes);
-    for run in &of.runs {
+    for run in &results.runs {
         table.add_row([run.what.clone(), cell(run.mover), cell(run.hand)]);
     }
     for column in table.column_iter_mut().skip(1) {
@@ -156,15 +151,15 @@ fn show(of: &Measured) {
     say(format!("\n{table}"));
 }
 
-fn judge(of: &Measured, limits: &Limits) -> Result<()> {
-    let above: Vec<String> = of
+fn check_limits(results: &Measured, limits: &Limits) -> Result<()> {
+    let above: Vec<String> = results
         .runs
         .iter()
         .filter_map(|run| {
-            let most = run.hand.seconds * limits.seconds_ratio + limits.seconds_floor;
-            (run.mover.seconds > most).then(|| {
+            let limit = run.hand.seconds * limits.seconds_ratio + limits.seconds_floor;
+            (run.mover.seconds > limit).then(|| {
                 format!(
-                    "{}: {:.1} s, the limit is {most:.1} s",
+                    "{}: {:.1} s, the limit is {limit:.1} s",
                     run.what, run.mover.seconds
                 )
             })
@@ -182,12 +177,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mover_that_takes_much_longer_than_the_program_is_named() {
+    fn slow_mover_is_reported() {
         let peak = |seconds| Peak {
             seconds,
             peak_mebibytes: 100.0,
         };
-        let of = |mover| Measured {
+        let results = |mover| Measured {
             engine: "Restic".to_owned(),
             limit_mebibytes: 512,
             runs: vec![Run {
@@ -201,8 +196,10 @@ mod tests {
             seconds_ratio: 2.0,
             seconds_floor: 5.0,
         };
-        assert!(judge(&of(25.0), &limits).is_ok());
-        let error = judge(&of(26.0), &limits).expect_err("too slow").to_string();
+        assert!(check_limits(&results(25.0), &limits).is_ok());
+        let error = check_limits(&results(26.0), &limits)
+            .expect_err("too slow")
+            .to_string();
         assert!(error.contains("restore one file"), "{error}");
     }
 }

@@ -1,9 +1,7 @@
-//! `cargo xtask demo`: the incident, for real, not happening.
+//! `cargo xtask demo`: demonstrates mass-deletion protection and backup storage quota on a real cluster.
 //!
-//! Promise: every sentence that is printed was checked just before; at the first step that does not hold the
-//! command ends with an error that says which and what was seen instead. Figures are measured beside the operator
-//! (a watch of our own, the files on the repository's volume).
-//! Assumes that nobody else works in the demo's namespace meanwhile.
+//! Every printed result is verified first, independently of the operator. The demo stops at the first failed
+//! check.
 
 mod prepare;
 mod release;
@@ -40,25 +38,25 @@ const BINARIES: [&str; 4] = [
 /// Arguments of `cargo xtask demo`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
-    /// Name of the local cluster; it is brought up if it does not run.
+    /// Name of the local cluster, which is started if needed.
     #[arg(long, default_value = DEFAULT_CLUSTER, conflicts_with = "kubeconfig")]
     name: String,
-    /// Another cluster than a local one.
+    /// Use this cluster instead of a local one.
     #[arg(long, requires = "image_prefix")]
     kubeconfig: Option<PathBuf>,
     /// Registry and path of the images for another cluster, as in registry.example/team.
     #[arg(long, requires = "kubeconfig")]
     image_prefix: Option<String>,
-    /// Keeps what an earlier run left, and plays in a new namespace beside it.
+    /// Use a new namespace instead of deleting the previous run's.
     #[arg(long)]
     keep: bool,
-    /// The engine of the first act's repository. Kopia needs KOPIA_BIN, which names its program.
+    /// Repository engine. Kopia requires KOPIA_BIN, the path of the kopia binary.
     #[arg(long, value_enum, default_value_t = EngineName::Restic)]
     engine: EngineName,
-    /// Objects of each of the first act's two sets; each has a real snapshot.
+    /// Number of Snapshots in each of the two mass deletions.
     #[arg(long, default_value_t = prepare::SET as u64, value_parser = clap::value_parser!(u64).range(50..=2000))]
     objects: u64,
-    /// Only the first act (deletions) or the second (storage).
+    /// Run only part 1 (mass deletion) or part 2 (quota).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=2))]
     act: Option<u8>,
 }
@@ -67,14 +65,14 @@ pub struct Args {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "PascalCase")]
 pub enum EngineName {
-    /// In the mover itself.
+    /// The restic format, built into the mover.
     Restic,
-    /// The official program.
+    /// The kopia CLI.
     Kopia,
 }
 
 impl EngineName {
-    fn of_repository(self) -> Engine {
+    fn to_api(self) -> Engine {
         match self {
             Self::Restic => Engine::Restic,
             Self::Kopia => Engine::Kopia,
@@ -82,7 +80,7 @@ impl EngineName {
     }
 }
 
-/// Whether a kopia program is at hand for the mover's image.
+/// Whether `KOPIA_BIN` is set.
 pub fn has_kopia() -> bool {
     std::env::var_os("KOPIA_BIN").is_some_and(|program| !program.is_empty())
 }
@@ -101,7 +99,7 @@ impl Args {
         }
     }
 
-    /// The first act with this engine and as many objects in a set; the second asks none.
+    /// Runs only part 1, with this engine and number of Snapshots.
     pub fn first_act_on(self, engine: EngineName, objects: u64) -> Self {
         Self {
             engine,
@@ -121,12 +119,12 @@ impl Args {
     }
 }
 
-/// Where the story plays.
-struct Place {
+/// The cluster and images used by the demo.
+struct Target {
     kubeconfig: PathBuf,
     tools_image: String,
-    standin_image: String,
-    /// The folder of our kubectl; none for another cluster, where the one on `PATH` is used.
+    testkit_image: String,
+    /// Directory of the local cluster's kubectl; `None` uses `PATH`.
     kubectl: Option<PathBuf>,
 }
 
@@ -135,10 +133,10 @@ pub fn run(args: &Args) -> Result<()> {
     let started = Instant::now();
     let workspace = paths::workspace()?;
     if args.engine == EngineName::Kopia && !has_kopia() {
-        bail!("--engine Kopia needs the program: set KOPIA_BIN to a kopia executable");
+        bail!("--engine Kopia requires KOPIA_BIN: set it to the path of a kopia binary");
     }
-    objects::choose(args.engine.of_repository());
-    let place = set_up(&workspace, args)?;
+    objects::set_engine(args.engine.to_api());
+    let target = set_up(&workspace, args)?;
     let namespace = if args.keep {
         format!("{NAMESPACE}-{}", suffix())
     } else {
@@ -148,17 +146,17 @@ pub fn run(args: &Args) -> Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    runtime.block_on(play(&place, &namespace, args))?;
-    where_to_go_on(args, &place, &namespace);
+    runtime.block_on(play(&target, &namespace, args))?;
+    print_next_steps(args, &target, &namespace);
     say(format!(
-        "demo: every step held ({} in all)",
+        "demo: all checks passed ({})",
         seconds(started.elapsed())
     ));
     Ok(())
 }
 
 /// Brings up the cluster and installs Holdfast in it.
-fn set_up(workspace: &Path, args: &Args) -> Result<Place> {
+fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
     let Some(kubeconfig) = &args.kubeconfig else {
         cluster::preflight::check(workspace, None)?;
         let options = Options {
@@ -171,19 +169,19 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Place> {
         let running = std::thread::scope(|scope| {
             let starting = scope.spawn(|| cluster::helm(workspace).and_then(|_| cluster::up(&options)));
             let step = Step::start("building Holdfast");
-            deploy::build_programs(workspace, &step, &BINARIES, &[])?;
+            deploy::build_binaries(workspace, &step, &BINARIES, &[])?;
             step.done("built");
             crate::test::join(starting)
         })?;
         let images = deploy::build_images(workspace, "localhost")?;
-        let standin = deploy::build_standin(workspace, "localhost")?;
+        let testkit = deploy::build_testkit(workspace, "localhost")?;
         deploy::load(&running, &images)?;
-        image::load(&running, &standin)?;
+        image::load(&running, &testkit)?;
         deploy::install(workspace, &running.kubeconfig(), &images, &settings())?;
-        return Ok(Place {
+        return Ok(Target {
             kubeconfig: running.kubeconfig(),
             tools_image: lab::TOOLS_IMAGE.to_owned(),
-            standin_image: standin.reference,
+            testkit_image: testkit.reference,
             kubectl: Some(running.paths.out.clone()),
         });
     };
@@ -193,83 +191,79 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Place> {
         .context("--kubeconfig needs --image-prefix")?;
     let images = deploy::build_images(workspace, prefix)?;
     let tools = image::tools(&workspace.join("target/images"), prefix)?;
-    say("these images have to be where that cluster finds them:");
-    let standin = deploy::build_standin(workspace, prefix)?;
-    for image in [&images.operator, &images.mover, &tools, &standin] {
+    say("push these images to a registry that the cluster can reach:");
+    let testkit = deploy::build_testkit(workspace, prefix)?;
+    for image in [&images.operator, &images.mover, &tools, &testkit] {
         say(format!("  {} from {}", image.reference, image.archive.display()));
     }
     deploy::install(workspace, kubeconfig, &images, &settings())?;
-    Ok(Place {
+    Ok(Target {
         kubeconfig: kubeconfig.clone(),
         tools_image: tools.reference,
-        standin_image: standin.reference,
+        testkit_image: testkit.reference,
         kubectl: None,
     })
 }
 
-/// What the demo tells the chart: the second act needs the gate.
+/// Chart values: part 2 needs the quota webhook.
 fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
 
-/// The story, from an empty namespace to the table.
-async fn play(place: &Place, namespace: &str, args: &Args) -> Result<()> {
-    let shown = stage::Shown::default();
-    let heard = shown.clone();
-    let lab = Lab::open(&place.kubeconfig, &place.tools_image)
+async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
+    let progress = stage::Progress::default();
+    let callback = progress.clone();
+    let lab = Lab::open(&target.kubeconfig, &target.tools_image)
         .await?
-        .heard_by(Arc::new(move |text: &str| heard.note(text)));
+        .with_progress(Arc::new(move |text: &str| callback.note(text)));
     if args.act != Some(2) {
         let objects = usize::try_from(args.objects)?;
-        first_act(place, namespace, lab.clone(), shown.clone(), objects).await?;
+        first_act(target, namespace, lab.clone(), progress.clone(), objects).await?;
     }
     if args.act != Some(1) {
-        tenant::play(&lab, &shown, &place.standin_image, place.kubectl.as_deref()).await?;
+        tenant::play(&lab, &progress, &target.testkit_image, target.kubectl.as_deref()).await?;
     }
     Ok(())
 }
 
 /// Steps a to f.
 async fn first_act(
-    place: &Place,
+    target: &Target,
     namespace: &str,
     lab: Lab,
-    shown: stage::Shown,
+    progress: stage::Progress,
     objects: usize,
 ) -> Result<()> {
-    shown
-        .during(
-            "cleaning up what an earlier run left",
-            remove_namespace(&lab, namespace),
-        )
+    progress
+        .during("cleaning up the previous run", remove_namespace(&lab, namespace))
         .await?;
-    let mut stage = Stage::new(lab, namespace, shown, place.kubectl.clone(), objects).await?;
-    prepare::twenty_four(&mut stage).await?;
-    let first = prepare::one_schedule(&mut stage, "nightly", "Retain").await?;
+    let mut stage = Stage::new(lab, namespace, progress, target.kubectl.clone(), objects).await?;
+    prepare::scheduled_backups(&mut stage).await?;
+    let first = prepare::seed_schedule(&mut stage, "nightly", "Retain").await?;
     waves::flap_kept(&mut stage, &first).await?;
-    say("\nc. A second set, as the first.");
-    let second = prepare::one_schedule(&mut stage, "hourly", "Delete").await?;
+    say("\nc. Repeat with a schedule that opts in to deleting its snapshots.");
+    let second = prepare::seed_schedule(&mut stage, "hourly", "Delete").await?;
     let wave = waves::flap_held(&mut stage, &second).await?;
     release::acknowledge(&mut stage, &second, &wave).await?;
-    release::one_by_hand(&mut stage).await?;
-    restore::one_that_was_kept(&mut stage, &first).await?;
+    release::delete_single(&mut stage).await?;
+    restore::restore_retained(&mut stage, &first).await?;
     stage.close().await
 }
 
-fn where_to_go_on(args: &Args, place: &Place, namespace: &str) {
-    let kubectl = place.kubectl.as_ref().map_or_else(
+fn print_next_steps(args: &Args, target: &Target, namespace: &str) {
+    let kubectl = target.kubectl.as_ref().map_or_else(
         || "kubectl".to_owned(),
-        |folder| folder.join("kubectl").display().to_string(),
+        |directory| directory.join("kubectl").display().to_string(),
     );
     say(format!(
         "
-Where to go on:
+Next steps:
   export KUBECONFIG={}
   {kubectl} -n {namespace} get repositories,snapshotpolicies,snapshots
   {kubectl} -n {namespace} describe repository vault
   {kubectl} -n {namespace} get events --field-selector reason=SnapshotDeletionHeld
   {kubectl} -n {} logs deployment/holdfast-operator",
-        place.kubeconfig.display(),
+        target.kubeconfig.display(),
         deploy::NAMESPACE,
     ));
     if args.kubeconfig.is_none() {

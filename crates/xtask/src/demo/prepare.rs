@@ -1,4 +1,4 @@
-//! Step a: real files, 24 snapshots through schedules, and sets of 700 (or as many as asked for).
+//! Demo step a: runs 24 scheduled backups, then seeds the snapshots for a mass deletion.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -8,9 +8,9 @@ use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_api::repository::{Repository, RepositoryPhase};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{conditions, names};
-use holdfast_e2e::scenario::told;
-use holdfast_e2e::seed::{self, Home, Member, Set};
-use holdfast_e2e::{Lab, Look, objects, pods, until, until_every};
+use holdfast_e2e::scenario::describe_condition;
+use holdfast_e2e::seed::{self, Location, Member, Set};
+use holdfast_e2e::{Lab, Poll, objects, pods, until, until_every};
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, ListParams};
 
@@ -21,25 +21,22 @@ use crate::progress::{say, seconds};
 const SOURCES: [&str; 4] = ["orders", "invoices", "mail", "photos"];
 /// Schedules for each source.
 const RUNS: usize = 6;
-/// The policy with retention: it keeps this many.
+/// The policy with retention, and its `keepLatest`.
 pub const KEEPS: (&str, u32) = ("orders", 6);
-/// The source and policy of the sets.
+/// The PVC and policy of the seeded Snapshots.
 const ARCHIVE: &str = "archive";
-/// Objects of a set, unless others are asked for: an incident that was.
+/// The default number of Snapshots in a mass deletion.
 pub const SET: usize = 700;
 
-/// A set.
+/// The seeded Snapshots of one schedule.
 pub struct Seeded {
-    /// What its members have in common.
     pub set: Set,
-    /// The objects.
     pub members: Vec<Member>,
-    /// Snapshots in the repository once they were there.
+    /// Snapshots in the repository after seeding.
     pub count: u64,
 }
 
 impl Seeded {
-    /// How many there are.
     pub fn size(&self) -> usize {
         self.members.len()
     }
@@ -50,7 +47,7 @@ impl Seeded {
     }
 }
 
-/// A few megabytes of files of different kinds and sizes on every claim; little on the archive's.
+/// A script that writes a few megabytes to each source PVC and a few bytes to the archive PVC.
 fn files() -> String {
     let sources = SOURCES.join(" ");
     format!(
@@ -73,11 +70,11 @@ du -sk /volumes | cut -f1 > /dev/termination-log"
 }
 
 /// Step a, first half: 24 snapshots through schedules and mover Jobs.
-pub async fn twenty_four(stage: &mut Stage) -> Result<()> {
+pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
     let started = Instant::now();
     let ns = stage.namespace.clone();
     let lab = stage.lab.clone();
-    say("\na. Real backups first.");
+    say("\na. Back up PVCs on a schedule.");
     let volumes: Vec<String> = SOURCES
         .iter()
         .chain(&[ARCHIVE])
@@ -85,7 +82,7 @@ pub async fn twenty_four(stage: &mut Stage) -> Result<()> {
         .collect();
     let written = stage.during("writing files to back up", async {
         for claim in volumes.iter().map(String::as_str).chain([VAULT]) {
-            lab.create(objects::claim(&ns, claim)).await?;
+            lab.create(objects::pvc(&ns, claim)).await?;
         }
         let job = objects::shell_job(&ns, "files", &lab.tools_image, &volumes, &files());
         pods::run(&lab, job, Duration::from_secs(120)).await
@@ -97,7 +94,7 @@ pub async fn twenty_four(stage: &mut Stage) -> Result<()> {
         .parse()
         .context("the size of the files")?;
     say(format!(
-        "   {} claims hold {:.1} MB of files, random and not.",
+        "   Wrote test files to {} PVCs ({:.1} MB).",
         volumes.len(),
         kib as f64 / 1000.0
     ));
@@ -160,19 +157,21 @@ pub async fn twenty_four(stage: &mut Stage) -> Result<()> {
         "after {wanted} backups the repository's volume holds {files} snapshots and the operator's listing {scan}"
     );
     say(format!(
-        "   {wanted} schedules with runOnCreate (cron is no finer than a minute) made {wanted} Snapshots; {jobs} mover Jobs took them in {}: {:.1} MB read, the repository grew by {:.1} MB.",
+        "   {wanted} schedules with runOnCreate created {wanted} Snapshots. {jobs} backup Jobs \
+         finished in {}: {:.1} MB read, {:.1} MB stored.",
         seconds(took),
         logical as f64 / 1e6,
         new as f64 / 1e6,
     ));
     say(format!(
-        "   Counted twice: {files} records on the repository's volume, {scan} in the operator's listing, which came through its HTTPS port."
+        "   Verified: {files} snapshots on the repository's volume, {scan} in the operator's catalog \
+         scan."
     ));
     stage.row(Row {
-        what: "a. backups through schedules".into(),
+        label: "a. backups through schedules".into(),
         objects: wanted,
         jobs: jobs.to_string(),
-        most: "-".into(),
+        peak: "-".into(),
         took: started.elapsed(),
         before: 0,
         after: files,
@@ -184,11 +183,11 @@ async fn repository_ready(lab: &Lab, ns: &str) -> Result<String> {
     let api: Api<Repository> = lab.api(ns);
     until("the repository to be Ready", Duration::from_secs(120), || async {
         let status = api.get(VAULT).await?.status.unwrap_or_default();
-        let said = told(&status.conditions, conditions::READY);
-        lab.note(&said);
+        let reported = describe_condition(&status.conditions, conditions::READY);
+        lab.note(&reported);
         Ok(match (status.phase, status.unique_id) {
-            (Some(RepositoryPhase::Ready), Some(id)) => Look::Done(id),
-            (_, _) => Look::Not(said),
+            (Some(RepositoryPhase::Ready), Some(id)) => Poll::Ready(id),
+            (_, _) => Poll::Pending(reported),
         })
     })
     .await
@@ -209,7 +208,7 @@ async fn all_succeeded(lab: &Lab, ns: &str, wanted: usize) -> Result<Vec<Snapsho
                 .count();
             lab.note(format!("{done} of {wanted} succeeded"));
             if done == wanted && all.len() == wanted {
-                return Ok(Look::Done(all));
+                return Ok(Poll::Ready(all));
             }
             let failed: Vec<String> = all
                 .iter()
@@ -220,7 +219,7 @@ async fn all_succeeded(lab: &Lab, ns: &str, wanted: usize) -> Result<Vec<Snapsho
                     format!("{} failed: {why}", s.metadata.name.clone().unwrap_or_default())
                 })
                 .collect();
-            Ok(Look::Not(format!(
+            Ok(Poll::Pending(format!(
                 "{done} of {wanted} succeeded, {} objects {}",
                 all.len(),
                 failed.join("; ")
@@ -237,48 +236,49 @@ pub async fn backup_jobs(lab: &Lab, ns: &str) -> Result<usize> {
     Ok(api.list_metadata(&params).await?.items.len())
 }
 
-/// The Snapshots of a set, whole.
-pub async fn of_set(lab: &Lab, set: &Set) -> Result<Vec<Snapshot>> {
+/// Lists the Snapshots of a set.
+pub async fn list_set(lab: &Lab, set: &Set) -> Result<Vec<Snapshot>> {
     let api: Api<Snapshot> = lab.api(&set.namespace);
     let params = ListParams::default().labels(&format!("{}={}", names::SCHEDULE_LABEL, set.schedule));
     Ok(api.list(&params).await?.items)
 }
 
 /// Step a, second half: objects of one schedule, and as many real snapshots for them.
-pub async fn one_schedule(stage: &mut Stage, name: &'static str, on_delete: &'static str) -> Result<Seeded> {
+pub async fn seed_schedule(stage: &mut Stage, name: &'static str, on_delete: &'static str) -> Result<Seeded> {
     let started = Instant::now();
-    let (lab, ns, many) = (stage.lab.clone(), stage.namespace.clone(), stage.objects);
+    let (lab, ns, total) = (stage.lab.clone(), stage.namespace.clone(), stage.objects);
     let before = stage.counted;
     let jobs_before = backup_jobs(&lab, &ns).await?;
-    let made = lab
+    let created = lab
         .create(objects::schedule(&ns, name, ARCHIVE, false, Some(on_delete)))
         .await?;
     let set = Set {
         namespace: ns.clone(),
         repository: VAULT.into(),
-        home: Home::repository(&ns),
+        location: Location::repository(&ns),
         policy: ARCHIVE.into(),
         claim: ARCHIVE.into(),
         schedule: name.into(),
-        schedule_uid: made.metadata.uid.context("the schedule has no UID")?,
+        schedule_uid: created.metadata.uid.context("the schedule has no UID")?,
         on_schedule_delete: on_delete,
     };
-    let creating = seed::objects(&lab, &set, many);
+    let creating = seed::objects(&lab, &set, total);
     let members = stage
         .during(
-            &format!("creating {many} Snapshot objects of schedule {name}"),
+            &format!("creating {total} Snapshot objects of schedule {name}"),
             creating,
         )
         .await?;
     say(format!(
-        "   {many} Snapshot objects owned by the schedule {name} (onScheduleDelete: {on_delete}) are there after {}; no snapshot is in the repository for them yet.",
+        "   Created {total} Snapshot objects owned by schedule {name} (onScheduleDelete: {on_delete}) \
+         in {}. They have no status or data yet.",
         seconds(started.elapsed())
     ));
     let lost = Instant::now();
     stage
         .during(
             "waiting for StatusLost on each of them",
-            all_lost(&lab, &set, many, true),
+            all_lost(&lab, &set, total, true),
         )
         .await?;
     let touched = backup_jobs(&lab, &ns).await? - jobs_before;
@@ -291,14 +291,15 @@ pub async fn one_schedule(stage: &mut Stage, name: &'static str, on_delete: &'st
         "the repository changed while the objects had no status"
     );
     say(format!(
-        "   Meanwhile the operator shows StatusLost on all {many} (after {}) and touches nothing: no Job ran for them, the repository still holds {before}.",
+        "   The operator marked all {total} as StatusLost ({}) and started no Job. The repository \
+         still has {before} snapshots.",
         seconds(lost.elapsed())
     ));
     let seeding = Instant::now();
-    let jobs = many.div_ceil(seed::PER_JOB);
+    let jobs = total.div_ceil(seed::PER_JOB);
     let taken = seed::snapshots(&lab, &set, &members);
     let taken = stage
-        .during(&format!("{jobs} seeding Jobs take {many} real snapshots"), taken)
+        .during(&format!("{jobs} seeding Jobs take {total} real snapshots"), taken)
         .await?;
     let took = seeding.elapsed();
     let recording = seed::record(&lab, &set, &members, &taken);
@@ -306,26 +307,30 @@ pub async fn one_schedule(stage: &mut Stage, name: &'static str, on_delete: &'st
         .during("writing their ids into the statuses", recording)
         .await?;
     stage
-        .during("waiting for StatusLost to go", all_lost(&lab, &set, many, false))
+        .during(
+            "waiting for StatusLost to clear",
+            all_lost(&lab, &set, total, false),
+        )
         .await?;
     let after = stage.count().await?;
     ensure!(
-        after == before + many as u64,
-        "the seeding Jobs reported {many} snapshots, the repository went from {before} to {after}"
+        after == before + total as u64,
+        "the seeding Jobs reported {total} snapshots, the repository went from {before} to {after}"
     );
     say(format!(
-        "   {jobs} seeding Jobs with the mover's image took {many} real snapshots in {} ({:.0} ms each); their ids are in the statuses, StatusLost is gone. The repository went from {before} to {after}.",
+        "   {jobs} seeding Jobs took {total} real snapshots in {} ({:.0} ms each), and recording their \
+         ids cleared StatusLost. The repository grew from {before} to {after} snapshots.",
         seconds(took),
-        took.as_secs_f64() * 1000.0 / many as f64,
+        took.as_secs_f64() * 1000.0 / total as f64,
     ));
     stage.row(Row {
-        what: match on_delete {
+        label: match on_delete {
             "Delete" => "c. second set, seeded".into(),
-            _ => format!("a. {many} of one schedule, seeded").into(),
+            _ => format!("a. {total} of one schedule, seeded").into(),
         },
-        objects: many,
+        objects: total,
         jobs: format!("{jobs} seeding"),
-        most: "1".into(),
+        peak: "1".into(),
         took: started.elapsed(),
         before,
         after,
@@ -337,33 +342,38 @@ pub async fn one_schedule(stage: &mut Stage, name: &'static str, on_delete: &'st
     })
 }
 
-async fn all_lost(lab: &Lab, set: &Set, many: usize, lost: bool) -> Result<()> {
-    let what = if lost {
+async fn all_lost(lab: &Lab, set: &Set, total: usize, lost: bool) -> Result<()> {
+    let label = if lost {
         "StatusLost on every Snapshot"
     } else {
-        "StatusLost to be taken back"
+        "StatusLost to clear"
     };
-    until_every(Duration::from_secs(1), what, Duration::from_secs(180), || async {
-        let all = of_set(lab, set).await?;
-        let with = all
-            .iter()
-            .filter_map(|s| s.status.as_ref())
-            .filter(|s| conditions::is_true(&s.conditions, conditions::STATUS_LOST))
-            .count();
-        lab.note(format!("{with} of {} show it", all.len()));
-        ensure!(all.len() == many, "{} Snapshots are left of {many}", all.len());
-        let wanted = if lost { many } else { 0 };
-        Ok(if with == wanted {
-            Look::Done(())
-        } else {
-            Look::Not(format!("{with} of {many} show it"))
-        })
-    })
+    until_every(
+        Duration::from_secs(1),
+        label,
+        Duration::from_secs(180),
+        || async {
+            let all = list_set(lab, set).await?;
+            let with = all
+                .iter()
+                .filter_map(|s| s.status.as_ref())
+                .filter(|s| conditions::is_true(&s.conditions, conditions::STATUS_LOST))
+                .count();
+            lab.note(format!("{with} of {} show it", all.len()));
+            ensure!(all.len() == total, "{} Snapshots are left of {total}", all.len());
+            let wanted = if lost { total } else { 0 };
+            Ok(if with == wanted {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(format!("{with} of {total} show it"))
+            })
+        },
+    )
     .await
 }
 
-/// Makes Snapshots of a policy as a person would, and waits for them.
-pub async fn by_hand(lab: &Lab, ns: &str, policy: &str, names: &[&str]) -> Result<()> {
+/// Creates manual Snapshots and waits until they succeed.
+pub async fn back_up_manually(lab: &Lab, ns: &str, policy: &str, names: &[&str]) -> Result<()> {
     let api: Api<Snapshot> = lab.api(ns);
     let api = &api;
     stream::iter(names)
@@ -374,10 +384,10 @@ pub async fn by_hand(lab: &Lab, ns: &str, policy: &str, names: &[&str]) -> Resul
                 let snapshot = api.get(name).await?;
                 let status = snapshot.status.unwrap_or_default();
                 Ok(match status.phase {
-                    Some(SnapshotPhase::Succeeded) => Look::Done(()),
-                    phase => Look::Not(format!(
+                    Some(SnapshotPhase::Succeeded) => Poll::Ready(()),
+                    phase => Poll::Pending(format!(
                         "{phase:?} {}",
-                        told(&status.conditions, conditions::READY)
+                        describe_condition(&status.conditions, conditions::READY)
                     )),
                 })
             })

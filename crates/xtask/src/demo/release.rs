@@ -1,4 +1,4 @@
-//! Steps d and e: the wave is acknowledged by the command in the condition, and one Snapshot goes by hand.
+//! Demo steps d and e: approves the held mass deletion, then deletes a single Snapshot.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_api::names;
 use holdfast_api::snapshot::Snapshot;
 use holdfast_e2e::scenario::{release_command, shell};
-use holdfast_e2e::{Lab, Look, until, until_every};
+use holdfast_e2e::{Lab, Poll, until, until_every};
 use kube::api::{Api, ListParams};
 
 use super::prepare::Seeded;
@@ -15,29 +15,27 @@ use super::stage::{Row, Stage};
 use super::waves::Wave;
 use crate::progress::{say, seconds};
 
-/// Most members of a batch.
+/// Maximum Snapshots per delete Job.
 const BATCH: usize = 200;
-/// The Snapshot that is deleted by hand: the first of its schedule.
-const BY_HAND: &str = "mail-1";
+/// The schedule whose Snapshot step e deletes.
+const SINGLE: &str = "mail-1";
 
 /// Step d.
 pub async fn acknowledge(stage: &mut Stage, seeded: &Seeded, wave: &Wave) -> Result<()> {
-    let (lab, many) = (stage.lab.clone(), seeded.size());
-    let most_batches = many.div_ceil(BATCH);
+    let (lab, total) = (stage.lab.clone(), seeded.size());
+    let most_batches = total.div_ceil(BATCH);
     let command = release_command(&wave.message)?;
-    say(
-        "\nd. All are pending. The repository's condition says how to release them; the command is run to the letter:",
-    );
+    say("\nd. Approve the held deletions with the command from the repository's condition:");
     say(format!("   $ {command}"));
     stage.watch.mark();
     let started = Instant::now();
     shell(&lab, &command, stage.kubectl.as_deref()).await?;
     let draining = drained(stage, &lab, seeded);
-    stage.during("the wave drains", draining).await?;
+    stage.during("deleting snapshots", draining).await?;
     let took = started.elapsed();
     let uids = seeded.uids();
     stage
-        .during("waiting until its Jobs are reaped", reaped(stage, &uids))
+        .during("waiting for Job cleanup", reaped(stage, &uids))
         .await?;
     let batches = stage.watch.with_member_of(&uids);
     ensure!(
@@ -45,40 +43,42 @@ pub async fn acknowledge(stage: &mut Stage, seeded: &Seeded, wave: &Wave) -> Res
         "the wave took {} batch Jobs, at most {most_batches} are expected",
         batches.len()
     );
-    let strangers = batches
+    let unrelated = batches
         .iter()
         .flat_map(|b| &b.members)
         .filter(|m| !uids.contains(*m))
         .count();
     let carried: BTreeSet<&String> = batches.iter().flat_map(|b| &b.members).collect();
     ensure!(
-        carried.len() == many + strangers,
-        "the batches carried {} members of the wave, not {many}",
-        carried.len() - strangers
+        carried.len() == total + unrelated,
+        "the batches carried {} members of the wave, not {total}",
+        carried.len() - unrelated
     );
-    let most = stage.watch.most_since_mark();
-    ensure!(most <= 1, "{most} batch delete Jobs were alive at once");
+    let peak = stage.watch.peak_since_mark();
+    ensure!(peak <= 1, "{peak} batch delete Jobs were alive at once");
     let after = stage.count().await?;
-    let (backups, prunes) = (0, strangers as u64);
-    let expected = wave.count - many as u64 - prunes + backups;
+    let (backups, prunes) = (0, unrelated as u64);
+    let expected = wave.count - total as u64 - prunes + backups;
     ensure!(
         after == expected,
-        "the repository holds {after} snapshots; {} before, {many} of the wave, {prunes} prunes and {backups} backups make {expected}",
+        "the repository holds {after} snapshots; {} before, {total} of the wave, {prunes} prunes and {backups} backups make {expected}",
         wave.count
     );
     let sizes: Vec<String> = batches.iter().map(|b| b.members.len().to_string()).collect();
     say(format!(
-        "   Drained in {}: {} batch Jobs ({} members), never two at once, all reaped. All {many} objects are gone; the repository went from {} to {after} ({many} less; {prunes} prunes and {backups} backups in that time).",
+        "   Deleted in {} by {} sequential Jobs ({} snapshots). All {total} objects are gone, and the \
+         repository went from {} to {after} snapshots ({total} approved, {prunes} pruned, {backups} \
+         added).",
         seconds(took),
         batches.len(),
         sizes.join(" + "),
         wave.count
     ));
     stage.row(Row {
-        what: "d. acknowledged: drains".into(),
-        objects: many,
+        label: "d. approved: deleted".into(),
+        objects: total,
         jobs: batches.len().to_string(),
-        most: most.to_string(),
+        peak: peak.to_string(),
         took,
         before: wave.count,
         after,
@@ -89,7 +89,7 @@ pub async fn acknowledge(stage: &mut Stage, seeded: &Seeded, wave: &Wave) -> Res
 async fn drained(stage: &Stage, lab: &Lab, seeded: &Seeded) -> Result<()> {
     let api: Api<Snapshot> = lab.api(&seeded.set.namespace);
     let params = ListParams::default().labels(&format!("{}={}", names::SCHEDULE_LABEL, seeded.set.schedule));
-    let (uids, many) = (seeded.uids(), seeded.size());
+    let (uids, total) = (seeded.uids(), seeded.size());
     until_every(
         Duration::from_secs(1),
         "the wave to drain",
@@ -97,12 +97,12 @@ async fn drained(stage: &Stage, lab: &Lab, seeded: &Seeded) -> Result<()> {
         || async {
             let left = api.list_metadata(&params).await?.items.len();
             let jobs = stage.watch.with_member_of(&uids).len();
-            let seen = format!("{left} of {many} objects left, {jobs} batch Jobs so far");
+            let seen = format!("{left} of {total} objects left, {jobs} batch Jobs so far");
             lab.note(&seen);
             Ok(if left == 0 {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(seen)
+                Poll::Pending(seen)
             })
         },
     )
@@ -123,9 +123,9 @@ async fn reaped(stage: &Stage, uids: &BTreeSet<String>) -> Result<()> {
                 .map(|b| b.name)
                 .collect();
             Ok(if left.is_empty() {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(left.join(", "))
+                Poll::Pending(left.join(", "))
             })
         },
     )
@@ -133,36 +133,36 @@ async fn reaped(stage: &Stage, uids: &BTreeSet<String>) -> Result<()> {
 }
 
 /// Step e.
-pub async fn one_by_hand(stage: &mut Stage) -> Result<()> {
+pub async fn delete_single(stage: &mut Stage) -> Result<()> {
     let (lab, ns) = (stage.lab.clone(), stage.namespace.clone());
     let api: Api<Snapshot> = lab.api(&ns);
-    let of_schedule = ListParams::default().labels(&format!("{}={BY_HAND}", names::SCHEDULE_LABEL));
+    let of_schedule = ListParams::default().labels(&format!("{}={SINGLE}", names::SCHEDULE_LABEL));
     let found = api.list(&of_schedule).await?.items.into_iter().next();
-    let one = found.with_context(|| format!("schedule {BY_HAND} has no Snapshot"))?;
-    let name = one.metadata.name.unwrap_or_default();
-    let uids = BTreeSet::from([one.metadata.uid.unwrap_or_default()]);
+    let snapshot = found.with_context(|| format!("schedule {SINGLE} has no Snapshot"))?;
+    let name = snapshot.metadata.name.unwrap_or_default();
+    let uids = BTreeSet::from([snapshot.metadata.uid.unwrap_or_default()]);
     let before = stage.counted;
     stage.watch.mark();
     let command = format!(
         "kubectl -n {ns} delete snapshot.{} {name} --wait=false",
         names::GROUP
     );
-    say("\ne. One Snapshot is deleted by hand:");
+    say("\ne. Delete a single Snapshot, which needs no approval:");
     say(format!("   $ {command}"));
     let started = Instant::now();
     shell(&lab, &command, stage.kubectl.as_deref()).await?;
-    let going = until("the Snapshot to be gone", Duration::from_secs(120), || async {
-        let there = api.get_opt(&name).await?.is_some();
-        Ok(if there {
-            Look::Not("it is there".into())
+    let deleting = until("the Snapshot to be gone", Duration::from_secs(120), || async {
+        let existing = api.get_opt(&name).await?.is_some();
+        Ok(if existing {
+            Poll::Pending("still exists".into())
         } else {
-            Look::Done(())
+            Poll::Ready(())
         })
     });
-    stage.during("waiting for it to be gone", going).await?;
+    stage.during("waiting for it to be gone", deleting).await?;
     let took = started.elapsed();
     stage
-        .during("waiting until its Job is reaped", reaped(stage, &uids))
+        .during("waiting for Job cleanup", reaped(stage, &uids))
         .await?;
     let batches = stage.watch.with_member_of(&uids);
     let [batch] = &batches[..] else {
@@ -177,7 +177,7 @@ pub async fn one_by_hand(stage: &mut Stage) -> Result<()> {
     let waited = batch.seen.duration_since(started);
     ensure!(
         waited >= Duration::from_secs(8) && waited < Duration::from_secs(25),
-        "the Job came after {}, about ten seconds are promised",
+        "the Job was created after {}; expected about ten seconds",
         seconds(waited)
     );
     let after = stage.count().await?;
@@ -186,16 +186,17 @@ pub async fn one_by_hand(stage: &mut Stage) -> Result<()> {
         "the repository went from {before} to {after} snapshots"
     );
     say(format!(
-        "   Its Job {} came after the quiet window of {}, with one member; object and snapshot were gone after {}. The repository went from {before} to {after}.",
+        "   Job {} started after the batch window ({}). The object and its data were gone after {}, \
+         and the repository went from {before} to {after} snapshots.",
         batch.name,
         seconds(waited),
         seconds(took)
     ));
     stage.row(Row {
-        what: "e. one by hand".into(),
+        label: "e. single deletion".into(),
         objects: 1,
         jobs: "1".into(),
-        most: stage.watch.most_since_mark().to_string(),
+        peak: stage.watch.peak_since_mark().to_string(),
         took,
         before,
         after,

@@ -1,4 +1,4 @@
-//! Step f: what was kept while its object went is restored, and is what it was.
+//! Demo step f: restores a snapshot that survived the deletion of its schedule, and verifies the files.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use holdfast_api::names;
 use holdfast_api::snapshot::Snapshot;
 use holdfast_e2e::restores::{completed, content, restore};
-use holdfast_e2e::{Lab, Look, until_every};
+use holdfast_e2e::{Lab, Poll, until_every};
 use kube::api::{Api, ListParams};
 use serde_json::json;
 
@@ -14,48 +14,57 @@ use super::prepare::Seeded;
 use super::stage::Stage;
 use crate::progress::{say, seconds};
 
-/// The claim that is made, and the Restore that makes it.
-const BACK: &str = "archive-back";
+/// Name of the Restore and its target PVC.
+const TARGET: &str = "archive-back";
 
 /// Restores one of the snapshots that step b kept, whose object is gone, and compares every file with the source.
-pub async fn one_that_was_kept(stage: &mut Stage, seeded: &Seeded) -> Result<()> {
+pub async fn restore_retained(stage: &mut Stage, seeded: &Seeded) -> Result<()> {
     let started = Instant::now();
     let (lab, ns) = (stage.lab.clone(), stage.namespace.clone());
     let before = stage.counted;
-    say("\nf. A snapshot that step b kept, found again by the catalog, is restored into a new claim:");
+    say("\nf. Restore a snapshot retained in step b into a new PVC:");
     stage.scan().await?;
-    let row = stage
-        .during("waiting until one is seen again", a_row(&lab, &ns))
+    let snapshot = stage
+        .during(
+            "waiting for the catalog scan to discover it",
+            wait_discovered(&lab, &ns),
+        )
         .await?;
-    let target = json!({ "pvc": { "name": BACK, "capacity": "1Gi" } });
-    let object = restore(&ns, BACK, json!({ "snapshotRef": { "name": row } }), target);
+    let target = json!({ "pvc": { "name": TARGET, "capacity": "1Gi" } });
+    let object = restore(
+        &ns,
+        TARGET,
+        json!({ "snapshotRef": { "name": snapshot } }),
+        target,
+    );
     lab.create(object).await?;
-    say(format!("   $ kubectl -n {ns} get restore {BACK} -o wide"));
+    say(format!("   $ kubectl -n {ns} get restore {TARGET} -o wide"));
     let status = stage
-        .during("waiting for the restore", completed(&lab, &ns, BACK))
+        .during("waiting for the restore", completed(&lab, &ns, TARGET))
         .await?;
     let source = &seeded.set.claim;
     let compared = stage.during("comparing every file", async {
-        let was = content(&lab, &ns, source).await?;
-        let is = content(&lab, &ns, BACK).await?;
-        ensure!(!was.entries.is_empty(), "the claim {source} holds nothing");
+        let original = content(&lab, &ns, source).await?;
+        let actual = content(&lab, &ns, TARGET).await?;
+        ensure!(!original.entries.is_empty(), "PVC {source} is empty");
         ensure!(
-            was.entries == is.entries,
-            "the restored files differ from those of the claim {source}: {:?} and {:?}",
-            was.entries,
-            is.entries
+            original.entries == actual.entries,
+            "the restored files differ from PVC {source}: {:?} and {:?}",
+            original.entries,
+            actual.entries
         );
-        Ok(was.entries.len())
+        Ok(original.entries.len())
     });
     let entries = compared.await?;
-    let progress = status.progress.context("the Restore does not say how much")?;
+    let progress = status.progress.context("the Restore has no status.progress")?;
     let after = stage.count().await?;
     ensure!(
         after == before,
         "the repository went from {before} to {after} snapshots"
     );
     say(format!(
-        "   Snapshot {row}, whose schedule is long gone: {} files with {} bytes in claim {BACK}, all {entries} entries byte for byte, mode for mode as in the claim {source}; after {}. The repository holds {after} snapshots, as before.",
+        "   Restored Snapshot {snapshot} ({} files, {} bytes) to PVC {TARGET}. All {entries} entries match \
+         PVC {source} in content and mode ({}). The repository still has {after} snapshots.",
         progress.files_restored,
         progress.bytes_restored,
         seconds(started.elapsed())
@@ -63,10 +72,10 @@ pub async fn one_that_was_kept(stage: &mut Stage, seeded: &Seeded) -> Result<()>
     Ok(())
 }
 
-/// The name of a row that the catalog made.
-async fn a_row(lab: &Lab, namespace: &str) -> Result<String> {
+/// Waits for a discovered Snapshot and returns its name.
+async fn wait_discovered(lab: &Lab, namespace: &str) -> Result<String> {
     let api: Api<Snapshot> = lab.api(namespace);
-    let rows = ListParams::default()
+    let selector = ListParams::default()
         .labels(&format!("{}=discovered", names::ORIGIN_LABEL))
         .limit(1);
     until_every(
@@ -74,11 +83,12 @@ async fn a_row(lab: &Lab, namespace: &str) -> Result<String> {
         "a Snapshot with origin discovered",
         Duration::from_secs(120),
         || async {
-            let found = api.list(&rows).await?.items.into_iter().next();
-            let recorded = found.filter(|row| row.status.as_ref().is_some_and(|s| s.snapshot.is_some()));
-            Ok(match recorded.and_then(|row| row.metadata.name) {
-                Some(name) => Look::Done(name),
-                None => Look::Not("none yet".into()),
+            let found = api.list(&selector).await?.items.into_iter().next();
+            let recorded =
+                found.filter(|snapshot| snapshot.status.as_ref().is_some_and(|s| s.snapshot.is_some()));
+            Ok(match recorded.and_then(|snapshot| snapshot.metadata.name) {
+                Some(name) => Poll::Ready(name),
+                None => Poll::Pending("none yet".into()),
             })
         },
     )

@@ -1,4 +1,5 @@
-//! What every step of the story shares: the cluster, the watch on Jobs, the telling and the final table.
+//! State shared by the demo's steps: the cluster, a watch on delete Jobs, progress output and the summary
+//! table.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -11,29 +12,29 @@ use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::names;
 use holdfast_api::snapshot::Snapshot;
 use holdfast_e2e::jobs::Watch;
-use holdfast_e2e::{Lab, Look, count, until_every};
+use holdfast_e2e::{Lab, Poll, count, until_every};
 use kube::api::{Api, ListParams};
 
 use crate::progress::{Step, say, seconds};
 
-/// The repository's object and claim.
+/// Name of the Repository and its PVC.
 pub const VAULT: &str = "vault";
 /// The Secret with its password.
 pub const SECRET: &str = "vault-password";
 
-/// The step that is shown now, if any.
+/// The current progress step, if any.
 #[derive(Clone, Default)]
-pub struct Shown(Arc<Mutex<Option<Step>>>);
+pub struct Progress(Arc<Mutex<Option<Step>>>);
 
-impl Shown {
-    /// Shows `note` beside the current step.
+impl Progress {
+    /// Sets the current step's status text.
     pub fn note(&self, note: &str) {
         if let Some(step) = self.lock().as_ref() {
             step.note(note);
         }
     }
 
-    /// Shows the work `name` while `work` goes on.
+    /// Shows `name` as progress while awaiting `work`.
     pub async fn during<T>(&self, name: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
         let step = Step::start(format!("   {name}"));
         drop(self.lock().replace(step));
@@ -49,37 +50,35 @@ impl Shown {
 
 /// A line of the final table.
 pub struct Row {
-    /// Which step.
-    pub what: Cow<'static, str>,
-    /// Snapshot objects it is about.
+    pub label: Cow<'static, str>,
+    /// Snapshot objects involved.
     pub objects: usize,
     /// Jobs created for it.
     pub jobs: String,
-    /// Most of them alive at once.
-    pub most: String,
-    /// How long it took.
+    /// Peak number of concurrent Jobs.
+    pub peak: String,
     pub took: Duration,
     /// Snapshots in the repository before.
     pub before: u64,
-    /// And after.
+    /// Snapshots in the repository afterwards.
     pub after: u64,
 }
 
-/// What every step shares.
+/// State shared by the steps.
 pub struct Stage {
     /// The cluster.
     pub lab: Lab,
     /// The demo's namespace.
     pub namespace: String,
-    /// Sees every batch delete Job from the first second on.
+    /// Records every delete Job.
     pub watch: Watch,
-    /// The folder of our kubectl.
+    /// Directory of the local cluster's kubectl.
     pub kubectl: Option<PathBuf>,
     /// Objects of each set.
     pub objects: usize,
     /// Snapshots on the repository's volume when counted last.
     pub counted: u64,
-    shown: Shown,
+    progress: Progress,
     rows: Vec<Row>,
     started: Instant,
 }
@@ -89,7 +88,7 @@ impl Stage {
     pub async fn new(
         lab: Lab,
         namespace: &str,
-        shown: Shown,
+        progress: Progress,
         kubectl: Option<PathBuf>,
         objects: usize,
     ) -> Result<Self> {
@@ -103,32 +102,32 @@ impl Stage {
             kubectl,
             objects,
             counted: 0,
-            shown,
+            progress,
             rows: Vec::new(),
             started: Instant::now(),
         })
     }
 
-    /// Shows the work `name` while `work` goes on.
+    /// Shows `name` as progress while awaiting `work`.
     pub async fn during<T>(&self, name: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-        self.shown.during(name, work).await
+        self.progress.during(name, work).await
     }
 
     /// How many snapshots the repository's volume holds.
     pub async fn count(&mut self) -> Result<u64> {
         let work = count::files(&self.lab, &self.namespace, VAULT);
-        let shown = "counting the snapshots on the repository's volume";
-        self.counted = self.during(shown, work).await?;
+        let progress = "counting the snapshots on the repository's volume";
+        self.counted = self.during(progress, work).await?;
         Ok(self.counted)
     }
 
-    /// The same as the operator sees it.
+    /// The snapshot count according to a catalog scan.
     pub async fn scan(&self) -> Result<u64> {
         let work = count::scan(&self.lab, &self.namespace, VAULT);
-        self.during("asking the operator for a listing", work).await
+        self.during("running a catalog scan", work).await
     }
 
-    /// Both ways, which must agree.
+    /// Counts on the volume and by scan, and checks that both agree.
     pub async fn count_both(&mut self) -> Result<u64> {
         let files = self.count().await?;
         let scan = self.scan().await?;
@@ -144,20 +143,21 @@ impl Stage {
         self.rows.push(row);
     }
 
-    /// The end: both counts once more, and the table.
+    /// Runs the final checks and prints the summary.
     pub async fn close(mut self) -> Result<()> {
         let last = self.count_both().await?;
         let rows = rediscovered(&self.lab, &self.namespace, self.objects);
         let rows = self
-            .during("waiting until what was kept is seen again", rows)
+            .during("waiting for retained snapshots to be discovered", rows)
             .await?;
         say(format!(
-            "\n   What step b kept is seen again: the catalog made {rows} Snapshots with origin discovered; deleting those deletes no data."
+            "\n   A catalog scan recreated {rows} Snapshot objects (origin: discovered) for the data \
+             retained in step b. Deleting these objects never deletes data."
         ));
         ensure!(
-            self.watch.most() <= 1,
+            self.watch.peak() <= 1,
             "{} batch delete Jobs were alive at once on the repository",
-            self.watch.most()
+            self.watch.peak()
         );
         let mut table = Table::new();
         table.load_style(presets::UTF8_FULL_CONDENSED);
@@ -165,17 +165,17 @@ impl Stage {
             "step",
             "objects",
             "Jobs created",
-            "most at once",
+            "max concurrent",
             "seconds",
             "snapshots before",
             "after",
         ]);
         for row in &self.rows {
             table.add_row([
-                row.what.to_string(),
+                row.label.to_string(),
                 row.objects.to_string(),
                 row.jobs.clone(),
-                row.most.clone(),
+                row.peak.clone(),
                 format!("{:.0}", row.took.as_secs_f64()),
                 row.before.to_string(),
                 row.after.to_string(),
@@ -190,7 +190,8 @@ impl Stage {
             n => format!("; the watch on Jobs had to start again {n} times"),
         };
         say(format!(
-            "   At the end the repository holds {last} snapshots, on its volume and in the operator's listing; {} batch delete Jobs ever existed, never two at once{again}. The story took {}.",
+            "   The repository ends with {last} snapshots, confirmed on its volume and by a catalog \
+             scan. {} delete Jobs ran, never concurrently{again}. Part 1 took {}.",
             self.watch.all().len(),
             seconds(self.started.elapsed())
         ));
@@ -199,20 +200,25 @@ impl Stage {
 }
 
 /// Waits until the catalog shows everything that was kept in step b, and nothing else.
-async fn rediscovered(lab: &Lab, namespace: &str, many: usize) -> Result<usize> {
+async fn rediscovered(lab: &Lab, namespace: &str, total: usize) -> Result<usize> {
     let api: Api<Snapshot> = lab.api(namespace);
     let rows = ListParams::default().labels(&format!("{}=discovered", names::ORIGIN_LABEL));
-    let what = "what was kept to be seen again";
-    until_every(Duration::from_secs(1), what, Duration::from_secs(120), || async {
-        let there = api.list_metadata(&rows).await?.items.len();
-        lab.note(format!("{there} of {many}"));
-        Ok(if there == many {
-            Look::Done(there)
-        } else {
-            Look::Not(format!(
-                "{there} Snapshots with origin discovered, {many} were kept"
-            ))
-        })
-    })
+    let label = "retained snapshots to be discovered";
+    until_every(
+        Duration::from_secs(1),
+        label,
+        Duration::from_secs(120),
+        || async {
+            let existing = api.list_metadata(&rows).await?.items.len();
+            lab.note(format!("{existing} of {total}"));
+            Ok(if existing == total {
+                Poll::Ready(existing)
+            } else {
+                Poll::Pending(format!(
+                    "{existing} Snapshots with origin discovered, {total} were kept"
+                ))
+            })
+        },
+    )
     .await
 }

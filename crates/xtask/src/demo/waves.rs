@@ -1,4 +1,4 @@
-//! Steps b and c: the schedule flaps, and nothing is deleted.
+//! Demo steps b and c: a schedule is repeatedly deleted and recreated, and no backup data is lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,21 +7,21 @@ use anyhow::{Context, Result, ensure};
 use holdfast_api::repository::Repository;
 use holdfast_api::snapshot::Snapshot;
 use holdfast_api::{SnapshotSchedule, conditions, names};
-use holdfast_e2e::scenario::told;
-use holdfast_e2e::{Lab, Look, objects, until, until_every};
+use holdfast_e2e::scenario::describe_condition;
+use holdfast_e2e::{Lab, Poll, objects, until, until_every};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{Api, DeleteParams, ListParams};
 
-use super::prepare::{KEEPS, Seeded, by_hand, of_set};
+use super::prepare::{KEEPS, Seeded, back_up_manually, list_set};
 use super::stage::{Row, Stage, VAULT};
 use crate::progress::{say, seconds};
 
-/// Both deletions and both creations have to fit into this.
+/// Time limit for deleting and recreating the schedule twice.
 const FLAP: Duration = Duration::from_secs(30);
-/// How long the flapping controller rests between its acts.
+/// Pause after each deletion and creation.
 const REST: Duration = Duration::from_secs(3);
 
-/// What is known about the held wave.
+/// The held mass deletion.
 pub struct Wave {
     /// Message of the repository's condition `MassDeletionHeld`.
     pub message: String,
@@ -29,7 +29,7 @@ pub struct Wave {
     pub count: u64,
 }
 
-/// Deletes the schedule and creates it anew, twice, as a flapping controller would.
+/// Deletes and recreates the schedule twice.
 async fn flap(lab: &Lab, seeded: &Seeded) -> Result<Duration> {
     let set = &seeded.set;
     let api: Api<SnapshotSchedule> = lab.api(&set.namespace);
@@ -37,11 +37,11 @@ async fn flap(lab: &Lab, seeded: &Seeded) -> Result<Duration> {
     for round in 1..=2 {
         api.delete(&set.schedule, &DeleteParams::background()).await?;
         until("the schedule to be gone", Duration::from_secs(20), || async {
-            let there = api.get_opt(&set.schedule).await?.is_some();
-            Ok(if there {
-                Look::Not("it is there".into())
+            let existing = api.get_opt(&set.schedule).await?.is_some();
+            Ok(if existing {
+                Poll::Pending("still exists".into())
             } else {
-                Look::Done(())
+                Poll::Ready(())
             })
         })
         .await?;
@@ -61,23 +61,23 @@ async fn flap(lab: &Lab, seeded: &Seeded) -> Result<Duration> {
     let took = started.elapsed();
     ensure!(
         took < FLAP,
-        "the schedule could be flapped twice only within {}",
+        "recreating the schedule twice took too long: {}",
         seconds(took)
     );
     Ok(took)
 }
 
-/// Step b: with the default, every object goes and every snapshot stays.
+/// Step b: by default the objects are deleted and the data is retained.
 pub async fn flap_kept(stage: &mut Stage, seeded: &Seeded) -> Result<()> {
     let started = Instant::now();
-    let (lab, set, many) = (stage.lab.clone(), &seeded.set, seeded.size());
+    let (lab, set, total) = (stage.lab.clone(), &seeded.set, seeded.size());
     say(format!(
-        "\nb. The schedule {} is deleted and re-created twice, as a flapping controller would.",
+        "\nb. Delete and recreate schedule {} twice, as a misbehaving GitOps controller would.",
         set.schedule
     ));
     let took = stage.during("flapping", flap(&lab, seeded)).await?;
     say(format!(
-        "   Deleted and re-created twice within {}; the real garbage collector deletes its {many} Snapshots.",
+        "   Deleted and re-created twice within {}; the real garbage collector deletes its {total} Snapshots.",
         seconds(took)
     ));
     stage
@@ -100,14 +100,14 @@ pub async fn flap_kept(stage: &mut Stage, seeded: &Seeded) -> Result<()> {
     let events = warnings(&lab, seeded, "SnapshotRetainedOnScheduleDelete");
     let events = stage.during("counting the warning events", events).await?;
     say(format!(
-        "   All {many} Snapshot objects are gone after {}. No delete Job ever existed. The repository holds {after} snapshots, as before. {events} Warning events SnapshotRetainedOnScheduleDelete, one for each Snapshot.",
+        "   All {total} Snapshot objects are gone after {}. No delete Job ever existed. The repository holds {after} snapshots, as before. {events} Warning events SnapshotRetainedOnScheduleDelete, one for each Snapshot.",
         seconds(gone)
     ));
     stage.row(Row {
-        what: "b. schedule flaps, Retain".into(),
-        objects: many,
+        label: "b. schedule flaps, Retain".into(),
+        objects: total,
         jobs: "0".into(),
-        most: "0".into(),
+        peak: "0".into(),
         took: started.elapsed(),
         before: seeded.count,
         after,
@@ -118,25 +118,25 @@ pub async fn flap_kept(stage: &mut Stage, seeded: &Seeded) -> Result<()> {
 async fn all_gone(lab: &Lab, seeded: &Seeded) -> Result<()> {
     let api: Api<Snapshot> = lab.api(&seeded.set.namespace);
     let params = ListParams::default().labels(&format!("{}={}", names::SCHEDULE_LABEL, seeded.set.schedule));
-    let many = seeded.size();
+    let total = seeded.size();
     until_every(
         Duration::from_secs(1),
         "every Snapshot to be gone",
         Duration::from_secs(300),
         || async {
             let left = api.list_metadata(&params).await?.items.len();
-            lab.note(format!("{left} of {many} left"));
+            lab.note(format!("{left} of {total} left"));
             Ok(if left == 0 {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{left} left"))
+                Poll::Pending(format!("{left} left"))
             })
         },
     )
     .await
 }
 
-/// Exactly one Warning event of this reason for each member; how many.
+/// Waits for exactly one Warning event per Snapshot and returns the count.
 async fn warnings(lab: &Lab, seeded: &Seeded, reason: &str) -> Result<usize> {
     let api: Api<Event> = lab.api(&seeded.set.namespace);
     let params = ListParams::default().fields(&format!("reason={reason}"));
@@ -163,9 +163,9 @@ async fn warnings(lab: &Lab, seeded: &Seeded, reason: &str) -> Result<usize> {
             }
             let more = times.values().filter(|n| **n > 1).count();
             if times.len() == uids.len() && more == 0 {
-                return Ok(Look::Done(times.len()));
+                return Ok(Poll::Ready(times.len()));
             }
-            Ok(Look::Not(format!(
+            Ok(Poll::Pending(format!(
                 "{} of {} Snapshots have one, {more} have more than one",
                 times.len(),
                 uids.len()
@@ -175,15 +175,15 @@ async fn warnings(lab: &Lab, seeded: &Seeded, reason: &str) -> Result<usize> {
     .await
 }
 
-/// Step c: with `Delete` every deletion is held; other pruning goes on.
+/// Step c: with `Delete`, the deletions are held while retention continues.
 pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
     let started = Instant::now();
     let (lab, ns, set) = (stage.lab.clone(), stage.namespace.clone(), &seeded.set);
-    let many = seeded.size();
+    let total = seeded.size();
     let known: BTreeSet<String> = stage.watch.all().into_iter().map(|b| b.name).collect();
     stage.watch.mark();
     say(format!(
-        "\n   The same flap with onScheduleDelete: Delete: schedule {}.",
+        "\n   Delete and recreate schedule {} (onScheduleDelete: Delete).",
         set.schedule
     ));
     let took = stage.during("flapping", flap(&lab, seeded)).await?;
@@ -192,11 +192,11 @@ pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
         seconds(took)
     ));
 
-    let before_prunes = of_policy(&lab, &ns, KEEPS.0).await?;
+    let before_prunes = policy_uids(&lab, &ns, KEEPS.0).await?;
     let fresh = [format!("{}-late-1", KEEPS.0), format!("{}-late-2", KEEPS.0)];
     let fresh: Vec<&str> = fresh.iter().map(String::as_str).collect();
     let pruned = stage.during("two more backups of a policy with retention", async {
-        by_hand(&lab, &ns, KEEPS.0, &fresh).await?;
+        back_up_manually(&lab, &ns, KEEPS.0, &fresh).await?;
         pruned(&lab, &ns, &before_prunes).await
     });
     let pruned = pruned.await?;
@@ -209,7 +209,7 @@ pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
     let message = stage
         .during(
             "waiting for the repository's condition",
-            held_message(&lab, &ns, many),
+            held_message(&lab, &ns, total),
         )
         .await?;
     let jobs = stage
@@ -240,12 +240,14 @@ pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
         pruned.len()
     );
     say(format!(
-        "   All {many} are held after {}: DeletionHeld is True on each, the threshold is {}, no Job has one of them as a member.",
+        "   All {total} deletions are held for approval ({}) because they reach the threshold of {}. \
+         Each Snapshot has DeletionHeld=True, and none is in a delete Job.",
         seconds(held),
         names::DEFAULT_THRESHOLD
     ));
     say(format!(
-        "   Meanwhile policy {} (keepLatest: {}) went on: {} backups, {} prunes by {} Job(s) of their own. The repository holds {after} ({} + {} - {}).",
+        "   Meanwhile policy {} (keepLatest: {}) kept working: {} backups, and {} snapshots pruned by \
+         {} Job(s). The repository has {after} snapshots ({} + {} - {}).",
         KEEPS.0,
         KEEPS.1,
         fresh.len(),
@@ -256,10 +258,10 @@ pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
         pruned.len()
     ));
     stage.row(Row {
-        what: "c. schedule flaps, Delete: held".into(),
-        objects: many,
+        label: "c. schedule flaps, Delete: held".into(),
+        objects: total,
         jobs: format!("0 (+{} prunes)", jobs.len()),
-        most: stage.watch.most_since_mark().to_string(),
+        peak: stage.watch.peak_since_mark().to_string(),
         took: started.elapsed(),
         before: seeded.count,
         after,
@@ -271,29 +273,29 @@ pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
 }
 
 /// UIDs of a policy's live Snapshots.
-async fn of_policy(lab: &Lab, ns: &str, policy: &str) -> Result<BTreeSet<String>> {
+async fn policy_uids(lab: &Lab, ns: &str, policy: &str) -> Result<BTreeSet<String>> {
     let api: Api<Snapshot> = lab.api(ns);
     let all = api.list(&ListParams::default()).await?.items;
-    let of_it = all
+    let matching = all
         .into_iter()
         .filter(|s| s.spec.policy_ref.as_ref().is_some_and(|p| p.name == policy));
-    Ok(of_it.filter_map(|s| s.metadata.uid).collect())
+    Ok(matching.filter_map(|s| s.metadata.uid).collect())
 }
 
-/// Waits until the policy keeps what it should, and returns the UIDs of those that went.
+/// Waits for retention and returns the UIDs of the pruned Snapshots.
 async fn pruned(lab: &Lab, ns: &str, before: &BTreeSet<String>) -> Result<Vec<String>> {
     until_every(
         Duration::from_secs(1),
         "retention to prune",
         Duration::from_secs(180),
         || async {
-            let now = of_policy(lab, ns, KEEPS.0).await?;
+            let now = policy_uids(lab, ns, KEEPS.0).await?;
             let gone: Vec<String> = before.difference(&now).cloned().collect();
             lab.note(format!("{} pruned, {} left", gone.len(), now.len()));
             Ok(if now.len() == KEEPS.1 as usize {
-                Look::Done(gone)
+                Poll::Ready(gone)
             } else {
-                Look::Not(format!(
+                Poll::Pending(format!(
                     "{} Snapshots of {}, which keeps {}",
                     now.len(),
                     KEEPS.0,
@@ -306,14 +308,14 @@ async fn pruned(lab: &Lab, ns: &str, before: &BTreeSet<String>) -> Result<Vec<St
 }
 
 async fn all_held(lab: &Lab, seeded: &Seeded) -> Result<()> {
-    let many = seeded.size();
+    let total = seeded.size();
     until_every(
         Duration::from_secs(2),
         "every Snapshot to be held",
         Duration::from_secs(300),
         || async {
-            let all = of_set(lab, &seeded.set).await?;
-            ensure!(all.len() == many, "{} Snapshots are left of {many}", all.len());
+            let all = list_set(lab, &seeded.set).await?;
+            ensure!(all.len() == total, "{} Snapshots are left of {total}", all.len());
             let pending = all
                 .iter()
                 .filter(|s| s.metadata.deletion_timestamp.is_some())
@@ -324,20 +326,20 @@ async fn all_held(lab: &Lab, seeded: &Seeded) -> Result<()> {
                 .filter(|s| conditions::is_true(&s.conditions, conditions::DELETION_HELD))
                 .count();
             lab.note(format!(
-                "{pending} of {many} deleted by the garbage collector, {held} held"
+                "{pending} of {total} deleted by the garbage collector, {held} held"
             ));
-            Ok(if held == many {
-                Look::Done(())
+            Ok(if held == total {
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{pending} pending, {held} held"))
+                Poll::Pending(format!("{pending} pending, {held} held"))
             })
         },
     )
     .await
 }
 
-/// The message of the repository's condition once it speaks of all of them.
-async fn held_message(lab: &Lab, ns: &str, many: usize) -> Result<String> {
+/// Waits until the repository's condition counts every held deletion and returns its message.
+async fn held_message(lab: &Lab, ns: &str, total: usize) -> Result<String> {
     let api: Api<Repository> = lab.api(ns);
     until(
         "the condition MassDeletionHeld to name all",
@@ -349,11 +351,14 @@ async fn held_message(lab: &Lab, ns: &str, many: usize) -> Result<String> {
                 .status
                 .context("the repository has no status")?;
             let condition = conditions::get(&status.conditions, conditions::MASS_DELETION_HELD);
-            let all = format!("{many} held");
+            let all = format!("{total} held");
             Ok(
                 match condition.filter(|c| c.status == "True" && c.message.contains(&all)) {
-                    Some(condition) => Look::Done(condition.message.clone()),
-                    None => Look::Not(told(&status.conditions, conditions::MASS_DELETION_HELD)),
+                    Some(condition) => Poll::Ready(condition.message.clone()),
+                    None => Poll::Pending(describe_condition(
+                        &status.conditions,
+                        conditions::MASS_DELETION_HELD,
+                    )),
                 },
             )
         },

@@ -1,6 +1,5 @@
-//! The chart, as helm sees it: it renders, refuses what is misspelt, and grants no more than it should.
-//!
-//! Assumes a helm program; no cluster.
+//! Checks the Helm chart without a cluster: it renders, rejects invalid values and grants minimal RBAC
+//! permissions.
 
 mod monitoring;
 mod policies;
@@ -15,14 +14,14 @@ use serde_json::Value;
 use super::report::Outcome;
 use crate::sh::{self, cmd};
 
-/// The values that a user has to give.
+/// The required values.
 const IMAGES: [&str; 2] = [
     "image.operator=registry.example/holdfast-operator:1",
     "image.mover=registry.example/holdfast-mover:1",
 ];
 
-/// Settings that must be refused, and a word that the refusal must carry.
-const REFUSED: &[(&str, &str)] = &[
+/// Invalid values, each with text that the error must contain.
+const INVALID: &[(&str, &str)] = &[
     ("image.operatr=x", "operatr"),
     ("replicaCont=3", "replicaCont"),
     ("replicaCount=0", "replicaCount"),
@@ -87,7 +86,7 @@ impl Chart {
     }
 }
 
-/// All checks of the chart in `workspace` with the program `helm`.
+/// Runs all chart checks.
 pub fn check(workspace: &Path, helm: PathBuf) -> Outcome {
     let chart = Chart {
         helm,
@@ -98,18 +97,18 @@ pub fn check(workspace: &Path, helm: PathBuf) -> Outcome {
         "helm lint",
         sh::run("lint the chart", chart.helm("lint", &[]).arg("--strict")).map(drop),
     );
-    for (setting, word) in REFUSED {
+    for (setting, word) in INVALID {
         outcome.check(
-            &format!("--set {setting} is refused"),
+            &format!("--set {setting} is rejected"),
             refused(&chart, setting, word),
         );
     }
     outcome.check("values reach the operator", values(&chart));
     match chart.render(&[]) {
         Ok(objects) => {
-            outcome.check("definitions are those of the source", definitions(&objects));
+            outcome.check("CRDs match the source", crds(&objects));
             outcome.check("the operator's pod is restricted", restricted(&objects));
-            outcome.check("the operator's rights are least", least_rights(&objects));
+            outcome.check("RBAC permissions are minimal", least_privilege(&objects));
             outcome.check("admission policies", policies::check(&objects, false));
             outcome.check("the verbs prune and acknowledge", policies::verbs(&objects));
         }
@@ -131,12 +130,12 @@ pub fn check(workspace: &Path, helm: PathBuf) -> Outcome {
 
 fn refused(chart: &Chart, setting: &str, word: &str) -> Result<()> {
     let output = chart.helm("template", &[setting]).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         bail!("helm accepted it");
     }
-    if !said.contains(word) {
-        bail!("the refusal does not name {word}: {said}");
+    if !stderr.contains(word) {
+        bail!("the error does not mention {word}: {stderr}");
     }
     Ok(())
 }
@@ -145,25 +144,25 @@ fn of_kind<'a>(objects: &'a [Value], kind: &str) -> Vec<&'a Value> {
     objects.iter().filter(|object| object["kind"] == kind).collect()
 }
 
-fn definitions(objects: &[Value]) -> Result<()> {
+fn crds(objects: &[Value]) -> Result<()> {
     let rendered = of_kind(objects, "CustomResourceDefinition");
     let wanted = holdfast_api::crd::all();
     if rendered.len() != wanted.len() {
-        bail!("{} definitions instead of {}", rendered.len(), wanted.len());
+        bail!("{} CRDs instead of {}", rendered.len(), wanted.len());
     }
     for definition in wanted {
         let name = definition.metadata.name.clone().unwrap_or_default();
-        let Some(there) = rendered
+        let Some(found) = rendered
             .iter()
             .find(|crd| crd["metadata"]["name"] == name.as_str())
         else {
             bail!("{name} is missing");
         };
-        if there["spec"] != serde_json::to_value(&definition.spec)? {
-            bail!("{name} renders to another definition than the source has");
+        if found["spec"] != serde_json::to_value(&definition.spec)? {
+            bail!("the rendered CRD {name} differs from the source");
         }
-        if there["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep" {
-            bail!("{name} would go, with every object of it, when the chart is uninstalled");
+        if found["metadata"]["annotations"]["helm.sh/resource-policy"] != "keep" {
+            bail!("uninstalling the chart would delete the CRD {name} and its objects");
         }
     }
     Ok(())
@@ -172,17 +171,17 @@ fn definitions(objects: &[Value]) -> Result<()> {
 fn crd_switches(chart: &Chart) -> Result<()> {
     let without = chart.render(&["crds.enabled=false"])?;
     if !of_kind(&without, "CustomResourceDefinition").is_empty() {
-        bail!("crds.enabled=false still renders definitions");
+        bail!("crds.enabled=false still renders CRDs");
     }
     for definition in of_kind(&chart.render(&["crds.keep=false"])?, "CustomResourceDefinition") {
         if !definition["metadata"]["annotations"]["helm.sh/resource-policy"].is_null() {
-            bail!("crds.keep=false still keeps definitions");
+            bail!("crds.keep=false still keeps CRDs");
         }
     }
     Ok(())
 }
 
-/// The pod fits the restricted pod security standard, has probes, and gets what the operator reads.
+/// The pod meets the restricted Pod Security Standard and has the expected probes and environment.
 fn restricted(objects: &[Value]) -> Result<()> {
     const ENVIRONMENT: [&str; 17] = [
         "POD_NAME",
@@ -256,7 +255,7 @@ fn restricted(objects: &[Value]) -> Result<()> {
     Ok(())
 }
 
-/// What stops or slows deletions reaches the operator's environment, by default and when it is set.
+/// The values that pause or limit deletions reach the operator's environment.
 fn values(chart: &Chart) -> Result<()> {
     for (settings, paused, cap) in [
         (&[][..], "false", "0"),
@@ -291,8 +290,8 @@ fn values(chart: &Chart) -> Result<()> {
     Ok(())
 }
 
-/// No wildcard anywhere, Secrets of other namespaces only by name, and nothing that widens itself.
-fn least_rights(objects: &[Value]) -> Result<()> {
+/// No wildcards, no listing of Secrets and no privilege escalation.
+fn least_privilege(objects: &[Value]) -> Result<()> {
     let mut rules = 0;
     for kind in ["ClusterRole", "Role"] {
         for role in of_kind(objects, kind) {
@@ -310,7 +309,7 @@ fn least_rights(objects: &[Value]) -> Result<()> {
 }
 
 fn rule_is_narrow(kind: &str, rule: &Value) -> Result<()> {
-    let words = |key: &str| -> Vec<&str> {
+    let strings = |key: &str| -> Vec<&str> {
         rule[key]
             .as_array()
             .into_iter()
@@ -318,30 +317,30 @@ fn rule_is_narrow(kind: &str, rule: &Value) -> Result<()> {
             .filter_map(Value::as_str)
             .collect()
     };
-    let (groups, resources, verbs) = (words("apiGroups"), words("resources"), words("verbs"));
+    let (groups, resources, verbs) = (strings("apiGroups"), strings("resources"), strings("verbs"));
     if [&groups, &resources, &verbs]
         .iter()
         .any(|list| list.is_empty() || list.contains(&"*"))
     {
-        bail!("a wildcard, or nothing: {rule}");
+        bail!("wildcard or empty list: {rule}");
     }
     if verbs
         .iter()
         .any(|verb| ["escalate", "bind", "impersonate"].contains(verb))
     {
-        bail!("a verb that widens rights: {rule}");
+        bail!("allows privilege escalation: {rule}");
     }
     if kind == "ClusterRole" && groups.contains(&"") && resources.contains(&"secrets") && verbs != ["get"] {
         bail!("Secrets of every namespace may only be read by name: {rule}");
     }
     if groups.contains(&"rbac.authorization.k8s.io") || resources.contains(&"pods/exec") {
-        bail!("a right the operator has no use for: {rule}");
+        bail!("unnecessary permission: {rule}");
     }
     Ok(())
 }
 
-/// Secrets are written in every namespace with the switch alone, which brings the policy that bounds it; they are never
-/// listed, and the operator is told.
+/// Cluster-wide Secret writes are granted only with credential projection, together with the policy that
+/// limits them.
 fn projection(chart: &Chart) -> Result<()> {
     let switch = "features.credentialProjection.enabled=true";
     for (settings, wanted) in [
@@ -360,21 +359,21 @@ fn projection(chart: &Chart) -> Result<()> {
         }
         found.retain(|verbs| *verbs != serde_json::json!(["get"]));
         if found != wanted {
-            bail!("with {settings:?} the rights on Secrets beside get are {found:?}");
+            bail!("with {settings:?} the verbs on Secrets are {found:?}");
         }
         policies::check(&objects, !settings.is_empty())?;
-        let told = serde_json::to_string(&objects)?.contains(&format!(
+        let configured = serde_json::to_string(&objects)?.contains(&format!(
             r#""name":"HOLDFAST_CREDENTIAL_PROJECTION","value":"{}""#,
             !settings.is_empty()
         ));
-        if !told {
-            bail!("with {settings:?} the operator is not told");
+        if !configured {
+            bail!("with {settings:?} HOLDFAST_CREDENTIAL_PROJECTION is wrong");
         }
     }
     Ok(())
 }
 
-/// With Secrets named, the operator reads these alone.
+/// With `rbac.secrets`, the operator can read only the listed Secrets.
 fn named_secrets(chart: &Chart) -> Result<()> {
     let objects = chart.render(&["rbac.secrets[0].namespace=shop", "rbac.secrets[0].names={a,b}"])?;
     let reads = |kind: &str| -> Vec<Value> {
@@ -417,7 +416,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_role_that_grants_too_much_is_found() {
+    fn overly_broad_rule_is_detected() {
         let rule = |groups: &[&str], resources: &[&str], verbs: &[&str]| json!({ "apiGroups": groups, "resources": resources, "verbs": verbs });
         rule_is_narrow("ClusterRole", &rule(&[""], &["secrets"], &["get"])).expect("narrow");
         rule_is_narrow("Role", &rule(&[""], &["secrets"], &["create"])).expect("narrow");
@@ -434,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_is_not_restricted_is_found() {
+    fn unrestricted_pod_is_detected() {
         let error = restricted(&[json!({ "kind": "Deployment" })]).expect_err("nothing set");
         assert!(error.to_string().contains("runAsNonRoot"), "{error}");
     }

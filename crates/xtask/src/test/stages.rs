@@ -47,7 +47,7 @@ pub enum Needs {
 /// When a stage runs. Stages of the same phase run in sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Before any cluster starts.
+    /// Before the background stages, which would hold cargo's lock.
     First,
     /// At the lowest CPU priority, during the next three phases.
     Background,
@@ -55,7 +55,7 @@ pub enum Phase {
     Parallel,
     /// After `Parallel`; mostly waits.
     Serial,
-    /// Concurrently with `Serial`.
+    /// Concurrently with `Serial`; after it in the full tier, which compiles Kubernetes.
     ControlPlane,
     /// On the test cluster with nothing else running.
     Exclusive,
@@ -80,7 +80,7 @@ pub const STAGES: &[Stage] = &[
     stage("clippy",         Tier::Quick,   Needs::Source,     Phase::Background,   clippy),
     stage("exhaustive",     Tier::Default, Needs::Binaries,   Phase::Background,   exhaustive),
     stage("crates",         Tier::Full,    Needs::Source,     Phase::Background,   crates),
-    stage(INSTALL,          Tier::Default, Needs::Cluster,    Phase::Parallel,     install),
+    stage(INSTALL,          Tier::Default, Needs::Cluster,    Phase::First,        install),
     stage("e2e",            Tier::Default, Needs::Holdfast,   Phase::Parallel,     e2e),
     stage("e2e-serial",     Tier::Default, Needs::Holdfast,   Phase::Serial,       e2e_serial),
     stage("control-plane",  Tier::Default, Needs::OwnCluster, Phase::ControlPlane, control_planes::run),
@@ -233,7 +233,7 @@ fn install(context: &Context) -> Result<Outcome> {
     if let Some((_, prefix)) = args.external() {
         for image in [
             image::tools(&workspace.join("target/images"), prefix)?,
-            deploy::build_standin(workspace, prefix)?,
+            deploy::build_testkit(workspace, prefix)?,
         ] {
             say(format!(
                 "the tests also need the image {} from {}",
@@ -252,7 +252,7 @@ fn install(context: &Context) -> Result<Outcome> {
             minor: Some(args.minor().to_owned()),
             control_plane_only: false,
         })?;
-        image::load(&running, &deploy::build_standin(workspace, "localhost")?)?;
+        image::load(&running, &deploy::build_testkit(workspace, "localhost")?)?;
     }
     let mut set = vec![
         "quota.enforcement=true".to_owned(),

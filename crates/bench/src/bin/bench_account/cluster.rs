@@ -1,4 +1,5 @@
-//! The cluster's half: definitions, namespaces, Backups, and what the API server counts.
+//! Creates the CRDs, namespaces and Backups for the quota benchmark, and reads the API server's request
+//! metrics.
 
 use anyhow::{Result, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -15,18 +16,17 @@ use serde_json::{Value, json};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// Requests under way at once.
-const AT_ONCE: usize = 64;
+/// Concurrent API requests.
+const CONCURRENCY: usize = 64;
 /// Size of every Backup at first.
 pub const SIZE: i64 = 1_000_000;
 /// The quota's name.
 const QUOTA: &str = "backup-storage";
-/// The namespace in which ordinary objects are created beside a busy ledger.
+/// The namespace in which write conflicts are measured.
 pub const BUSY: &str = "bench-busy";
 
-/// A control plane and what is put into it.
+/// The control plane and the size of the data set.
 pub struct Cluster {
-    /// As an administrator.
     pub client: Client,
     /// Namespaces with Backups.
     pub namespaces: usize,
@@ -59,7 +59,7 @@ impl Cluster {
         format!("bench-{n:05}")
     }
 
-    /// Installs every definition and waits until it is served.
+    /// Installs the CRDs and waits until they are established.
     pub async fn install(&self) -> Result<()> {
         let api: Api<CustomResourceDefinition> = Api::all(self.client.clone());
         let all: Vec<_> = holdfast_api::crd::platform()
@@ -83,7 +83,7 @@ impl Cluster {
         self.create_namespace(names::OPERATOR_NAMESPACE).await
     }
 
-    /// Makes the namespaces with their quotas, and the Backups.
+    /// Creates the namespaces, ResourceQuotas and Backups.
     pub async fn fill(&self) -> Result<()> {
         let namespaces = (0..self.namespaces).map(|n| async move {
             let namespace = Self::namespace(n);
@@ -94,9 +94,9 @@ impl Cluster {
             )
             .await
         });
-        all_of(namespaces, "namespaces", self.namespaces).await?;
+        run_all(namespaces, "namespaces", self.namespaces).await?;
         let backups = (0..self.backups).map(|n| self.create_backup(Self::namespace(n % self.namespaces), n));
-        all_of(backups, "Backups", self.backups).await
+        run_all(backups, "Backups", self.backups).await
     }
 
     async fn create_namespace(&self, name: &str) -> Result<()> {
@@ -115,7 +115,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The namespace beside whose ledger ordinary objects are created, with one Backup.
+    /// Creates the namespace [`BUSY`] with one Backup.
     pub async fn create_busy(&self) -> Result<()> {
         self.create_namespace(BUSY).await?;
         let hard = json!({
@@ -124,14 +124,14 @@ impl Cluster {
         self.create_quota(BUSY, &hard).await?;
         self.create_backup(BUSY.to_owned(), 0).await?;
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), BUSY);
-        // Pods are refused before the controller manager has made it.
+        // Pods are rejected until the default ServiceAccount exists.
         wait("the default ServiceAccount", async || {
             Ok(accounts.get_opt("default").await?.is_some())
         })
         .await
     }
 
-    /// A Backup as the platform's drivers make it: with its status, by a plain create.
+    /// Creates a Backup including its status, as Cozystack's drivers do.
     async fn create_backup(&self, namespace: String, n: usize) -> Result<()> {
         let backup: Backup = from(json!({
             "metadata": { "name": Self::backup_name(n) },
@@ -171,8 +171,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes what was published out of every quota, so that the next start has to write it.
-    pub async fn wipe_figures(&self) -> Result<()> {
+    /// Clears the usage of every ResourceQuota, so that the next start must publish it.
+    pub async fn clear_usage(&self) -> Result<()> {
         let wiped = (0..self.namespaces).map(|n| async move {
             let patch =
                 json!({ "status": { "used": { names::QUOTA_SIZE: null, names::QUOTA_COUNT: null } } });
@@ -181,15 +181,15 @@ impl Cluster {
                 .await?;
             Ok(())
         });
-        all_of(wiped, "quotas wiped", self.namespaces).await
+        run_all(wiped, "quotas wiped", self.namespaces).await
     }
 
-    /// Backups that a LIST shows.
+    /// The number of Backups.
     pub async fn count_backups(&self) -> Result<usize> {
         self.count::<Backup>().await
     }
 
-    /// Records that a LIST shows.
+    /// The number of Artifacts.
     pub async fn count_records(&self) -> Result<usize> {
         self.count::<Artifact>().await
     }
@@ -211,7 +211,7 @@ impl Cluster {
         }
     }
 
-    /// Writes that Holdfast alone makes, as the API server counts them: records, figures, events.
+    /// The operator's writes to Artifacts, ResourceQuotas and events, from API server metrics.
     pub async fn writes(&self) -> Result<f64> {
         let request = axum::http::Request::get("/metrics").body(Vec::new())?;
         let text = self.client.request_text(request).await?;
@@ -239,43 +239,43 @@ fn from<T: DeserializeOwned>(value: Value) -> Result<T> {
     Ok(serde_json::from_value(value)?)
 }
 
-/// Carries all of it out, many at once, and says how far it is.
-pub async fn all_of(
+/// Runs the futures concurrently and prints progress.
+pub async fn run_all(
     work: impl Iterator<Item = impl Future<Output = Result<()>>>,
-    what: &str,
+    label: &str,
     number: usize,
 ) -> Result<()> {
-    some_of(AT_ONCE, work, what, number).await
+    run_limited(CONCURRENCY, work, label, number).await
 }
 
-/// The same, so many at once.
-pub async fn some_of(
-    at_once: usize,
+/// Like [`run_all`], with a custom concurrency.
+pub async fn run_limited(
+    concurrency: usize,
     work: impl Iterator<Item = impl Future<Output = Result<()>>>,
-    what: &str,
+    label: &str,
     number: usize,
 ) -> Result<()> {
     let began = Instant::now();
     let mut done = 0_usize;
-    let mut said = Instant::now();
-    let mut all = futures::stream::iter(work).buffer_unordered(at_once);
+    let mut last_report = Instant::now();
+    let mut all = futures::stream::iter(work).buffer_unordered(concurrency);
     while let Some(()) = all.try_next().await? {
         done += 1;
-        if said.elapsed() > Duration::from_secs(2) {
+        if last_report.elapsed() > Duration::from_secs(2) {
             let rate = done as f64 / began.elapsed().as_secs_f64();
-            eprintln!("{done} of {number} {what}, {rate:.0} a second");
-            said = Instant::now();
+            eprintln!("{done} of {number} {label}, {rate:.0} a second");
+            last_report = Instant::now();
         }
     }
     Ok(())
 }
 
-/// Waits for a minute until `is` says yes.
-pub async fn wait(what: &str, is: impl AsyncFn() -> Result<bool>) -> Result<()> {
+/// Waits up to a minute for `condition`.
+pub async fn wait(label: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
     let began = Instant::now();
-    while !is().await? {
+    while !condition().await? {
         if began.elapsed() > Duration::from_secs(60) {
-            bail!("waited a minute for {what}");
+            bail!("waited a minute for {label}");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

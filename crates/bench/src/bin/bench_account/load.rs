@@ -1,9 +1,10 @@
-//! What is asked of a loaded operator, and what that costs.
+//! The quota benchmark's workloads: Backup updates, admission requests, and unrelated creates that could
+//! conflict with ResourceQuota updates.
 
-use super::cluster::{BUSY, Cluster, SIZE, all_of, some_of, wait};
-use super::figures::Figures;
+use super::cluster::{BUSY, Cluster, SIZE, run_all, run_limited, wait};
 use super::operator::Operator;
 use super::sum;
+use super::usage::Usage;
 use anyhow::{Context as _, Result, ensure};
 use axum::http::Request;
 use futures::future::join_all;
@@ -16,60 +17,60 @@ use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// Where the gate listens.
+/// The webhook's path.
 const PATH: &str = holdfast_operator::quota::gate::PATH;
-/// Upper bounds of the gate's histogram that tell something about a millisecond, in seconds.
+/// Bucket bounds of the webhook's latency histogram, in seconds.
 const BOUNDS: [f64; 8] = [0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.01, 0.1];
-/// Questions under way at once: more would measure how they wait for a processor.
-const ASKING: usize = 8;
-/// One question of so many is no dry run.
+/// Concurrent admission requests; more would measure CPU contention.
+const CONCURRENT_REVIEWS: usize = 8;
+/// One in this many requests is not a dry run.
 const RESERVED: usize = 20;
 /// Ordinary objects created at once.
 const CREATES: usize = 50;
-/// Events and the like that are on their way still.
+/// Time allowed for trailing writes such as events.
 const AFTER: Duration = Duration::from_secs(3);
 
-/// One Backup of each namespace becomes larger; writes for each.
-pub async fn change_one_in_each(cluster: &Cluster, figures: &Figures) -> Result<f64> {
+/// Resizes one Backup per namespace and returns the API writes per change.
+pub async fn change_one_in_each(cluster: &Cluster, usage: &Usage) -> Result<f64> {
     let before = cluster.writes().await?;
     let work = (0..cluster.namespaces)
         .map(|n| async move { cluster.resize(&Cluster::namespace(n), n, SIZE + 1).await });
-    all_of(work, "Backups changed", cluster.namespaces).await?;
-    figures
+    run_all(work, "Backups changed", cluster.namespaces).await?;
+    usage
         .until_sizes(cluster, cluster.each() as i64 * SIZE + 1)
         .await?;
     tokio::time::sleep(AFTER).await;
     Ok((cluster.writes().await? - before) / cluster.namespaces as f64)
 }
 
-/// Every Backup of one namespace becomes larger; writes for each.
-pub async fn change_many_in_one(cluster: &Cluster, figures: &Figures) -> Result<f64> {
+/// Resizes every Backup of one namespace and returns the API writes per change.
+pub async fn change_many_in_one(cluster: &Cluster, usage: &Usage) -> Result<f64> {
     let before = cluster.writes().await?;
     let (namespace, each) = (Cluster::namespace(0), cluster.each());
     let work = (0..each).map(|n| cluster.resize(&namespace, n * cluster.namespaces, SIZE + 10));
-    all_of(work, "Backups changed", each).await?;
+    run_all(work, "Backups changed", each).await?;
     let size = each as i64 * (SIZE + 10);
-    wait("the changed figure", async || Ok(figures.shows(&namespace, size))).await?;
+    wait("the updated usage", async || Ok(usage.shows(&namespace, size))).await?;
     tokio::time::sleep(AFTER).await;
     Ok((cluster.writes().await? - before) / each as f64)
 }
 
-/// Asks the gate while the ledger goes on; how long the answers took inside the operator.
-pub async fn ask(cluster: &Cluster, operator: &Operator, questions: usize) -> Result<Value> {
+/// Measures webhook latency while Backups change.
+pub async fn measure_admission(cluster: &Cluster, operator: &Operator, requests: usize) -> Result<Value> {
     let gate = operator.gate(&cluster.client).await?;
     let before = operator.metrics().await?;
     let end = AtomicBool::new(false);
     let began = Instant::now();
     let asking = async {
-        let work = (0..questions).map(|n| {
+        let work = (0..requests).map(|n| {
             let gate = gate.clone();
             async move {
-                let allowed = ask_once(&gate, cluster, n).await?;
-                ensure!(allowed, "a BackupJob far from every limit was refused");
+                let allowed = send_review(&gate, cluster, n).await?;
+                ensure!(allowed, "a BackupJob within its quota was rejected");
                 Ok(())
             }
         });
-        let answered = some_of(ASKING, work, "questions to the gate", questions).await;
+        let answered = run_limited(CONCURRENT_REVIEWS, work, "admission requests", requests).await;
         end.store(true, Ordering::Relaxed);
         answered
     };
@@ -95,13 +96,13 @@ pub async fn ask(cluster: &Cluster, operator: &Operator, questions: usize) -> Re
     let after = operator.metrics().await?;
     let name = "cozystack_backup_quota_admission_seconds";
     let grown = |what: &str| -> Result<f64> {
-        let figure = format!("{name}_{what}");
-        Ok(sum(&after, &figure, &[])? - sum(&before, &figure, &[])?)
+        let metric = format!("{name}_{what}");
+        Ok(sum(&after, &metric, &[])? - sum(&before, &metric, &[])?)
     };
     let count = grown("count")?;
     ensure!(
-        count as usize >= questions,
-        "{count} answers were counted, {questions} were given"
+        count as usize >= requests,
+        "{count} answers were counted, {requests} were given"
     );
     let within = |bound| Ok::<_, anyhow::Error>(bucket(&after, name, bound)? - bucket(&before, name, bound)?);
     let mut p99 = f64::INFINITY;
@@ -120,7 +121,7 @@ pub async fn ask(cluster: &Cluster, operator: &Operator, questions: usize) -> Re
     }))
 }
 
-/// Answers that took at most `bound` seconds.
+/// The number of requests that took at most `bound` seconds.
 fn bucket(text: &str, name: &str, bound: f64) -> Result<f64> {
     let lines = text
         .lines()
@@ -135,7 +136,7 @@ fn bucket(text: &str, name: &str, bound: f64) -> Result<f64> {
     anyhow::bail!("{name} has no bucket for {bound} s")
 }
 
-async fn ask_once(gate: &Client, cluster: &Cluster, n: usize) -> Result<bool> {
+async fn send_review(gate: &Client, cluster: &Cluster, n: usize) -> Result<bool> {
     let job = json!({
         "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "BackupJob",
         "metadata": { "name": format!("job-{n}"), "namespace": Cluster::namespace(n % cluster.namespaces), "uid": format!("job-{n}") },
@@ -153,7 +154,7 @@ async fn ask_once(gate: &Client, cluster: &Cluster, n: usize) -> Result<bool> {
             "kind": version("kind", "BackupJob"), "resource": version("resource", "backupjobs"),
             "name": job["metadata"]["name"], "namespace": job["metadata"]["namespace"],
             "operation": "CREATE", "userInfo": {}, "object": job,
-            // Some are reserved, as many as may wait for their records at a time.
+            // Real requests reserve quota; keep their number realistic.
             "dryRun": !n.is_multiple_of(RESERVED),
         },
     });
@@ -166,14 +167,10 @@ async fn ask_once(gate: &Client, cluster: &Cluster, n: usize) -> Result<bool> {
         .with_context(|| format!("no answer: {answer}"))
 }
 
-/// Creates Secrets and Pods in a namespace whose figures change every second.
-pub async fn create_beside_busy_ledger(
-    cluster: &Cluster,
-    figures: &Figures,
-    time: Duration,
-) -> Result<Value> {
+/// Creates Secrets and Pods in a namespace whose usage changes every second.
+pub async fn measure_conflicts(cluster: &Cluster, usage: &Usage, time: Duration) -> Result<Value> {
     cluster.create_busy().await?;
-    wait("the first figures", async || Ok(figures.shows(BUSY, SIZE))).await?;
+    wait("the initial usage", async || Ok(usage.shows(BUSY, SIZE))).await?;
     let (end, conflicts, other, created) = (
         AtomicBool::new(false),
         AtomicUsize::new(0),
@@ -188,7 +185,7 @@ pub async fn create_beside_busy_ledger(
             eprintln!("a create failed: {error}");
         }
     };
-    let changes_before = figures.changes(BUSY);
+    let changes_before = usage.changes(BUSY);
     let began = Instant::now();
     let creating = async {
         let mut round = 0;
@@ -225,7 +222,7 @@ pub async fn create_beside_busy_ledger(
     Ok(json!({
         "creates": created + conflicts,
         "conflicts": conflicts,
-        "figureChanges": figures.changes(BUSY) - changes_before,
+        "figureChanges": usage.changes(BUSY) - changes_before,
         "seconds": seconds,
     }))
 }

@@ -1,42 +1,41 @@
-//! Measures Account on a real API server: many Backups, a real operator in a process of its own.
+//! Benchmarks quota accounting with a real operator process, a real API server and many Backups.
 //!
-//! Run by `cargo xtask bench account`, which brings the control plane up and knows the limits; says on standard error
-//! what it does and prints one line of JSON. The cluster is used up afterwards.
+//! Run by `cargo xtask bench account` on a disposable control plane. Prints one line of JSON.
 
 mod cluster;
-mod figures;
 mod load;
 mod operator;
+mod usage;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
 use cluster::Cluster;
-use figures::Figures;
 use operator::Operator;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
+use usage::Usage;
 
-/// What is measured, and with what.
+/// Benchmark parameters.
 #[derive(Debug, Parser)]
 struct Args {
     /// Kubeconfig of an administrator.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// Where the operator's words go.
+    /// The operator's log file.
     #[arg(long)]
     log: PathBuf,
-    /// Backups.
+    /// Number of Backups.
     #[arg(long)]
     backups: usize,
-    /// Namespaces that they are spread over.
+    /// Number of namespaces.
     #[arg(long)]
     namespaces: usize,
 }
 
-/// Questions to the gate.
-const QUESTIONS: usize = 20_000;
-/// How long ordinary objects are created beside a busy ledger.
+/// Admission requests to send.
+const REQUESTS: usize = 20_000;
+/// Duration of the conflict measurement.
 const BUSY: Duration = Duration::from_secs(20);
 
 #[tokio::main]
@@ -64,11 +63,11 @@ async fn measure(args: &Args, cluster: &Cluster) -> Result<Value> {
         "{counted} Backups created and listed in {:.0} s",
         filling.elapsed().as_secs_f64()
     );
-    let figures = Figures::watch(&cluster.client);
+    let usage = Usage::watch(&cluster.client);
 
     eprintln!("starting the operator, no record is written yet");
     let operator = Operator::start(args)?;
-    let first_start = figures.until_right(cluster, "the first figures").await?;
+    let first_start = usage.until_right(cluster, "the initial usage").await?;
     let records = cluster.count_records().await?;
     ensure!(
         records == args.backups,
@@ -79,19 +78,19 @@ async fn measure(args: &Args, cluster: &Cluster) -> Result<Value> {
     let first_memory = operator.memory()?;
     operator.stop().await?;
 
-    cluster.wipe_figures().await?;
-    figures.until_wiped(cluster).await?;
+    cluster.clear_usage().await?;
+    usage.until_wiped(cluster).await?;
     eprintln!("starting the operator again, every record is there");
     let operator = Operator::start(args)?;
-    let start = figures.until_right(cluster, "the figures").await?;
+    let start = usage.until_right(cluster, "the usage").await?;
     settle().await;
     let memory = operator.memory()?;
 
-    let spread = load::change_one_in_each(cluster, &figures).await?;
-    let burst = load::change_many_in_one(cluster, &figures).await?;
+    let spread = load::change_one_in_each(cluster, &usage).await?;
+    let burst = load::change_many_in_one(cluster, &usage).await?;
     operator.is_alive()?;
-    let admission = load::ask(cluster, &operator, QUESTIONS).await?;
-    let conflicts = load::create_beside_busy_ledger(cluster, &figures, BUSY).await?;
+    let admission = load::measure_admission(cluster, &operator, REQUESTS).await?;
+    let conflicts = load::measure_conflicts(cluster, &usage, BUSY).await?;
     let last_memory = operator.memory()?;
     operator.stop().await?;
     Ok(json!({
@@ -108,12 +107,12 @@ async fn measure(args: &Args, cluster: &Cluster) -> Result<Value> {
     }))
 }
 
-/// What was allocated for the start is given back a moment later.
+/// Lets the allocator release memory used during startup.
 async fn settle() {
     tokio::time::sleep(Duration::from_secs(5)).await;
 }
 
-/// A figure of a text in the format of Prometheus, summed over the lines that have all of `labels`.
+/// Sums the Prometheus samples of `name` that have all `labels`.
 fn sum(text: &str, name: &str, labels: &[&str]) -> Result<f64> {
     let mut total = 0.0;
     for line in text.lines() {

@@ -1,4 +1,4 @@
-//! A real operator, in a process of its own.
+//! Runs the operator as a child process for the quota benchmark, and reads its memory use and metrics.
 
 use super::Args;
 use anyhow::{Context as _, Result, bail};
@@ -14,7 +14,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-/// See the module. Killed when dropped.
+/// The operator process, killed on drop.
 pub struct Operator {
     child: RefCell<Child>,
     pid: u32,
@@ -23,7 +23,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Starts it, with the gate on.
+    /// Starts the operator with quota enforcement.
     pub fn start(args: &Args) -> Result<Self> {
         let (http, https) = (free_port()?, free_port()?);
         let program = program()?;
@@ -36,7 +36,7 @@ impl Operator {
             .env("RUST_LOG", "info")
             .env("KOPIUR_HTTP_ADDR", format!("127.0.0.1:{http}"))
             .env("HOLDFAST_HTTPS_ADDR", format!("127.0.0.1:{https}"))
-            // Nobody else wants to lead, and a busy machine may be slow to answer.
+            // A long lease avoids losing leadership under load.
             .env("KOPIUR_LEASE_DURATION_SECONDS", "60")
             .env("KOPIUR_RENEW_DEADLINE_SECONDS", "45")
             .env("HOLDFAST_QUOTA_ACCOUNTING", "true")
@@ -55,7 +55,7 @@ impl Operator {
         })
     }
 
-    /// Fails if it has ended.
+    /// Fails if the process has exited.
     pub fn is_alive(&self) -> Result<()> {
         match self.child.borrow_mut().try_wait()? {
             None => Ok(()),
@@ -63,7 +63,7 @@ impl Operator {
         }
     }
 
-    /// What it holds now and held at most, in MiB.
+    /// Current and peak resident memory in MiB.
     pub fn memory(&self) -> Result<Value> {
         self.is_alive()?;
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid))?;
@@ -76,7 +76,7 @@ impl Operator {
         Ok(json!({ "now": mebibytes("VmRSS:")?, "peak": mebibytes("VmHWM:")? }))
     }
 
-    /// Its figures.
+    /// Scrapes the metrics.
     pub async fn metrics(&self) -> Result<String> {
         Ok(self
             .plain
@@ -92,7 +92,7 @@ impl Operator {
             .data
             .unwrap_or_default()
             .remove("ca.crt")
-            .context("no authority")?;
+            .context("the Secret has no ca.crt")?;
         let pem = String::from_utf8(bundle.0)?;
         let mut config = Config::new(format!("https://127.0.0.1:{}", self.https_port).parse()?);
         config.root_cert = Some(certificates(&pem)?);
@@ -100,12 +100,12 @@ impl Operator {
         Ok(Client::try_from(config)?)
     }
 
-    /// Ends it as the kubelet does and waits.
+    /// Sends SIGTERM and waits for a clean exit.
     pub async fn stop(self) -> Result<()> {
         self.is_alive()?;
         let ended = Command::new("kill").arg(self.pid.to_string()).status().await?;
         if !ended.success() {
-            bail!("the operator could not be told to end");
+            bail!("cannot send SIGTERM to the operator");
         }
         let mut child = self.child.into_inner();
         let status = tokio::time::timeout(Duration::from_secs(60), child.wait())
@@ -118,10 +118,10 @@ impl Operator {
     }
 }
 
-/// The operator's program, built beside this one.
+/// The operator binary, in the same directory as this one.
 fn program() -> Result<PathBuf> {
     let here = std::env::current_exe()?;
-    let built = here.parent().context("this program is nowhere")?;
+    let built = here.parent().context("the executable has no parent directory")?;
     Ok(built.join("holdfast-operator"))
 }
 
@@ -132,7 +132,6 @@ fn certificates(pem: &str) -> Result<Vec<Vec<u8>>> {
     all.map(|one| Ok(one?.to_vec())).collect()
 }
 
-/// A port that nobody listens on now.
 fn free_port() -> Result<u16> {
     Ok(TcpListener::bind(("127.0.0.1", 0))?.local_addr()?.port())
 }

@@ -1,8 +1,8 @@
-//! Measures the data path on a real cluster that runs on this machine: many small files and one large one are backed up
-//! and restored by movers whose containers may hold so much memory and no more, and by the same engine's program by hand.
+//! Benchmarks backup and restore through memory-limited Holdfast Jobs against the restic or kopia CLI, with
+//! many small files and one large file.
 //!
-//! Run by `cargo xtask bench data-path`, which deploys optimised movers and knows the limits; says on standard error what
-//! it does and prints one line of JSON. What came back is compared byte by byte. The namespace is removed at the end.
+//! Run by `cargo xtask bench data-path` on a local cluster. Verifies the restored data and prints one line of
+//! JSON.
 
 mod files;
 mod memory;
@@ -11,8 +11,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 use holdfast_api::names;
 use holdfast_api::repository::Engine;
-use holdfast_e2e::restores::{claim, completed, folder, restore};
-use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, VAULT_CLAIM, remove_namespace, suffix};
+use holdfast_e2e::restores::{claim, completed, directory, restore};
+use holdfast_e2e::scenario::{REPOSITORY, SECRET, Scenario, VAULT_PVC, remove_namespace, suffix};
 use holdfast_e2e::{Lab, objects};
 use k8s_openapi::api::core::v1::{ContainerState, PersistentVolumeClaim, Pod};
 use kube::api::{Api, DeleteParams, ListParams};
@@ -22,31 +22,30 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// What is measured, and with what.
+/// Benchmark parameters.
 #[derive(Debug, Parser)]
 struct Args {
     /// Kubeconfig of an administrator.
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// Engine of the repository: Restic, or Kopia with the program that `KOPIA_BIN` names.
+    /// Restic, or Kopia (requires `KOPIA_BIN`).
     #[arg(long, default_value = "Restic")]
     engine: String,
-    /// Small files.
+    /// Number of small files.
     #[arg(long, default_value_t = 100_000)]
     files: usize,
-    /// Bytes of the large one.
+    /// Size of the large file in bytes.
     #[arg(long, default_value_t = 5 << 30)]
     bytes: u64,
-    /// What a mover's container may hold, in MiB.
+    /// Memory limit of the mover container in MiB.
     #[arg(long, default_value_t = 512)]
     mebibytes: u32,
-    /// Where the program by hand keeps its repository and what it restores.
+    /// Working directory for the CLI baseline.
     #[arg(long)]
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
-/// The longest that one run may take.
-const PATIENCE: Duration = Duration::from_secs(1_800);
+const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -56,7 +55,7 @@ async fn main() -> Result<()> {
         "Kopia" => Engine::Kopia,
         other => bail!("there is no engine {other}: Restic or Kopia"),
     };
-    objects::choose(engine);
+    objects::set_engine(engine);
     let lab = Lab::open(&args.kubeconfig, holdfast_e2e::lab::TOOLS_IMAGE).await?;
     let namespace = format!("data-path-{}", suffix());
     let scenario = Scenario {
@@ -72,33 +71,33 @@ async fn main() -> Result<()> {
 async fn measure(scenario: &Scenario, args: &Args) -> Result<Value> {
     let (lab, ns) = (&scenario.lab, scenario.namespace.as_str());
     lab.create(objects::namespace(ns, "bench")).await?;
-    lab.create(objects::claim(ns, VAULT_CLAIM)).await?;
+    lab.create(objects::pvc(ns, VAULT_PVC)).await?;
     lab.create(objects::secret(ns, SECRET, objects::PASSWORD)).await?;
-    let mut repository = objects::repository(ns, REPOSITORY, VAULT_CLAIM, SECRET, None);
+    let mut repository = objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None);
     let memory = format!("{}Mi", args.mebibytes);
     repository["spec"]["moverDefaults"] = json!({ "resources": { "limits": { "memory": memory } } });
     lab.create(repository).await?;
     scenario.repository_ready().await?;
     let mut runs = Vec::new();
-    for (name, what) in [
+    for (name, label) in [
         ("small", format!("{} small files", args.files)),
         ("large", format!("one file of {} MiB", args.bytes >> 20)),
     ] {
-        lab.create(objects::claim(ns, name)).await?;
-        let source = place(lab, ns, name).await?;
-        eprintln!("writing {what}");
+        lab.create(objects::pvc(ns, name)).await?;
+        let source = host_path(lab, ns, name).await?;
+        eprintln!("writing {label}");
         match name {
             "small" => files::many(&source, args.files)?,
             _ => files::one(&source.join("file"), args.bytes)?,
         }
         lab.create(objects::policy(ns, name, REPOSITORY, name, None))
             .await?;
-        eprintln!("backing up {what}");
+        eprintln!("backing up {label}");
         lab.create(objects::snapshot(ns, name, name)).await?;
         let watch = watched(lab, ns, names::OP_BACKUP, name).await?;
-        scenario.succeeded_within(name, PATIENCE).await?;
+        scenario.succeeded_within(name, TIMEOUT).await?;
         let backed_up = ended(watch, lab, ns, names::OP_BACKUP, name).await?;
-        eprintln!("restoring {what}");
+        eprintln!("restoring {label}");
         let back = format!("{name}-back");
         let target = json!({ "pvc": { "name": back, "capacity": "10Gi" } });
         let from = json!({ "snapshotRef": { "name": name } });
@@ -106,16 +105,18 @@ async fn measure(scenario: &Scenario, args: &Args) -> Result<Value> {
         let watch = watched(lab, ns, names::OP_RESTORE, name).await?;
         restored(lab, ns, name).await?;
         let brought_back = ended(watch, lab, ns, names::OP_RESTORE, name).await?;
-        files::same(&source, &place(lab, ns, &back).await?)?;
+        files::same(&source, &host_path(lab, ns, &back).await?)?;
         let claims: Api<PersistentVolumeClaim> = lab.api(ns);
         claims.delete(&back, &DeleteParams::default()).await?;
-        eprintln!("the same by hand");
-        let (hand_up, hand_back) = by_hand(&objects::engine(), &args.folder, &source)?;
+        eprintln!("running the CLI baseline");
+        let (hand_up, hand_back) = cli_baseline(&objects::engine(), &args.directory, &source)?;
         for (act, mover, hand) in [
             ("back up", backed_up, hand_up),
             ("restore", brought_back, hand_back),
         ] {
-            runs.push(json!({ "what": format!("{act} {what}"), "mover": mover.json(), "hand": hand.json() }));
+            runs.push(
+                json!({ "what": format!("{act} {label}"), "mover": mover.json(), "hand": hand.json() }),
+            );
         }
     }
     Ok(json!({ "engine": args.engine, "limitMebibytes": args.mebibytes, "runs": runs }))
@@ -127,20 +128,20 @@ async fn restored(lab: &Lab, ns: &str, name: &str) -> Result<()> {
     loop {
         match completed(lab, ns, name).await {
             Ok(_) => return Ok(()),
-            Err(error) if begun.elapsed() < PATIENCE && error.to_string().contains("waited") => {}
+            Err(error) if begun.elapsed() < TIMEOUT && error.to_string().contains("waited") => {}
             Err(error) => return Err(error),
         }
     }
 }
 
-/// Where a claim's files are on this machine.
-async fn place(lab: &Lab, ns: &str, name: &str) -> Result<PathBuf> {
+/// The host directory of a PVC.
+async fn host_path(lab: &Lab, ns: &str, name: &str) -> Result<PathBuf> {
     claim(lab, ns, name).await?;
-    let found = folder(lab, ns, name).await?;
+    let found = directory(lab, ns, name).await?;
     found.context("the cluster's volumes are not on this machine; use one of `cargo xtask cluster up`")
 }
 
-/// The newest container of the mover that does `op` for the object `name`: its name, the runtime's id, its state.
+/// Id and state of the newest mover container that runs `op` for `name`.
 async fn container(lab: &Lab, ns: &str, op: &str, name: &str) -> Result<Option<(String, ContainerState)>> {
     let pods: Api<Pod> = lab.api(ns);
     let movers = ListParams::default().labels(&format!("{}={op}", names::OP_LABEL));
@@ -158,7 +159,7 @@ async fn container(lab: &Lab, ns: &str, op: &str, name: &str) -> Result<Option<(
     }))
 }
 
-/// Looks on at the mover from its start.
+/// Waits for the mover to start and samples its memory.
 async fn watched(lab: &Lab, ns: &str, op: &str, name: &str) -> Result<Watch> {
     let begun = Instant::now();
     loop {
@@ -173,11 +174,11 @@ async fn watched(lab: &Lab, ns: &str, op: &str, name: &str) -> Result<Watch> {
     }
 }
 
-/// What it held, and how long its container ran by the kubelet's clock, in whole seconds.
+/// The mover's peak memory and its run time in whole seconds.
 async fn ended(watch: Watch, lab: &Lab, ns: &str, op: &str, name: &str) -> Result<Peak> {
     let mebibytes = watch
         .end()
-        .with_context(|| format!("the mover of {op} for {name} was not seen at work"))?;
+        .with_context(|| format!("no memory sample of the {op} mover for {name}"))?;
     let (_, state) = container(lab, ns, op, name).await?.context("its pod is gone")?;
     let ended = state.terminated.context("its container runs")?;
     let (from, to) = (
@@ -190,21 +191,21 @@ async fn ended(watch: Watch, lab: &Lab, ns: &str, op: &str, name: &str) -> Resul
     })
 }
 
-/// The engine's own program, with its own defaults.
-fn by_hand(engine: &Engine, folder: &Path, source: &Path) -> Result<(Peak, Peak)> {
-    let place = std::path::absolute(folder.join(format!("by-hand-{}", suffix())))?;
-    std::fs::create_dir_all(&place)?;
-    let (repository, target) = (place.join("repository"), place.join("target"));
+/// Measures the engine's CLI with its default settings.
+fn cli_baseline(engine: &Engine, directory: &Path, source: &Path) -> Result<(Peak, Peak)> {
+    let host_path = std::path::absolute(directory.join(format!("by-hand-{}", suffix())))?;
+    std::fs::create_dir_all(&host_path)?;
+    let (repository, target) = (host_path.join("repository"), host_path.join("target"));
     let measured = match engine {
         Engine::Restic => {
-            let restic = |words: &[&str]| {
+            let restic = |args: &[&str]| {
                 let mut command = Command::new("restic");
                 command
                     .arg("--no-cache")
                     .arg("--quiet")
                     .arg("--repo")
                     .arg(&repository);
-                command.args(words).env("RESTIC_PASSWORD", objects::PASSWORD);
+                command.args(args).env("RESTIC_PASSWORD", objects::PASSWORD);
                 command
             };
             run(restic(&["init"]))?;
@@ -217,15 +218,15 @@ fn by_hand(engine: &Engine, folder: &Path, source: &Path) -> Result<(Peak, Peak)
         }
         Engine::Kopia => {
             let program = std::env::var_os("KOPIA_BIN").context("KOPIA_BIN names no kopia program")?;
-            let kopia = |words: &[&str]| {
+            let kopia = |args: &[&str]| {
                 let mut command = Command::new(&program);
                 command
                     .args(["--no-progress", "--no-auto-maintenance"])
-                    .args(words)
+                    .args(args)
                     .env("KOPIA_PASSWORD", objects::PASSWORD)
-                    .env("KOPIA_CONFIG_PATH", place.join("kopia.config"))
-                    .env("KOPIA_CACHE_DIRECTORY", place.join("cache"))
-                    .env("KOPIA_LOG_DIR", place.join("logs"))
+                    .env("KOPIA_CONFIG_PATH", host_path.join("kopia.config"))
+                    .env("KOPIA_CACHE_DIRECTORY", host_path.join("cache"))
+                    .env("KOPIA_LOG_DIR", host_path.join("logs"))
                     .env("KOPIA_CHECK_FOR_UPDATES", "false");
                 command
             };
@@ -242,11 +243,11 @@ fn by_hand(engine: &Engine, folder: &Path, source: &Path) -> Result<(Peak, Peak)
         Engine::Unknown => bail!("no such engine"),
     };
     files::same(source, &target)?;
-    std::fs::remove_dir_all(&place)?;
+    std::fs::remove_dir_all(&host_path)?;
     Ok(measured)
 }
 
-/// Runs a program to its end.
+/// Runs and measures a command.
 fn run(mut command: Command) -> Result<Peak> {
     let shown = command.get_program().display().to_string();
     let begun = Instant::now();
@@ -260,11 +261,11 @@ fn run(mut command: Command) -> Result<Peak> {
     let watch = Watch::process(child.id());
     let ended = child.wait_with_output()?;
     let peak = watch.end();
-    let said = String::from_utf8_lossy(&ended.stderr);
-    ensure!(ended.status.success(), "{shown}: {} {said}", ended.status);
+    let stderr = String::from_utf8_lossy(&ended.stderr);
+    ensure!(ended.status.success(), "{shown}: {} {stderr}", ended.status);
     Ok(Peak {
         seconds: begun.elapsed().as_secs_f64(),
-        // One that ended before it was looked at held little.
+        // The process may exit before the first sample.
         mebibytes: peak.unwrap_or(0.0),
     })
 }

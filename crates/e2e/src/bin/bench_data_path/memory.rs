@@ -1,5 +1,4 @@
-//! What processes hold, looked at from outside a few times a second: their resident memory, without the files that the
-//! kernel keeps for them and gives up when it needs the room.
+//! Samples the anonymous resident memory of a process or container to find its peak.
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -9,79 +8,71 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-const PACE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The most that was held, and how long it ran.
+/// Run time and peak memory.
 #[derive(Debug, Clone, Copy)]
 pub struct Peak {
-    /// From its start to its end.
     pub seconds: f64,
-    /// All its processes together.
+    /// Summed over all processes.
     pub mebibytes: f64,
 }
 
 impl Peak {
-    /// As it is printed.
     pub fn json(self) -> Value {
         json!({ "seconds": self.seconds, "peakMebibytes": self.mebibytes })
     }
 }
 
-/// Looks on until it is ended.
+/// A background memory sampler.
 pub struct Watch {
-    over: Arc<AtomicBool>,
-    looks: JoinHandle<u64>,
+    stop: Arc<AtomicBool>,
+    sampler: JoinHandle<u64>,
 }
 
 impl Watch {
-    /// At every process of a container, by the runtime's id.
+    /// Samples all processes of a container.
     pub fn container(id: String) -> Self {
-        Self::start(move || of_container(&id))
+        Self::start(move || container_pids(&id))
     }
 
-    /// At one process.
+    /// Samples one process.
     pub fn process(id: u32) -> Self {
         Self::start(move || vec![id])
     }
 
     fn start(processes: impl Fn() -> Vec<u32> + Send + 'static) -> Self {
-        let over = Arc::new(AtomicBool::new(false));
-        let ended = Arc::clone(&over);
-        let looks = std::thread::spawn(move || {
-            let mut most = 0;
+        let stop = Arc::new(AtomicBool::new(false));
+        let ended = Arc::clone(&stop);
+        let sampler = std::thread::spawn(move || {
+            let mut peak = 0;
             while !ended.load(Ordering::Relaxed) {
-                most = most.max(processes().into_iter().filter_map(resident).sum());
-                std::thread::sleep(PACE);
+                peak = peak.max(processes().into_iter().filter_map(resident).sum());
+                std::thread::sleep(POLL_INTERVAL);
             }
-            most
+            peak
         });
-        Self { over, looks }
+        Self { stop, sampler }
     }
 
-    /// The most that it held, in MiB.
-    ///
-    /// # Errors
-    /// When it was never seen.
+    /// Stops sampling and returns the peak in MiB. Fails if no sample was taken.
     pub fn end(self) -> Result<f64> {
-        self.over.store(true, Ordering::Relaxed);
-        let most = self.looks.join().unwrap_or(0);
-        ensure!(
-            most > 0,
-            "no process of it was seen: does the cluster run on this machine?"
-        );
-        Ok(most as f64 / 1024.0)
+        self.stop.store(true, Ordering::Relaxed);
+        let peak = self.sampler.join().unwrap_or(0);
+        ensure!(peak > 0, "no process found: the cluster must run on this host");
+        Ok(peak as f64 / 1024.0)
     }
 }
 
-/// Kibibytes of a process that are in memory and are no file's.
+/// RssAnon in KiB.
 fn resident(id: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
     line.trim().trim_end_matches(" kB").parse().ok()
 }
 
-/// The processes of a container: the kernel's group of each is named after it.
-fn of_container(container: &str) -> Vec<u32> {
+/// Finds a container's processes by cgroup name.
+fn container_pids(container: &str) -> Vec<u32> {
     let Ok(all) = fs::read_dir("/proc") else {
         return Vec::new();
     };

@@ -1,8 +1,5 @@
-//! A namespace, users with rights of their own, and what the API server answered them.
-//!
-//! **Promises.** The namespace and everything cluster-wide has a random suffix and is removed, whatever became of
-//! the test. **Assumes.** The chart is installed, with its admission policies; whether the operator runs does not
-//! matter.
+//! The fixture for admission policy tests: a namespace, sample objects and impersonated users with different
+//! RBAC permissions. The chart must be installed; the operator need not run.
 
 use std::time::{Duration, Instant};
 
@@ -15,15 +12,15 @@ use kube::discovery::ApiResource;
 use kube::{Client, Config};
 use serde_json::{Value, json};
 
-/// How long a policy or a right may take to be in force.
-const IN_FORCE: Duration = Duration::from_secs(30);
+/// How long an admission policy or RBAC change may take to apply.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A finalizer that no operator removes.
 pub const FINALIZER: &str = "holdfast.test/hold";
 /// The Repository and the Snapshot of the namespace.
 pub const NAME: &str = "mine";
 
-/// What the API server answered.
-pub type Answer = Result<DynamicObject, kube::Error>;
+/// An API server response.
+pub type Response = Result<DynamicObject, kube::Error>;
 
 /// The API of `kind` in `namespace`; none: cluster-wide.
 fn api(client: &Client, kind: &str, namespace: Option<&str>) -> Api<DynamicObject> {
@@ -45,10 +42,9 @@ fn api(client: &Client, kind: &str, namespace: Option<&str>) -> Api<DynamicObjec
     }
 }
 
-/// One who asks the API server.
+/// A client that impersonates a user.
 #[derive(Clone)]
 pub struct User {
-    /// The name that the API server knows.
     pub name: String,
     client: Client,
     namespace: String,
@@ -56,7 +52,7 @@ pub struct User {
 }
 
 impl User {
-    /// The same, whose writes are only tried.
+    /// A copy whose writes are dry runs.
     #[must_use]
     pub fn dry(&self) -> Self {
         Self {
@@ -82,7 +78,7 @@ impl User {
     }
 
     /// Creates `object`.
-    pub async fn create(&self, object: Value) -> Answer {
+    pub async fn create(&self, object: Value) -> Response {
         let kind = object["kind"].as_str().unwrap_or_default().to_owned();
         let object: DynamicObject = serde_json::from_value(object).map_err(kube::Error::SerdeError)?;
         let params = PostParams {
@@ -93,14 +89,14 @@ impl User {
     }
 
     /// Merges `change` into an object.
-    pub async fn patch(&self, kind: &str, name: &str, change: Value) -> Answer {
+    pub async fn patch(&self, kind: &str, name: &str, change: Value) -> Response {
         self.api(kind)
             .patch(name, &self.params(), &Patch::Merge(change))
             .await
     }
 
     /// Sets an annotation.
-    pub async fn annotate(&self, kind: &str, name: &str, key: &str, value: Value) -> Answer {
+    pub async fn annotate(&self, kind: &str, name: &str, key: &str, value: Value) -> Response {
         self.patch(
             kind,
             name,
@@ -110,14 +106,14 @@ impl User {
     }
 
     /// Merges `status` into an object's status.
-    pub async fn patch_status(&self, kind: &str, name: &str, status: Value) -> Answer {
+    pub async fn patch_status(&self, kind: &str, name: &str, status: Value) -> Response {
         self.api(kind)
             .patch_status(name, &self.params(), &Patch::Merge(json!({ "status": status })))
             .await
     }
 
     /// Applies `object`, creating it if there is none.
-    pub async fn apply(&self, object: Value) -> Answer {
+    pub async fn apply(&self, object: Value) -> Response {
         let kind = object["kind"].as_str().unwrap_or_default();
         let name = object["metadata"]["name"].as_str().unwrap_or_default();
         let params = PatchParams {
@@ -127,8 +123,8 @@ impl User {
         self.api(kind).patch(name, &params, &Patch::Apply(&object)).await
     }
 
-    /// Deletes an object and takes its finalizers away; then it is gone.
-    pub async fn delete_for_good(&self, kind: &str, name: &str) -> Result<()> {
+    /// Deletes an object and removes its finalizers.
+    pub async fn force_delete(&self, kind: &str, name: &str) -> Result<()> {
         let api = self.api(kind);
         api.delete(name, &DeleteParams::background())
             .await
@@ -141,14 +137,14 @@ impl User {
             Err(kube::Error::Api(status)) if status.code == 404 => {}
             Err(error) => bail!("the finalizers of {kind} {name} could not be removed: {error}"),
         }
-        let there = api.get_opt(name).await?;
-        ensure!(there.is_none(), "{kind} {name} is still there: {there:?}");
+        let existing = api.get_opt(name).await?;
+        ensure!(existing.is_none(), "{kind} {name} is still there: {existing:?}");
         Ok(())
     }
 }
 
 /// A namespace with a Repository and a Snapshot in it, a ClusterRepository, and their users.
-pub struct World {
+pub struct Fixture {
     /// The namespace.
     pub namespace: String,
     /// An administrator of the cluster.
@@ -160,34 +156,34 @@ pub struct World {
     kubeconfig: Kubeconfig,
 }
 
-impl World {
-    /// One more user, who has the rights of the editor.
+impl Fixture {
+    /// Creates a user with the editor's permissions.
     pub async fn user(&self, name: &str) -> Result<User> {
         let name = format!("{name}-{}", self.namespace);
         self.bind(&name, "ClusterRoleBinding", &self.namespace, "all")
             .await?;
         let user = as_user(&self.kubeconfig, &self.namespace, Some(&name)).await?;
-        self.until("the user's rights", async || {
-            let answer = user.dry().annotate("Repository", NAME, "a", json!("b")).await;
+        self.until("the user's permissions", async || {
+            let response = user.dry().annotate("Repository", NAME, "a", json!("b")).await;
             let other = user
                 .dry()
                 .annotate("ClusterRepository", &self.namespace, "a", json!("b"))
                 .await;
-            answer.is_ok() && other.is_ok()
+            response.is_ok() && other.is_ok()
         })
         .await?;
         Ok(user)
     }
 
-    /// One more user, who has no right at all.
-    pub async fn nobody(&self, name: &str) -> Result<User> {
+    /// Creates a user without permissions.
+    pub async fn user_without_roles(&self, name: &str) -> Result<User> {
         let name = format!("{name}-{}", self.namespace);
         as_user(&self.kubeconfig, &self.namespace, Some(&name)).await
     }
 
-    /// Installs the platform's definitions, if they are missing.
-    pub async fn platform(&self) -> Result<()> {
-        holdfast_e2e::platform::install(&self.admin.client).await
+    /// Installs any missing Cozystack CRDs.
+    pub async fn cozystack(&self) -> Result<()> {
+        holdfast_e2e::cozystack::install(&self.admin.client).await
     }
 
     /// Gives `user` a ClusterRole, in the namespace or in the whole cluster.
@@ -203,7 +199,7 @@ impl World {
         Ok(())
     }
 
-    /// Creates a ClusterRole that goes with the world.
+    /// Creates a ClusterRole that is deleted with the fixture.
     pub async fn role(&self, name: &str, rules: Value) -> Result<()> {
         self.admin
             .create(json!({
@@ -215,11 +211,14 @@ impl World {
         Ok(())
     }
 
-    /// Waits until `look` says yes.
-    pub async fn until(&self, what: &str, look: impl AsyncFn() -> bool) -> Result<()> {
+    /// Waits until `condition` holds.
+    pub async fn until(&self, description: &str, condition: impl AsyncFn() -> bool) -> Result<()> {
         let started = Instant::now();
-        while !look().await {
-            ensure!(started.elapsed() < IN_FORCE, "waited {IN_FORCE:?} for {what}");
+        while !condition().await {
+            ensure!(
+                started.elapsed() < PROPAGATION_TIMEOUT,
+                "waited {PROPAGATION_TIMEOUT:?} for {description}"
+            );
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         Ok(())
@@ -246,7 +245,7 @@ impl World {
         object
     }
 
-    /// A policy that backs up nothing there is.
+    /// A SnapshotPolicy whose repository and PVC do not exist.
     pub fn policy(&self, name: &str) -> Value {
         json!({
             "apiVersion": names::API_VERSION, "kind": "SnapshotPolicy", "metadata": { "name": name },
@@ -283,12 +282,12 @@ impl World {
         self.policies_are_in_force().await
     }
 
-    /// Until each policy refuses something that it has to refuse; nothing is written.
+    /// Waits until each admission policy rejects a dry-run request.
     async fn policies_are_in_force(&self) -> Result<()> {
         let editor = self.editor.dry();
         let forged = json!({ "uniqueId": "forged", "deletion": { "job": "forged" } });
-        self.until("the policies, which the chart installs, to refuse", async || {
-            let answers = [
+        self.until("the admission policies to take effect", async || {
+            let responses = [
                 editor
                     .annotate("Snapshot", NAME, names::PRUNED_BY, json!("retention"))
                     .await,
@@ -302,7 +301,7 @@ impl World {
                 editor.patch_status("Snapshot", NAME, forged.clone()).await,
                 editor.create(batch_job("forged")).await,
             ];
-            answers.iter().all(|answer| policy(answer).is_some())
+            responses.iter().all(|response| policy(response).is_some())
         })
         .await
     }
@@ -324,10 +323,10 @@ impl World {
         ] {
             for object in self.admin.api(kind).list(which).await? {
                 let name = object.metadata.name.unwrap_or_default();
-                self.admin.delete_for_good(kind, &name).await?;
+                self.admin.force_delete(kind, &name).await?;
             }
         }
-        // An operator that runs writes them again, as it should.
+        // A running operator may recreate these.
         for record in self.admin.api("Artifact").list(&mine).await? {
             let name = record.metadata.name.unwrap_or_default();
             self.operator
@@ -343,12 +342,12 @@ impl World {
     }
 }
 
-/// Runs `test` in a world of its own, or says that it was skipped.
-pub async fn with(name: &str, test: impl AsyncFnOnce(&World) -> Result<()>) -> Result<()> {
+/// Runs `test` with a fresh fixture, or skips it without a cluster.
+pub async fn with(name: &str, test: impl AsyncFnOnce(&Fixture) -> Result<()>) -> Result<()> {
     let Some(path) = holdfast_e2e::lab::test_kubeconfig() else {
         return Ok(());
     };
-    // Another test of the process may have done so already.
+    // A provider may already be installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(&path).context("the kubeconfig cannot be read")?;
     let random = jiff::Timestamp::now().as_nanosecond() % 0x1_0000_0000;
@@ -357,18 +356,18 @@ pub async fn with(name: &str, test: impl AsyncFnOnce(&World) -> Result<()>) -> R
         "system:serviceaccount:{}:holdfast-operator",
         names::OPERATOR_NAMESPACE
     );
-    let world = World {
+    let fixture = Fixture {
         admin: as_user(&kubeconfig, &namespace, None).await?,
         editor: as_user(&kubeconfig, &namespace, Some(&format!("editor-{namespace}"))).await?,
         operator: as_user(&kubeconfig, &namespace, Some(&operator)).await?,
         namespace,
         kubeconfig,
     };
-    let result = match world.prepare().await {
-        Ok(()) => test(&world).await,
+    let result = match fixture.prepare().await {
+        Ok(()) => test(&fixture).await,
         Err(error) => Err(error),
     };
-    let removed = world.remove().await.context("the world could not be removed");
+    let removed = fixture.remove().await.context("cannot clean up the fixture");
     result.and(removed)
 }
 
@@ -405,7 +404,7 @@ pub fn job(name: &str) -> Value {
     })
 }
 
-/// The same, labelled as one that deletes snapshots.
+/// A suspended Job labelled as a delete Job.
 pub fn batch_job(name: &str) -> Value {
     let mut job = job(name);
     job["metadata"]["labels"][names::OP_LABEL] = json!(names::OP_DELETE_BATCH);
@@ -413,9 +412,9 @@ pub fn batch_job(name: &str) -> Value {
     job
 }
 
-/// The sentence with which one of our policies refused, if one did.
-fn policy(answer: &Answer) -> Option<&str> {
-    match answer {
+/// The rejection message, if a Holdfast admission policy rejected the request.
+fn policy(response: &Response) -> Option<&str> {
+    match response {
         Err(kube::Error::Api(status)) if status.code == 403 => status
             .message
             .contains("ValidatingAdmissionPolicy 'holdfast-")
@@ -424,21 +423,21 @@ fn policy(answer: &Answer) -> Option<&str> {
     }
 }
 
-/// It was refused, by one of our policies, with a sentence that has all of `words` in it.
-pub fn refused(what: &str, answer: Answer, words: &[&str]) -> Result<()> {
-    let Some(message) = policy(&answer) else {
-        bail!("{what} was not refused by a policy: {answer:?}");
+/// Asserts that a Holdfast admission policy rejected the request with a message containing all `fragments`.
+pub fn rejected(description: &str, response: Response, fragments: &[&str]) -> Result<()> {
+    let Some(message) = policy(&response) else {
+        bail!("{description} was not rejected by a policy: {response:?}");
     };
-    for word in words {
+    for fragment in fragments {
         ensure!(
-            message.contains(word),
-            "{what}: the refusal does not say {word}: {message}"
+            message.contains(fragment),
+            "{description}: the rejection does not contain {fragment}: {message}"
         );
     }
     Ok(())
 }
 
-/// It was not refused.
-pub fn allowed(what: &str, answer: Answer) -> Result<DynamicObject> {
-    answer.with_context(|| format!("{what} was refused"))
+/// Asserts that the request was admitted.
+pub fn allowed(description: &str, response: Response) -> Result<DynamicObject> {
+    response.with_context(|| format!("{description} was rejected"))
 }

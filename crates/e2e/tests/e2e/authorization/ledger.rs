@@ -1,22 +1,22 @@
-//! The ledger of backup storage: only the operator writes records, and only who has the verb `write-off` takes one off
-//! the bill, in their own name.
+//! Tests the admission policies of the ledger (the Artifact objects that record backup storage use): only the
+//! operator writes Artifacts, and a write-off requires the RBAC verb `write-off`.
 
 use anyhow::{Result, ensure};
 use holdfast_api::names;
 use kube::api::{DeleteParams, DynamicObject, ListParams};
 use serde_json::{Value, json};
 
-use super::fixture::{Answer, User, World, allowed, refused, with};
+use super::fixture::{Fixture, Response, User, allowed, rejected, with};
 
 const THEN: &str = "2026-01-02T03:04:05Z";
 
-/// A record of the world's namespace.
-fn record(world: &World, name: &str) -> Value {
+/// An Artifact charged to the fixture's namespace.
+fn record(fixture: &Fixture, name: &str) -> Value {
     json!({
         "apiVersion": format!("{}/v1alpha1", names::LEDGER_GROUP), "kind": "Artifact",
-        "metadata": { "name": name, "labels": { "holdfast.test/world": world.namespace } },
+        "metadata": { "name": name, "labels": { "holdfast.test/world": fixture.namespace } },
         "spec": {
-            "namespace": world.namespace,
+            "namespace": fixture.namespace,
             "strategy": { "apiGroup": names::STRATEGY_GROUP, "kind": "Etcd" },
             "backupUid": format!("uid-of-{name}"),
             "applicationRef": { "kind": "Etcd", "name": "control" },
@@ -29,44 +29,44 @@ fn status(state: &str, reason: &str) -> Value {
         "times": { "recordedAt": THEN } })
 }
 
-/// What `kubectl holdfast quota write-off` writes.
+/// The status written by `kubectl holdfast quota write-off`.
 fn written_off(by: &User) -> Value {
     json!({ "state": "WrittenOff", "reason": "WrittenOff", "writtenOffBy": by.name, "message": "written off",
         "times": { "releasedAt": THEN } })
 }
 
-/// Somebody who may edit records, Backups and stores, as RBAC goes, and nothing more.
-async fn clerk(world: &World) -> Result<User> {
+/// A user with ordinary edit permissions on Artifacts, Backups and BackupStores.
+async fn clerk(fixture: &Fixture) -> Result<User> {
     let edit = ["get", "list", "watch", "create", "update", "patch", "delete"];
     let change = ["get", "list", "update", "patch", "delete"];
-    let role = format!("{}-ledger", world.namespace);
+    let role = format!("{}-ledger", fixture.namespace);
     let rules = json!([
         { "apiGroups": [names::LEDGER_GROUP], "verbs": edit, "resources": ["artifacts", "artifacts/status"] },
         { "apiGroups": [names::LEDGER_GROUP], "verbs": change, "resources": ["backupstores", "backupstores/status"] },
         { "apiGroups": [names::BACKUPS_GROUP], "verbs": edit, "resources": ["backups"] },
     ]);
-    world.role(&role, rules).await?;
-    let clerk = world.nobody("clerk").await?;
-    world
+    fixture.role(&role, rules).await?;
+    let clerk = fixture.user_without_roles("clerk").await?;
+    fixture
         .bind(&clerk.name, "ClusterRoleBinding", &role, "ledger")
         .await?;
-    let forged = record(world, &format!("forged-{}", world.namespace));
-    world
+    let forged = record(fixture, &format!("forged-{}", fixture.namespace));
+    fixture
         .until("the policy on records, and the clerk's right", async || {
-            let answer = clerk.dry().create(forged.clone()).await;
-            refused("a record", answer, &["only Holdfast writes"]).is_ok()
+            let response = clerk.dry().create(forged.clone()).await;
+            rejected("a record", response, &["only Holdfast writes"]).is_ok()
         })
         .await?;
     Ok(clerk)
 }
 
-/// Somebody who has the role of the chart and no other right.
-async fn accountant(world: &World, of: &str) -> Result<User> {
-    let user = world.nobody("accountant").await?;
-    world
+/// A user with only the chart's accountant role.
+async fn accountant(fixture: &Fixture, of: &str) -> Result<User> {
+    let user = fixture.user_without_roles("accountant").await?;
+    fixture
         .bind(&user.name, "ClusterRoleBinding", "holdfast-accountant", "wide")
         .await?;
-    world
+    fixture
         .until("the accountant's right", async || {
             user.dry()
                 .patch_status("Artifact", of, written_off(&user))
@@ -77,40 +77,40 @@ async fn accountant(world: &World, of: &str) -> Result<User> {
     Ok(user)
 }
 
-/// A record that the operator wrote.
-async fn recorded(world: &World, name: &str, state: &str, reason: &str) -> Result<String> {
-    let name = format!("{name}-{}", world.namespace);
+/// Creates an Artifact as the operator.
+async fn recorded(fixture: &Fixture, name: &str, state: &str, reason: &str) -> Result<String> {
+    let name = format!("{name}-{}", fixture.namespace);
     allowed(
         "the operator's record",
-        world.operator.create(record(world, &name)).await,
+        fixture.operator.create(record(fixture, &name)).await,
     )?;
-    let told = world
+    let updated = fixture
         .operator
         .patch_status("Artifact", &name, status(state, reason))
         .await;
-    allowed("the operator's state", told)?;
+    allowed("the operator's state", updated)?;
     Ok(name)
 }
 
-/// RBAC alone refuses.
-fn forbidden(what: &str, answer: Answer) -> Result<()> {
-    let by_rbac = matches!(&answer, Err(kube::Error::Api(status))
+/// Asserts a rejection by RBAC rather than by an admission policy.
+fn forbidden(description: &str, response: Response) -> Result<()> {
+    let by_rbac = matches!(&response, Err(kube::Error::Api(status))
         if status.code == 403 && !status.message.contains("ValidatingAdmissionPolicy"));
-    ensure!(by_rbac, "{what} is not forbidden: {answer:?}");
+    ensure!(by_rbac, "{description} is not forbidden: {response:?}");
     Ok(())
 }
 
 #[tokio::test]
-async fn nobody_but_the_operator_writes_records() -> Result<()> {
-    with("records-of-storage", async |world| {
-        let clerk = clerk(world).await?;
-        let name = recorded(world, "kept", "Retained", "NotPurged").await?;
+async fn only_the_operator_writes_artifacts() -> Result<()> {
+    with("records-of-storage", async |fixture| {
+        let clerk = clerk(fixture).await?;
+        let name = recorded(fixture, "kept", "Retained", "NotPurged").await?;
         let command = format!("kubectl holdfast quota write-off {name}");
-        for user in [&clerk, &world.admin] {
-            let words: &[&str] = &["only Holdfast writes those", "No role gives this right"];
-            let forged = record(world, &format!("forged-{}", world.namespace));
-            refused("a record", user.create(forged.clone()).await, words)?;
-            refused("one that is applied", user.apply(forged).await, words)?;
+        for user in [&clerk, &fixture.admin] {
+            let fragments: &[&str] = &["only Holdfast writes those", "No role gives this right"];
+            let forged = record(fixture, &format!("forged-{}", fixture.namespace));
+            rejected("a record", user.create(forged.clone()).await, fragments)?;
+            rejected("one that is applied", user.apply(forged).await, fragments)?;
             for smaller in [
                 json!({ "sizeBytes": 0 }),
                 json!({ "sizeBytes": null, "size": null }),
@@ -120,22 +120,22 @@ async fn nobody_but_the_operator_writes_records() -> Result<()> {
                 json!({ "capabilities": { "deletion": "confirmed" } }),
                 json!({ "times": { "recordedAt": null } }),
             ] {
-                let answer = user.patch_status("Artifact", &name, smaller.clone()).await;
-                refused(&format!("{smaller} of {}", user.name), answer, &[&command])?;
+                let response = user.patch_status("Artifact", &name, smaller.clone()).await;
+                rejected(&format!("{smaller} of {}", user.name), response, &[&command])?;
             }
-            let answer = user
+            let response = user
                 .patch(
                     "Artifact",
                     &name,
                     json!({ "spec": { "namespace": "somebody-else" } }),
                 )
                 .await;
-            ensure!(answer.is_err(), "{} charged another namespace", user.name);
+            ensure!(response.is_err(), "{} charged another namespace", user.name);
         }
-        let now = world.admin.api("Artifact").get(&name).await?;
+        let now = fixture.admin.api("Artifact").get(&name).await?;
         ensure!(now.data["status"]["sizeBytes"] == 1000, "it is another: {now:?}");
 
-        // What is no record of storage is anybody's.
+        // Metadata is not protected.
         let meta =
             json!({ "metadata": { "labels": { "team": "a" }, "annotations": { "example.org/note": "b" } } });
         allowed(
@@ -146,12 +146,11 @@ async fn nobody_but_the_operator_writes_records() -> Result<()> {
             dry_run: true,
             ..DeleteParams::default()
         };
-        for user in [&clerk, &world.admin] {
-            let answer = user.api("Artifact").delete(&name, &dry).await;
-            refused(
+        for user in [&clerk, &fixture.admin] {
+            let response = user.api("Artifact").delete(&name, &dry).await;
+            rejected(
                 &format!("a record's deletion by {}", user.name),
-                // What is there after it is of no interest.
-                answer.map(|_| DynamicObject {
+                response.map(|_| DynamicObject {
                     types: None,
                     metadata: Default::default(),
                     data: Value::Null,
@@ -164,8 +163,8 @@ async fn nobody_but_the_operator_writes_records() -> Result<()> {
                 ],
             )?;
         }
-        world.operator.api("Artifact").delete(&name, &dry).await?;
-        world.platform().await?;
+        fixture.operator.api("Artifact").delete(&name, &dry).await?;
+        fixture.cozystack().await?;
         let backup = json!({
             "apiVersion": format!("{}/{}", names::BACKUPS_GROUP, names::BACKUPS_VERSION), "kind": "Backup",
             "metadata": { "name": "mine" },
@@ -183,17 +182,17 @@ async fn nobody_but_the_operator_writes_records() -> Result<()> {
 }
 
 #[tokio::test]
-async fn writing_off_needs_the_verb_and_ones_own_name() -> Result<()> {
-    with("write-off", async |world| {
-        let clerk = clerk(world).await?;
-        let kept = recorded(world, "kept", "Retained", "NotPurged").await?;
-        let asked = recorded(world, "asked", "PendingPurge", "DeletionRequested").await?;
-        let live = recorded(world, "live", "Attributed", "BackupSeen").await?;
+async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
+    with("write-off", async |fixture| {
+        let clerk = clerk(fixture).await?;
+        let kept = recorded(fixture, "kept", "Retained", "NotPurged").await?;
+        let asked = recorded(fixture, "asked", "PendingPurge", "DeletionRequested").await?;
+        let live = recorded(fixture, "live", "Attributed", "BackupSeen").await?;
         let command = format!("kubectl auth can-i write-off artifacts.{}/{kept}", names::LEDGER_GROUP);
-        let answer = clerk.patch_status("Artifact", &kept, written_off(&clerk)).await;
-        refused("without the verb", answer, &[&clerk.name, "verb write-off", "holdfast-accountant", &command])?;
+        let response = clerk.patch_status("Artifact", &kept, written_off(&clerk)).await;
+        rejected("without the verb", response, &[&clerk.name, "verb write-off", "holdfast-accountant", &command])?;
 
-        let accountant = accountant(world, &kept).await?;
+        let accountant = accountant(fixture, &kept).await?;
         let with = |more: Value| {
             let mut status = written_off(&accountant);
             for (key, value) in more.as_object().into_iter().flatten() {
@@ -201,7 +200,7 @@ async fn writing_off_needs_the_verb_and_ones_own_name() -> Result<()> {
             }
             status
         };
-        for (what, wrong) in [
+        for (description, wrong) in [
             ("in another's name", with(json!({ "writtenOffBy": clerk.name }))),
             ("in nobody's name", with(json!({ "writtenOffBy": null }))),
             ("with another size", with(json!({ "sizeBytes": 1 }))),
@@ -209,13 +208,13 @@ async fn writing_off_needs_the_verb_and_ones_own_name() -> Result<()> {
             ("with another past", with(json!({ "times": { "recordedAt": "2020-01-01T00:00:00Z" } }))),
             ("with Backups", with(json!({ "backupCount": 7 }))),
         ] {
-            let answer = accountant.patch_status("Artifact", &kept, wrong).await;
-            refused(what, answer, &[&accountant.name, "nothing else may change"])?;
+            let response = accountant.patch_status("Artifact", &kept, wrong).await;
+            rejected(description, response, &[&accountant.name, "nothing else may change"])?;
         }
-        let answer = accountant.patch_status("Artifact", &live, written_off(&accountant)).await;
-        refused("what a Backup refers to", answer, &["it is Attributed"])?;
+        let response = accountant.patch_status("Artifact", &live, written_off(&accountant)).await;
+        rejected("what a Backup refers to", response, &["it is Attributed"])?;
         let released = json!({ "state": "Released", "reason": "PurgeProven" });
-        refused(
+        rejected(
             "releasing",
             accountant.patch_status("Artifact", &kept, released).await,
             &["only Holdfast writes those"],
@@ -227,11 +226,11 @@ async fn writing_off_needs_the_verb_and_ones_own_name() -> Result<()> {
             ensure!(done.data["status"]["writtenOffBy"] == accountant.name.as_str(), "{done:?}");
             ensure!(done.data["status"]["sizeBytes"] == 1000, "{done:?}");
             let back = accountant.patch_status("Artifact", name, status("Retained", "NotPurged")).await;
-            refused("taking it back", back, &["only Holdfast writes those"])?;
+            rejected("taking it back", back, &["only Holdfast writes those"])?;
         }
 
-        // The role is no more than that.
-        let forged = record(world, &format!("forged-{}", world.namespace));
+        // The role grants nothing else.
+        let forged = record(fixture, &format!("forged-{}", fixture.namespace));
         forbidden("a record", accountant.create(forged).await)?;
         let spec = json!({ "spec": { "backupUid": "another" } });
         forbidden("a record's spec", accountant.patch("Artifact", &live, spec).await)?;
@@ -241,41 +240,41 @@ async fn writing_off_needs_the_verb_and_ones_own_name() -> Result<()> {
         let whole = accountant.api("Artifact").delete_collection(&DeleteParams::default(), &ListParams::default()).await;
         ensure!(whole.is_err(), "the accountant deleted records");
 
-        // For one record by name.
-        let other = recorded(world, "other", "Retained", "NotPurged").await?;
-        let narrow = world.nobody("narrow").await?;
-        let role = format!("{}-narrow", world.namespace);
+        // The verb can be limited by resourceNames.
+        let other = recorded(fixture, "other", "Retained", "NotPurged").await?;
+        let narrow = fixture.user_without_roles("narrow").await?;
+        let role = format!("{}-narrow", fixture.namespace);
         let rules = json!([
             { "apiGroups": [names::LEDGER_GROUP], "resources": ["artifacts"], "resourceNames": [other], "verbs": ["write-off"] },
             { "apiGroups": [names::LEDGER_GROUP], "resources": ["artifacts/status"], "verbs": ["get", "patch"] },
         ]);
-        world.role(&role, rules).await?;
-        world.bind(&narrow.name, "ClusterRoleBinding", &role, "wide").await?;
-        world
+        fixture.role(&role, rules).await?;
+        fixture.bind(&narrow.name, "ClusterRoleBinding", &role, "wide").await?;
+        fixture
             .until("the right for one record", async || {
                 narrow.dry().patch_status("Artifact", &other, written_off(&narrow)).await.is_ok()
             })
             .await?;
-        let another = recorded(world, "another", "Retained", "NotPurged").await?;
-        let answer = narrow.patch_status("Artifact", &another, written_off(&narrow)).await;
-        refused("for another one", answer, &["verb write-off"])?;
-        let answer = narrow.patch_status("Artifact", &other, written_off(&narrow)).await;
-        allowed("for its own", answer)?;
+        let another = recorded(fixture, "another", "Retained", "NotPurged").await?;
+        let response = narrow.patch_status("Artifact", &another, written_off(&narrow)).await;
+        rejected("for another one", response, &["verb write-off"])?;
+        let response = narrow.patch_status("Artifact", &other, written_off(&narrow)).await;
+        allowed("for its own", response)?;
         Ok(())
     })
     .await
 }
 
 #[tokio::test]
-async fn what_a_store_is_and_what_its_listings_found_is_not_everybodys() -> Result<()> {
-    with("stores", async |world| {
-        let clerk = clerk(world).await?;
-        let kept = recorded(world, "kept", "Retained", "NotPurged").await?;
-        let accountant = accountant(world, &kept).await?;
-        let name = format!("store-{}", world.namespace);
+async fn backup_store_spec_and_status_are_protected() -> Result<()> {
+    with("stores", async |fixture| {
+        let clerk = clerk(fixture).await?;
+        let kept = recorded(fixture, "kept", "Retained", "NotPurged").await?;
+        let accountant = accountant(fixture, &kept).await?;
+        let name = format!("store-{}", fixture.namespace);
         let store = json!({
             "apiVersion": format!("{}/v1alpha1", names::LEDGER_GROUP), "kind": "BackupStore",
-            "metadata": { "name": name, "labels": { "holdfast.test/world": world.namespace } },
+            "metadata": { "name": name, "labels": { "holdfast.test/world": fixture.namespace } },
             "spec": {
                 "suspend": true, "endpoint": "https://s3.example.org", "bucket": "one",
                 "credentials": { "name": "none" }, "layout": { "path": "{namespace}/{artifact...}" },
@@ -284,35 +283,35 @@ async fn what_a_store_is_and_what_its_listings_found_is_not_everybodys() -> Resu
         let approve = |value: Value| json!({ "metadata": { "annotations": { names::APPROVE_RELEASE: value } } });
         let elsewhere = json!({ "spec": { "endpoint": "https://s3.example.net" } });
         forbidden("a store", clerk.create(store.clone()).await)?;
-        allowed("an administrator's store", world.admin.create(store).await)?;
+        allowed("an administrator's store", fixture.admin.create(store).await)?;
 
         let command = format!("kubectl auth can-i write-off backupstores.{}/{name}", names::LEDGER_GROUP);
-        let answer = clerk.patch("BackupStore", &name, approve(json!("token"))).await;
-        refused("approving", answer, &[&clerk.name, "verb write-off", "holdfast-accountant", &command])?;
-        let answer = accountant.patch("BackupStore", &name, approve(json!("token"))).await;
-        allowed("an accountant's approval", answer)?;
-        let answer = clerk.patch("BackupStore", &name, approve(json!("another"))).await;
-        refused("approving something else", answer, &["verb write-off"])?;
+        let response = clerk.patch("BackupStore", &name, approve(json!("token"))).await;
+        rejected("approving", response, &[&clerk.name, "verb write-off", "holdfast-accountant", &command])?;
+        let response = accountant.patch("BackupStore", &name, approve(json!("token"))).await;
+        allowed("an accountant's approval", response)?;
+        let response = clerk.patch("BackupStore", &name, approve(json!("another"))).await;
+        rejected("approving something else", response, &["verb write-off"])?;
         let note = json!({ "metadata": { "annotations": { "example.org/note": "b" } } });
         allowed("a note beside an approval", clerk.patch("BackupStore", &name, note).await)?;
-        let answer = clerk.patch("BackupStore", &name, approve(Value::Null)).await;
-        allowed("taking an approval back", answer)?;
+        let response = clerk.patch("BackupStore", &name, approve(Value::Null)).await;
+        allowed("taking an approval back", response)?;
         let asked = json!({ "metadata": { "annotations": {
             "ledger.backups.cozystack.io/list-requested-at": THEN } } });
         allowed("asking for a listing", accountant.patch("BackupStore", &name, asked).await)?;
 
         for user in [&clerk, &accountant] {
-            let answer = user.patch("BackupStore", &name, elsewhere.clone()).await;
-            refused("another address", answer, &[&user.name, "verb create"])?;
+            let response = user.patch("BackupStore", &name, elsewhere.clone()).await;
+            rejected("another address", response, &[&user.name, "verb create"])?;
         }
         allowed(
             "an administrator's change",
-            world.admin.patch("BackupStore", &name, elsewhere).await,
+            fixture.admin.patch("BackupStore", &name, elsewhere).await,
         )?;
         let found = json!({ "pendingRelease": { "token": "t", "records": 1, "bytes": 1, "reason": "ManyRecords", "since": THEN } });
-        for user in [&clerk, &world.admin] {
-            let answer = user.patch_status("BackupStore", &name, found.clone()).await;
-            refused("what listings found", answer, &["only Holdfast writes it"])?;
+        for user in [&clerk, &fixture.admin] {
+            let response = user.patch_status("BackupStore", &name, found.clone()).await;
+            rejected("what listings found", response, &["only Holdfast writes it"])?;
         }
         Ok(())
     })

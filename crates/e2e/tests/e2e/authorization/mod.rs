@@ -1,5 +1,6 @@
-//! Only those who may (`docs/design.md` 3.8): stamp, acknowledge, weaken the protection, make a batch Job. Everybody
-//! who may edit the objects can still edit everything else, and nothing of it stands in the way of a deletion.
+//! Tests the chart's ValidatingAdmissionPolicies (`docs/design.md` 3.8): marking a Snapshot as pruned,
+//! approving a mass deletion, weakening deletion protection and creating delete Jobs need dedicated
+//! permissions. Other edits and deletions are unaffected.
 
 mod fixture;
 mod ledger;
@@ -9,7 +10,7 @@ use anyhow::{Result, ensure};
 use holdfast_api::names;
 use serde_json::{Value, json};
 
-use fixture::{FINALIZER, NAME, allowed, batch_job, job, refused, snapshot, with};
+use fixture::{FINALIZER, NAME, allowed, batch_job, job, rejected, snapshot, with};
 
 /// An acknowledgement.
 const THEN: &str = "2026-01-02T03:04:05Z";
@@ -23,46 +24,46 @@ fn on_namespace_delete(policy: &str) -> Value {
 }
 
 #[tokio::test]
-async fn the_stamp_needs_the_verb_prune() -> Result<()> {
-    with("stamp", async |world| {
-        let (editor, admin) = (&world.editor, &world.admin);
+async fn prune_annotations_require_the_prune_verb() -> Result<()> {
+    with("stamp", async |fixture| {
+        let (editor, admin) = (&fixture.editor, &fixture.admin);
         let command = format!(
             "kubectl auth can-i prune snapshots.{}/{NAME} -n {}",
             names::GROUP,
-            world.namespace
+            fixture.namespace
         );
         for key in [names::PRUNED_BY, names::PRUNED_AT, names::PRUNED_KEPT] {
-            let answer = editor.annotate("Snapshot", NAME, key, json!("retention")).await;
-            refused(key, answer, &[&editor.name, "verb prune", &command])?;
-            let answer = editor.create(snapshot("new", json!({ key: "retention" }))).await;
-            refused("a stamp at the creation", answer, &["verb prune"])?;
+            let response = editor.annotate("Snapshot", NAME, key, json!("retention")).await;
+            rejected(key, response, &[&editor.name, "verb prune", &command])?;
+            let response = editor.create(snapshot("new", json!({ key: "retention" }))).await;
+            rejected("a stamp at the creation", response, &["verb prune"])?;
             let mut unnamed = snapshot("", json!({ key: "retention" }));
             unnamed["metadata"] = json!({ "generateName": "new-", "annotations": { key: "retention" } });
-            refused("without a name", editor.create(unnamed).await, &["verb prune"])?;
+            rejected("without a name", editor.create(unnamed).await, &["verb prune"])?;
         }
-        let answer = editor
+        let response = editor
             .apply(snapshot("new", json!({ names::PRUNED_BY: "retention" })))
             .await;
-        refused("a stamp that is applied", answer, &["verb prune"])?;
+        rejected("a stamp that is applied", response, &["verb prune"])?;
 
         let stamp = json!({ "metadata": { "annotations": {
             names::PRUNED_BY: "retention", names::PRUNED_AT: THEN } } });
         allowed(
             "the operator's stamp",
-            world.operator.patch("Snapshot", NAME, stamp).await,
+            fixture.operator.patch("Snapshot", NAME, stamp).await,
         )?;
-        let answer = editor
+        let response = editor
             .annotate("Snapshot", NAME, names::PRUNED_AT, json!("2027-01-01T00:00:00Z"))
             .await;
-        refused("making a stamp newer", answer, &["verb prune"])?;
+        rejected("making a stamp newer", response, &["verb prune"])?;
         let stay = editor
             .annotate("Snapshot", NAME, "example.org/note", json!("x"))
             .await;
         allowed("another annotation beside a stamp", stay)?;
-        let answer = editor
+        let response = editor
             .annotate("Snapshot", NAME, names::PRUNED_BY, Value::Null)
             .await;
-        let left = allowed("removing a stamp", answer)?;
+        let left = allowed("removing a stamp", response)?;
         ensure!(
             !left
                 .metadata
@@ -70,39 +71,39 @@ async fn the_stamp_needs_the_verb_prune() -> Result<()> {
                 .unwrap_or_default()
                 .contains_key(names::PRUNED_BY)
         );
-        let answer = admin
+        let response = admin
             .annotate("Snapshot", NAME, names::PRUNED_BY, json!("retention"))
             .await;
-        allowed("an administrator's stamp", answer)?;
+        allowed("an administrator's stamp", response)?;
         Ok(())
     })
     .await
 }
 
 #[tokio::test]
-async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
-    with("release", async |world| {
-        let (editor, ns) = (&world.editor, world.namespace.as_str());
+async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
+    with("release", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
             let command = match kind {
                 "Repository" => format!("can-i acknowledge repositories.{}/{name} -n {ns}", names::GROUP),
                 _ => format!("can-i acknowledge clusterrepositories.{}/{name}", names::GROUP),
             };
-            let words: &[&str] = &[&editor.name, "verb acknowledge", "holdfast-approver", &command];
-            let answer = editor
+            let fragments: &[&str] = &[&editor.name, "verb acknowledge", "holdfast-approver", &command];
+            let response = editor
                 .annotate(kind, name, names::ALLOW_MASS_DELETION, json!(THEN))
                 .await;
-            refused("an acknowledgement", answer, words)?;
+            rejected("an acknowledgement", response, fragments)?;
             for weak in [json!(0), json!(11), json!(4_000_000_000_u32)] {
-                let answer = editor.patch(kind, name, threshold(weak.clone())).await;
-                refused(
+                let response = editor.patch(kind, name, threshold(weak.clone())).await;
+                rejected(
                     "a weaker threshold",
-                    answer,
-                    &[words, &["protects less than 10"]].concat(),
+                    response,
+                    &[fragments, &["protects less than 10"]].concat(),
                 )?;
             }
-            let answer = editor.patch(kind, name, on_namespace_delete("Delete")).await;
-            refused("onNamespaceDelete: Delete", answer, words)?;
+            let response = editor.patch(kind, name, on_namespace_delete("Delete")).await;
+            rejected("onNamespaceDelete: Delete", response, fragments)?;
 
             allowed(
                 "a stricter threshold",
@@ -113,8 +114,8 @@ async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
                 threshold(json!(4)),
                 json!({ "spec": { "deletionProtection": null } }),
             ] {
-                let answer = editor.patch(kind, name, weak.clone()).await;
-                refused(&format!("from 3 to {weak}"), answer, &["protects less than 3"])?;
+                let response = editor.patch(kind, name, weak.clone()).await;
+                rejected(&format!("from 3 to {weak}"), response, &["protects less than 3"])?;
             }
             allowed(
                 "the same threshold",
@@ -130,9 +131,9 @@ async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
                 editor.patch(kind, name, window("1h", 20)).await,
             )?;
             for weak in [window("59m", 20), window("1h", 21), none.clone()] {
-                let answer = editor.patch(kind, name, weak.clone()).await;
-                let words: &[&str] = &[words, &["take away, shorten or raise"]].concat();
-                refused(&format!("from 20 in an hour to {weak}"), answer, words)?;
+                let response = editor.patch(kind, name, weak.clone()).await;
+                let fragments: &[&str] = &[fragments, &["take away, shorten or raise"]].concat();
+                rejected(&format!("from 20 in an hour to {weak}"), response, fragments)?;
             }
             allowed(
                 "fewer in a longer time",
@@ -140,21 +141,21 @@ async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
             )?;
             allowed(
                 "no window by an administrator",
-                world.admin.patch(kind, name, none).await,
+                fixture.admin.patch(kind, name, none).await,
             )?;
             allowed(
                 "Orphan",
                 editor.patch(kind, name, on_namespace_delete("Orphan")).await,
             )?;
 
-            // What others set stays editable around, and can be made stricter.
+            // Weak settings made by an administrator do not block other edits and can be tightened.
             let weak = json!({
                 "metadata": { "annotations": { names::ALLOW_MASS_DELETION: THEN } },
                 "spec": { "deletionProtection": { "threshold": 0 }, "onNamespaceDelete": "Delete" },
             });
             allowed(
                 "all of it by an administrator",
-                world.admin.patch(kind, name, weak.clone()).await,
+                fixture.admin.patch(kind, name, weak.clone()).await,
             )?;
             allowed("all of it, again", editor.patch(kind, name, weak).await)?;
             allowed(
@@ -163,7 +164,7 @@ async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
                     .patch(kind, name, json!({ "metadata": { "labels": { "a": "b" } } }))
                     .await,
             )?;
-            let answer = editor
+            let response = editor
                 .annotate(
                     kind,
                     name,
@@ -171,7 +172,7 @@ async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
                     json!("2027-01-01T00:00:00Z"),
                 )
                 .await;
-            refused("another acknowledgement", answer, words)?;
+            rejected("another acknowledgement", response, fragments)?;
             allowed(
                 "any breaker instead of none",
                 editor.patch(kind, name, threshold(json!(50))).await,
@@ -180,59 +181,62 @@ async fn releasing_and_weakening_need_the_verb_acknowledge() -> Result<()> {
                 "Orphan again",
                 editor.patch(kind, name, on_namespace_delete("Orphan")).await,
             )?;
-            let answer = editor
+            let response = editor
                 .annotate(kind, name, names::ALLOW_MASS_DELETION, Value::Null)
                 .await;
-            allowed("taking an acknowledgement back", answer)?;
+            allowed("taking an acknowledgement back", response)?;
         }
         Ok(())
     })
     .await
 }
 
-/// Else deleting a repository and making it anew under the same name would be the way around.
+/// Otherwise recreating a repository would bypass the policy.
 #[tokio::test]
-async fn a_new_repository_counts_as_changed_from_the_defaults() -> Result<()> {
-    with("create", async |world| {
-        let editor = &world.editor;
+async fn new_repository_is_compared_with_the_defaults() -> Result<()> {
+    with("create", async |fixture| {
+        let editor = &fixture.editor;
         for (kind, name) in [
             ("Repository", "new"),
-            ("ClusterRepository", &format!("{}-new", world.namespace)),
+            ("ClusterRepository", &format!("{}-new", fixture.namespace)),
         ] {
             for weak in [
                 json!({ "deletionProtection": { "threshold": 0 } }),
                 json!({ "deletionProtection": { "threshold": 11 } }),
                 json!({ "onNamespaceDelete": "Delete" }),
             ] {
-                let object = world.repository(kind, name, &weak);
-                refused(
+                let object = fixture.repository(kind, name, &weak);
+                rejected(
                     &format!("{weak}"),
                     editor.create(object.clone()).await,
                     &["verb acknowledge"],
                 )?;
-                refused(
+                rejected(
                     &format!("{weak}, applied"),
                     editor.apply(object.clone()).await,
                     &["verb acknowledge"],
                 )?;
                 allowed(
                     "the same by an administrator",
-                    world.admin.dry().create(object).await,
+                    fixture.admin.dry().create(object).await,
                 )?;
             }
-            let mut acknowledged = world.repository(kind, name, &json!({}));
+            let mut acknowledged = fixture.repository(kind, name, &json!({}));
             acknowledged["metadata"]["annotations"] = json!({ names::ALLOW_MASS_DELETION: THEN });
-            refused(
+            rejected(
                 "acknowledged",
                 editor.create(acknowledged).await,
                 &["verb acknowledge"],
             )?;
 
             let strict = json!({ "deletionProtection": { "threshold": 10 }, "onNamespaceDelete": "Orphan" });
-            let mut object = world.repository(kind, name, &strict);
+            let mut object = fixture.repository(kind, name, &strict);
             object["status"] = json!({ "uniqueId": "forged" });
-            let made = allowed("the defaults", editor.create(object).await)?;
-            ensure!(made.data["status"].is_null(), "a status was created: {made:?}");
+            let created = allowed("the defaults", editor.create(object).await)?;
+            ensure!(
+                created.data["status"].is_null(),
+                "a status was created: {created:?}"
+            );
         }
         Ok(())
     })
@@ -240,15 +244,15 @@ async fn a_new_repository_counts_as_changed_from_the_defaults() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_approver_may() -> Result<()> {
-    with("approver", async |world| {
-        let ns = world.namespace.as_str();
-        let approver = world.user("approver").await?;
-        world
+async fn approver_role_grants_acknowledge() -> Result<()> {
+    with("approver", async |fixture| {
+        let ns = fixture.namespace.as_str();
+        let approver = fixture.user("approver").await?;
+        fixture
             .bind(&approver.name, "RoleBinding", "holdfast-approver", "here")
             .await?;
         let acknowledge = json!({ "metadata": { "annotations": { names::ALLOW_MASS_DELETION: THEN } } });
-        world
+        fixture
             .until("the approver's right", async || {
                 approver
                     .dry()
@@ -276,19 +280,19 @@ async fn an_approver_may() -> Result<()> {
                 .await,
         )?;
         let weak = json!({ "deletionProtection": { "threshold": 0 } });
-        let object = world.repository("Repository", "new", &weak);
+        let object = fixture.repository("Repository", "new", &weak);
         allowed("a repository without a breaker", approver.create(object).await)?;
 
-        let answer = approver.patch("ClusterRepository", ns, acknowledge.clone()).await;
-        refused(
+        let response = approver.patch("ClusterRepository", ns, acknowledge.clone()).await;
+        rejected(
             "bound in a namespace, in the cluster",
-            answer,
+            response,
             &["verb acknowledge"],
         )?;
-        world
+        fixture
             .bind(&approver.name, "ClusterRoleBinding", "holdfast-approver", "wide")
             .await?;
-        world
+        fixture
             .until("the approver's right in the cluster", async || {
                 approver
                     .patch("ClusterRepository", ns, acknowledge.clone())
@@ -297,14 +301,14 @@ async fn an_approver_may() -> Result<()> {
             })
             .await?;
 
-        // For one repository by name.
-        let narrow = world.user("narrow").await?;
+        // The verb can be limited by resourceNames.
+        let narrow = fixture.user("narrow").await?;
         let role = format!("{ns}-narrow");
         let rules = json!([{ "apiGroups": [names::GROUP], "resources": ["repositories"],
             "resourceNames": ["new"], "verbs": ["acknowledge"] }]);
-        world.role(&role, rules).await?;
-        world.bind(&narrow.name, "RoleBinding", &role, "here").await?;
-        world
+        fixture.role(&role, rules).await?;
+        fixture.bind(&narrow.name, "RoleBinding", &role, "here").await?;
+        fixture
             .until("the right for one repository", async || {
                 narrow
                     .patch("Repository", "new", acknowledge.clone())
@@ -318,45 +322,45 @@ async fn an_approver_may() -> Result<()> {
             names::ALLOW_MASS_DELETION,
             json!("2027-01-01T00:00:00Z"),
         );
-        refused("for another one", other.await, &["verb acknowledge"])?;
-        let answer = narrow
+        rejected("for another one", other.await, &["verb acknowledge"])?;
+        let response = narrow
             .annotate("Snapshot", NAME, names::PRUNED_BY, json!("retention"))
             .await;
-        refused("a stamp", answer, &["verb prune"])
+        rejected("a stamp", response, &["verb prune"])
     })
     .await
 }
 
-/// Else whoever may edit a policy could have retention destroy what the breaker would hold.
+/// Otherwise a policy editor could bypass the breaker through retention.
 #[tokio::test]
-async fn allowing_a_mass_prune_needs_the_verb_acknowledge() -> Result<()> {
-    with("mass-prune", async |world| {
-        let (editor, ns) = (&world.editor, world.namespace.as_str());
+async fn mass_prune_approval_requires_the_acknowledge_verb() -> Result<()> {
+    with("mass-prune", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
         let keeps = |count: u32| json!({ "spec": { "retention": { "keepLatest": count } } });
         let key = names::ALLOW_MASS_PRUNE;
         let command = format!(
             "kubectl auth can-i acknowledge snapshotpolicies.{}/{NAME} -n {ns}",
             names::GROUP
         );
-        let words: &[&str] = &[&editor.name, "verb acknowledge", "holdfast-approver", &command];
+        let fragments: &[&str] = &[&editor.name, "verb acknowledge", "holdfast-approver", &command];
 
-        refused(
+        rejected(
             "on a policy",
             editor.annotate("SnapshotPolicy", NAME, key, json!("2")).await,
-            words,
+            fragments,
         )?;
         let mut with_edit = keeps(1);
         with_edit["metadata"] = json!({ "annotations": { key: "2" } });
-        refused(
+        rejected(
             "with the edit that it is for",
             editor.patch("SnapshotPolicy", NAME, with_edit).await,
-            words,
+            fragments,
         )?;
-        let mut object = world.policy("new");
+        let mut object = fixture.policy("new");
         object["metadata"]["annotations"] = json!({ key: "1" });
-        let answer = editor.create(object.clone()).await;
-        refused("at the creation", answer, &["verb acknowledge"])?;
-        refused("applied", editor.apply(object).await, &["verb acknowledge"])?;
+        let response = editor.create(object.clone()).await;
+        rejected("at the creation", response, &["verb acknowledge"])?;
+        rejected("applied", editor.apply(object).await, &["verb acknowledge"])?;
         allowed(
             "retention itself",
             editor.patch("SnapshotPolicy", NAME, keeps(1)).await,
@@ -364,38 +368,38 @@ async fn allowing_a_mass_prune_needs_the_verb_acknowledge() -> Result<()> {
         let note = editor.annotate("SnapshotPolicy", NAME, "example.org/note", json!("x"));
         allowed("another annotation", note.await)?;
 
-        let approver = world.user("approver").await?;
-        world
+        let approver = fixture.user("approver").await?;
+        fixture
             .bind(&approver.name, "RoleBinding", "holdfast-approver", "here")
             .await?;
-        world
+        fixture
             .until("the approver's right", async || {
-                let answer = approver
+                let response = approver
                     .dry()
                     .annotate("SnapshotPolicy", NAME, key, json!("2"))
                     .await;
-                answer.is_ok()
+                response.is_ok()
             })
             .await?;
-        let answer = approver.annotate("SnapshotPolicy", NAME, key, json!("2")).await;
-        allowed("by an approver", answer)?;
+        let response = approver.annotate("SnapshotPolicy", NAME, key, json!("2")).await;
+        allowed("by an approver", response)?;
         allowed(
             "an edit beside it",
             editor.patch("SnapshotPolicy", NAME, keeps(3)).await,
         )?;
-        let answer = editor.annotate("SnapshotPolicy", NAME, key, json!("3")).await;
-        refused("for another generation", answer, words)?;
-        let answer = editor.annotate("SnapshotPolicy", NAME, key, Value::Null).await;
-        allowed("taking it back", answer)?;
+        let response = editor.annotate("SnapshotPolicy", NAME, key, json!("3")).await;
+        rejected("for another generation", response, fragments)?;
+        let response = editor.annotate("SnapshotPolicy", NAME, key, Value::Null).await;
+        allowed("taking it back", response)?;
         Ok(())
     })
     .await
 }
 
 #[tokio::test]
-async fn what_the_operator_remembers_is_not_forged() -> Result<()> {
-    with("records", async |world| {
-        let (editor, operator, ns) = (&world.editor, &world.operator, world.namespace.as_str());
+async fn deletion_status_cannot_be_forged() -> Result<()> {
+    with("records", async |fixture| {
+        let (editor, operator, ns) = (&fixture.editor, &fixture.operator, fixture.namespace.as_str());
         let held = json!({ "deletionProtection": { "heldThrough": THEN } });
         let record = json!({ "deletionProtection": { "acknowledgement": {
             "value": THEN, "effective": THEN, "seenAt": THEN } } });
@@ -410,20 +414,24 @@ async fn what_the_operator_remembers_is_not_forged() -> Result<()> {
                 json!({ "uniqueId": "another" }),
                 record.clone(),
             ] {
-                let answer = editor.patch_status(kind, name, forged.clone()).await;
-                refused(&format!("{forged}"), answer, &[&editor.name, "verb acknowledge"])?;
+                let response = editor.patch_status(kind, name, forged.clone()).await;
+                rejected(
+                    &format!("{forged}"),
+                    response,
+                    &[&editor.name, "verb acknowledge"],
+                )?;
             }
-            let answer = editor
+            let response = editor
                 .patch_status(kind, name, json!({ "backend": "Filesystem" }))
                 .await;
-            allowed("the rest of the status", answer)?;
+            allowed("the rest of the status", response)?;
             allowed(
                 "the operator's record",
                 operator.patch_status(kind, name, record.clone()).await,
             )?;
             allowed(
                 "an administrator's",
-                world.admin.patch_status(kind, name, held.clone()).await,
+                fixture.admin.patch_status(kind, name, held.clone()).await,
             )?;
         }
 
@@ -442,18 +450,18 @@ async fn what_the_operator_remembers_is_not_forged() -> Result<()> {
             json!({ "conditions": null }),
             json!({ "deletion": { "job": "forged", "outcome": "Deleted" } }),
         ] {
-            let answer = editor.patch_status("Snapshot", NAME, forged.clone()).await;
-            refused(&format!("{forged}"), answer, &[&editor.name, "verb prune"])?;
+            let response = editor.patch_status("Snapshot", NAME, forged.clone()).await;
+            rejected(&format!("{forged}"), response, &[&editor.name, "verb prune"])?;
         }
-        let now = world.admin.api("Snapshot").get(NAME).await?;
+        let now = fixture.admin.api("Snapshot").get(NAME).await?;
         let mut conditions = now.data["status"]["conditions"].clone();
         if let Some(list) = conditions.as_array_mut() {
             list.push(condition("Other", "True"));
         }
-        let answer = editor
+        let response = editor
             .patch_status("Snapshot", NAME, json!({ "conditions": conditions }))
             .await;
-        allowed("another condition beside it", answer)?;
+        allowed("another condition beside it", response)?;
         let claim = json!({ "deletion": { "job": "snapdel-one" } });
         allowed(
             "the operator's claim",
@@ -465,20 +473,20 @@ async fn what_the_operator_remembers_is_not_forged() -> Result<()> {
 }
 
 #[tokio::test]
-async fn batch_jobs_are_the_operators() -> Result<()> {
-    with("jobs", async |world| {
-        let (editor, operator) = (&world.editor, &world.operator);
-        for user in [editor, &world.admin] {
-            let answer = user.create(batch_job("forged")).await;
-            refused(
+async fn only_the_operator_manages_delete_jobs() -> Result<()> {
+    with("jobs", async |fixture| {
+        let (editor, operator) = (&fixture.editor, &fixture.operator);
+        for user in [editor, &fixture.admin] {
+            let response = user.create(batch_job("forged")).await;
+            rejected(
                 &format!("a batch Job of {}", user.name),
-                answer,
+                response,
                 &["may not create Job", "Snapshot objects"],
             )?;
         }
         allowed("a Job of their own", editor.create(job("own")).await)?;
         let labelled = json!({ "metadata": { "labels": { names::OP_LABEL: names::OP_DELETE_BATCH } } });
-        refused(
+        rejected(
             "the label",
             editor.patch("Job", "own", labelled).await,
             &["may not change Job"],
@@ -493,7 +501,7 @@ async fn batch_jobs_are_the_operators() -> Result<()> {
             "the operator's Job",
             operator.create(batch_job("snapdel-one")).await,
         )?;
-        for (what, change) in [
+        for (description, change) in [
             ("its work", work.clone()),
             (
                 "its label",
@@ -504,23 +512,23 @@ async fn batch_jobs_are_the_operators() -> Result<()> {
                 json!({ "metadata": { "annotations": { names::DELETE_MEMBERS: "c" } } }),
             ),
         ] {
-            let answer = editor.patch("Job", "snapdel-one", change).await;
-            refused(what, answer, &[&editor.name, "may not change Job"])?;
+            let response = editor.patch("Job", "snapdel-one", change).await;
+            rejected(description, response, &[&editor.name, "may not change Job"])?;
         }
-        let answer = editor
+        let response = editor
             .annotate("Job", "snapdel-one", "example.org/note", json!("x"))
             .await;
-        allowed("a note on it", answer)?;
-        editor.delete_for_good("Job", "snapdel-one").await?;
-        editor.delete_for_good("Job", "own").await
+        allowed("a note on it", response)?;
+        editor.force_delete("Job", "snapdel-one").await?;
+        editor.force_delete("Job", "own").await
     })
     .await
 }
 
 #[tokio::test]
-async fn everything_else_can_be_edited_and_deleted() -> Result<()> {
-    with("rest", async |world| {
-        let (editor, ns) = (&world.editor, world.namespace.as_str());
+async fn unprotected_edits_and_deletions_are_allowed() -> Result<()> {
+    with("rest", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns), ("Snapshot", NAME)] {
             let meta = json!({ "metadata": { "labels": { "team": "a" }, "annotations": { "example.org/note": "b" },
                 "finalizers": [FINALIZER, "holdfast.test/two"] } });
@@ -535,31 +543,31 @@ async fn everything_else_can_be_edited_and_deleted() -> Result<()> {
         }
         let spec = json!({ "spec": { "deletionPolicy": "Retain" } });
         allowed("the policy of a Snapshot", editor.patch("Snapshot", NAME, spec).await)?;
-        let answer = editor.annotate("Snapshot", NAME, names::SKIP_SNAPSHOT_CLEANUP, json!("")).await;
-        allowed("skip", answer)?;
+        let response = editor.annotate("Snapshot", NAME, names::SKIP_SNAPSHOT_CLEANUP, json!("")).await;
+        allowed("skip", response)?;
         allowed("a Snapshot", editor.create(snapshot("two", json!({}))).await)?;
 
-        // With all that is guarded on them, deleting and the removal of finalizers go through.
+        // Protected fields do not block deletion or finalizer removal.
         let guarded = json!({ "metadata": { "annotations": {
             names::PRUNED_BY: "retention", names::PRUNED_AT: THEN, names::ALLOW_MASS_DELETION: THEN } } });
         let weak = json!({ "spec": { "deletionProtection": { "threshold": 0 }, "onNamespaceDelete": "Delete" } });
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns), ("Snapshot", NAME), ("Snapshot", "two")] {
-            allowed("guarded", world.admin.patch(kind, name, guarded.clone()).await)?;
+            allowed("guarded", fixture.admin.patch(kind, name, guarded.clone()).await)?;
             if kind != "Snapshot" {
-                allowed("weak", world.admin.patch(kind, name, weak.clone()).await)?;
+                allowed("weak", fixture.admin.patch(kind, name, weak.clone()).await)?;
             }
-            editor.delete_for_good(kind, name).await?;
+            editor.force_delete(kind, name).await?;
         }
         Ok(())
     })
     .await
 }
 
-/// The API server checks the expressions against the definitions; a misspelt field would be a warning there.
+/// A misspelt field in a CEL expression would produce a type-checking warning.
 #[tokio::test]
-async fn the_expressions_fit_the_definitions() -> Result<()> {
-    with("types", async |world| {
-        let policies = world.admin.api("ValidatingAdmissionPolicy");
+async fn policy_expressions_pass_type_checking() -> Result<()> {
+    with("types", async |fixture| {
+        let policies = fixture.admin.api("ValidatingAdmissionPolicy");
         for name in [
             "stamp",
             "protection",
@@ -571,7 +579,7 @@ async fn the_expressions_fit_the_definitions() -> Result<()> {
             "secrets",
         ] {
             let name = format!("holdfast-{name}");
-            world
+            fixture
                 .until("the API server to have checked the types", async || {
                     policies.get(&name).await.is_ok_and(|policy| {
                         policy.data["status"]["observedGeneration"] == json!(policy.metadata.generation)
@@ -588,29 +596,29 @@ async fn the_expressions_fit_the_definitions() -> Result<()> {
 }
 
 #[tokio::test]
-async fn whoever_writes_policies_does_not_agree_to_privileged_movers_for_the_namespace() -> Result<()> {
-    with("agrees", async |world| {
-        let (editor, ns) = (&world.editor, world.namespace.as_str());
+async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
+    with("agrees", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
         let asks = json!({ "spec": { "mover": { "privilegedMode": true } } });
         allowed("asking for one", editor.patch("SnapshotPolicy", NAME, asks).await)?;
         let agreement = || json!("true");
-        // Nor does the operator agree to what it is asked for.
-        for user in [editor, &world.operator] {
-            let answer = user
+        // The operator cannot annotate the namespace either.
+        for user in [editor, &fixture.operator] {
+            let response = user
                 .annotate("Namespace", ns, names::PRIVILEGED_MOVERS, agreement())
                 .await;
-            let Err(kube::Error::Api(status)) = answer else {
-                anyhow::bail!("{} agreed: {answer:?}", user.name);
+            let Err(kube::Error::Api(status)) = response else {
+                anyhow::bail!("{} agreed: {response:?}", user.name);
             };
             ensure!(status.code == 403, "{status:?}");
-            let word = "cannot patch resource \"namespaces\"";
-            ensure!(status.message.contains(word), "{status:?}");
+            let fragment = "cannot patch resource \"namespaces\"";
+            ensure!(status.message.contains(fragment), "{status:?}");
         }
-        let answer = world
+        let response = fixture
             .admin
             .annotate("Namespace", ns, names::PRIVILEGED_MOVERS, agreement())
             .await;
-        allowed("an administrator's", answer)?;
+        allowed("an administrator's", response)?;
         Ok(())
     })
     .await

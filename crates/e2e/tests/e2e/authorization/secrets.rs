@@ -1,13 +1,14 @@
-//! The operator's right to write Secrets is bounded to its copies of credentials.
+//! Tests that an admission policy limits the operator's Secret writes to its own copies of repository
+//! credentials.
 
 use anyhow::Result;
 use holdfast_api::names;
 use kube::api::DeleteParams;
 use serde_json::{Value, json};
 
-use super::fixture::{Answer, User, allowed, refused, with};
+use super::fixture::{Response, User, allowed, rejected, with};
 
-/// With or without the two labels of a copy.
+/// A Secret with or without the two labels of a projected Secret.
 fn secret(name: &str, managed: bool, scoped: bool) -> Value {
     let mut labels = json!({});
     if managed {
@@ -23,58 +24,72 @@ fn secret(name: &str, managed: bool, scoped: bool) -> Value {
     })
 }
 
-async fn delete(user: &User, name: &str) -> Answer {
+async fn delete(user: &User, name: &str) -> Response {
     let api = user.api("Secret");
     api.delete(name, &DeleteParams::default()).await?;
     api.get(name).await
 }
 
 #[tokio::test]
-async fn the_operator_writes_no_secret_but_its_copies() -> Result<()> {
-    with("secrets", async |world| {
-        let (operator, admin) = (&world.operator, &world.admin);
-        // The chart installs the policy with the right; the API server heeds both after a moment.
-        let there = admin.api("ValidatingAdmissionPolicyBinding").get_opt("holdfast-secrets").await?;
-        if there.is_none() {
-            println!("skipped: this installation has no right to write Secrets (features.credentialProjection.enabled)");
+async fn operator_writes_only_projected_secrets() -> Result<()> {
+    with("secrets", async |fixture| {
+        let (operator, admin) = (&fixture.operator, &fixture.admin);
+        // The policy is installed only with credential projection.
+        let existing = admin
+            .api("ValidatingAdmissionPolicyBinding")
+            .get_opt("holdfast-secrets")
+            .await?;
+        if existing.is_none() {
+            println!("skipped: features.credentialProjection.enabled is not set in this installation");
             return Ok(());
         }
-        world
+        fixture
             .until("the policy to refuse", async || {
                 operator.dry().create(secret("none", false, false)).await.is_err()
             })
             .await?;
-        let ns = &world.namespace;
-        let name = |what: &str| format!("{what} Secret {ns}/");
+        let ns = &fixture.namespace;
+        let name = |description: &str| format!("{description} Secret {ns}/");
         for (managed, scoped) in [(false, false), (true, false), (false, true)] {
-            let what = format!("managed: {managed}, scoped: {scoped}");
+            let description = format!("managed: {managed}, scoped: {scoped}");
             let (mine, theirs) = (secret("mine", managed, scoped), secret("theirs", managed, scoped));
-            refused(&what, operator.create(mine).await, &[&operator.name, &name("create")])?;
+            rejected(
+                &description,
+                operator.create(mine).await,
+                &[&operator.name, &name("create")],
+            )?;
             allowed("a tenant's", admin.create(theirs).await)?;
             let change = json!({ "data": { "a": "Yw==" } });
-            let answer = operator.patch("Secret", "theirs", change).await;
-            refused(&what, answer, &[&name("change"), names::CREDS_SCOPE_LABEL])?;
+            let response = operator.patch("Secret", "theirs", change).await;
+            rejected(
+                &description,
+                response,
+                &[&name("change"), names::CREDS_SCOPE_LABEL],
+            )?;
             let labels = secret("theirs", true, true)["metadata"]["labels"].clone();
-            let answer = operator
+            let response = operator
                 .patch("Secret", "theirs", json!({ "metadata": { "labels": labels } }))
                 .await;
-            refused("taking it over", answer, &[&name("change")])?;
-            refused(&what, delete(operator, "theirs").await, &[&name("delete")])?;
+            rejected("taking it over", response, &[&name("change")])?;
+            rejected(&description, delete(operator, "theirs").await, &[&name("delete")])?;
             allowed("still there", admin.api("Secret").get("theirs").await)?;
-            admin.api("Secret").delete("theirs", &DeleteParams::default()).await?;
+            admin
+                .api("Secret")
+                .delete("theirs", &DeleteParams::default())
+                .await?;
         }
         let mut token = secret("token", true, true);
         token["type"] = json!("kubernetes.io/basic-auth");
         token["stringData"] = json!({ "username": "a", "password": "b" });
-        refused("another type", operator.create(token).await, &["Opaque"])?;
+        rejected("another type", operator.create(token).await, &["Opaque"])?;
 
         allowed("a copy", operator.create(secret("copy", true, true)).await)?;
         let change = json!({ "data": { "a": "Yw==" } });
         allowed("its change", operator.patch("Secret", "copy", change).await)?;
         for label in [names::MANAGED_BY_LABEL, names::CREDS_SCOPE_LABEL] {
             let bare = json!({ "metadata": { "labels": { label: null } } });
-            let answer = operator.patch("Secret", "copy", bare).await;
-            refused("taking its label off", answer, &[&name("change")])?;
+            let response = operator.patch("Secret", "copy", bare).await;
+            rejected("taking its label off", response, &[&name("change")])?;
         }
         let gone = delete(operator, "copy").await;
         anyhow::ensure!(

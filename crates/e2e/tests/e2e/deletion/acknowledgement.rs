@@ -1,4 +1,5 @@
-//! An acknowledgement lets go what was deleted up to its value; what was deleted a second later stays held.
+//! Tests that acknowledging a mass deletion approves only the Snapshots deleted up to the acknowledged
+//! timestamp.
 
 use super::with;
 use anyhow::{Context, Result, ensure};
@@ -10,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 async fn deleted_at(scenario: &Scenario, member: &Member) -> Result<Timestamp> {
-    let snapshot = scenario.snapshot(&member.name).await?.context("it is gone")?;
+    let snapshot = scenario.snapshot(&member.name).await?.context("not found")?;
     Ok(snapshot
         .metadata
         .deletion_timestamp
@@ -19,7 +20,7 @@ async fn deleted_at(scenario: &Scenario, member: &Member) -> Result<Timestamp> {
 }
 
 #[tokio::test]
-async fn partly_acknowledged_then_released() -> Result<()> {
+async fn later_deletions_stay_held() -> Result<()> {
     with("partly", Some(3), async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 6).await?;
         let (first, second) = members.split_at(3);

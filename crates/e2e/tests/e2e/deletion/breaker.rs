@@ -1,18 +1,19 @@
-//! At the threshold every deletion is held, the hold outlives rescues, and only the command in the condition ends it.
+//! Tests the mass-deletion breaker: deletions are held once they reach the threshold, and stay held until a
+//! user runs the command shown in the repository's condition.
 
 use anyhow::Result;
 use holdfast_api::conditions;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{Scenario, release_command, shell};
-use holdfast_e2e::{Lab, Look, until};
+use holdfast_e2e::{Lab, Poll, until};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{Api, ListParams};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 #[tokio::test]
-async fn held_latched_acknowledged_drained() -> Result<()> {
+async fn deletions_are_held_until_acknowledged() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -21,15 +22,19 @@ async fn held_latched_acknowledged_drained() -> Result<()> {
     let (_, members) = scenario.seeded("nightly", "Retain", 5).await?;
     scenario.delete_each(&members).await?;
     scenario.held(&members).await?;
-    let said = scenario
+    let reported = scenario
         .repository_condition(conditions::MASS_DELETION_HELD, |c| {
             c.status == "True" && c.message.contains("5 held")
         })
         .await?;
-    assert!(said.message.contains("the threshold is 3"), "{}", said.message);
+    assert!(
+        reported.message.contains("the threshold is 3"),
+        "{}",
+        reported.message
+    );
     scenario.events("SnapshotDeletionHeld", &uids(&members)).await?;
 
-    // Three are rescued: two are left, which is below the threshold, and they stay held.
+    // Skipping three leaves two, which stay held although they are below the threshold.
     for member in &members[..3] {
         scenario.skip(&member.name).await?;
     }
@@ -40,13 +45,13 @@ async fn held_latched_acknowledged_drained() -> Result<()> {
         watch.all().is_empty(),
         "a delete Job existed while the wave was held"
     );
-    let said = scenario
+    let reported = scenario
         .repository_condition(conditions::MASS_DELETION_HELD, |c| {
             c.status == "True" && c.message.contains("2 held")
         })
         .await?;
 
-    // A value that is no time is ignored, and said.
+    // An invalid timestamp is ignored and reported.
     scenario.acknowledge("yes").await?;
     let events: Api<Event> = lab.api(&scenario.namespace);
     let invalid = ListParams::default().fields("reason=InvalidMassDeletionAck");
@@ -56,16 +61,21 @@ async fn held_latched_acknowledged_drained() -> Result<()> {
         || async {
             let seen = events.list(&invalid).await?.items.len();
             Ok(if seen > 0 {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not("none".into())
+                Poll::Pending("none".into())
             })
         },
     )
     .await?;
     scenario.held(&members[3..]).await?;
 
-    shell(&lab, &release_command(&said.message)?, lab.kubeconfig.parent()).await?;
+    shell(
+        &lab,
+        &release_command(&reported.message)?,
+        lab.kubeconfig.parent(),
+    )
+    .await?;
     scenario.left(&[]).await?;
     let batches = watch.all();
     let carried: BTreeSet<String> = batches.iter().flat_map(|b| b.members.clone()).collect();

@@ -1,18 +1,18 @@
-//! What a Snapshot needs for its deletion goes before it: without its repository object it is let go and the data
-//! stays; without its Secret it waits and says so. (Its policy: `policy_deleted.rs`.)
+//! Tests deleting a Snapshot after its dependencies: without the Repository the data is orphaned, and without
+//! the Secret the deletion waits.
 
 use super::with;
 use anyhow::Result;
 use holdfast_api::{Repository, conditions};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, SECRET};
-use holdfast_e2e::{Look, objects, until};
+use holdfast_e2e::{Poll, objects, until};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{Api, DeleteParams, ListParams};
 use std::time::Duration;
 
 #[tokio::test]
-async fn without_its_repository_it_is_let_go_and_the_data_stays() -> Result<()> {
+async fn missing_repository_orphans_the_data() -> Result<()> {
     with("no-repository", Some(2), async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Delete", 3).await?;
         let repositories: Api<Repository> = scenario.lab.api(&scenario.namespace);
@@ -21,8 +21,8 @@ async fn without_its_repository_it_is_let_go_and_the_data_stays() -> Result<()> 
             .await?;
         until("the repository to be gone", Duration::from_secs(30), || async {
             Ok(match repositories.get_opt(REPOSITORY).await? {
-                None => Look::Done(()),
-                Some(_) => Look::Not("it is there".to_owned()),
+                None => Poll::Ready(()),
+                Some(_) => Poll::Pending("still exists".to_owned()),
             })
         })
         .await?;
@@ -44,20 +44,22 @@ async fn without_its_repository_it_is_let_go_and_the_data_stays() -> Result<()> 
 }
 
 #[tokio::test]
-async fn without_its_secret_it_waits_until_it_is_there_again() -> Result<()> {
+async fn missing_secret_blocks_deletion_until_restored() -> Result<()> {
     with("no-secret-left", None, async |scenario, watch| {
         scenario.back_up("doomed", POLICY).await?;
         let secrets: Api<Secret> = scenario.lab.api(&scenario.namespace);
         secrets.delete(SECRET, &DeleteParams::default()).await?;
         scenario.delete("doomed").await?;
-        let said = scenario
+        let reported = scenario
             .repository_condition(conditions::DELETION_JOBS_FAILING, |c| c.status == "True")
             .await?;
-        assert_eq!(said.reason, "MissingCredentialsSecret");
+        assert_eq!(reported.reason, "MissingCredentialsSecret");
         assert!(
-            said.message.contains(&format!("{}/{SECRET}", scenario.namespace)),
+            reported
+                .message
+                .contains(&format!("{}/{SECRET}", scenario.namespace)),
             "{}",
-            said.message
+            reported.message
         );
         scenario
             .snapshot_condition("doomed", conditions::DELETION_BLOCKED, |c| {

@@ -1,5 +1,4 @@
-//! What protects data, on a real cluster: a file for each promise. All of it runs at once, each scenario in
-//! namespaces of its own; nothing here changes what others see.
+//! End-to-end tests of snapshot deletion and mass-deletion protection.
 
 mod acknowledgement;
 mod breaker;
@@ -25,18 +24,18 @@ use anyhow::Result;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::{Lab, Scenario};
 
-/// Runs a scenario in a namespace with a repository, watched for batch Jobs. If it fails, the namespace stays to be
-/// looked at.
+/// Runs a test with a fresh repository and a watch on delete Jobs. A failed test leaves its namespace for
+/// debugging.
 async fn with(
     name: &str,
     threshold: Option<u32>,
-    scene: impl AsyncFnOnce(&Scenario, &Watch) -> Result<()>,
+    test: impl AsyncFnOnce(&Scenario, &Watch) -> Result<()>,
 ) -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, name, threshold).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
-    scene(&scenario, &watch).await?;
+    test(&scenario, &watch).await?;
     scenario.end().await
 }

@@ -1,28 +1,27 @@
-//! `onNamespaceDelete: Delete`: the data goes with the namespace, though its Snapshots say that their schedule takes
-//! none along; and at the threshold the breaker holds both, the data and the namespace. As long as nobody asked for it,
-//! the data stays where it is. (With the repository in the namespace itself: `namespace_teardown.rs`.)
+//! Tests deleting a namespace whose repository is elsewhere. By default the data is kept. With
+//! `onNamespaceDelete: Delete` it is deleted, subject to the mass-deletion threshold.
 
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{ClusterRepository, Repository, conditions, names};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{
-    DATA_CLAIM, POLICY, REPOSITORY, SECRET, Scenario, VAULT_CLAIM, release_command, remove_namespace, shell,
-    suffix, told,
+    DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, describe_condition, release_command,
+    remove_namespace, shell, suffix,
 };
-use holdfast_e2e::seed::{self, Home, Member, Set};
-use holdfast_e2e::{Lab, Look, count, objects, until};
+use holdfast_e2e::seed::{self, Location, Member, Set};
+use holdfast_e2e::{Lab, Poll, count, objects, until};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Secret};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::time::Duration;
 
-/// A namespace with a policy over a repository that is elsewhere, and Snapshots that a schedule made there.
+/// Creates a namespace with scheduled Snapshots in an external repository.
 async fn tenant(
     lab: &Lab,
     name: &str,
     repository: &str,
-    home: &Home,
+    location: &Location,
     claim: &str,
     count: usize,
 ) -> Result<(Scenario, Vec<Member>)> {
@@ -32,15 +31,15 @@ async fn tenant(
     };
     lab.create(objects::namespace(name, "e2e")).await?;
     let mut policy = objects::policy(name, POLICY, repository, claim, None);
-    policy["spec"]["repository"] = json!({ "kind": home.kind, "name": repository });
-    if home.kind == "Repository" {
-        policy["spec"]["repository"]["namespace"] = json!(home.namespace);
+    policy["spec"]["repository"] = json!({ "kind": location.kind, "name": repository });
+    if location.kind == "Repository" {
+        policy["spec"]["repository"]["namespace"] = json!(location.namespace);
     }
     lab.create(policy).await?;
     let set = Set {
         namespace: name.to_owned(),
         repository: repository.to_owned(),
-        home: home.clone(),
+        location: location.clone(),
         policy: POLICY.to_owned(),
         claim: claim.to_owned(),
         schedule: "nightly".to_owned(),
@@ -53,7 +52,7 @@ async fn tenant(
     Ok((scenario, members))
 }
 
-/// Begins to tear a namespace down.
+/// Deletes a namespace without waiting.
 async fn tear_down(lab: &Lab, name: &str) -> Result<()> {
     let api: Api<Namespace> = Api::all(lab.client.clone());
     api.delete(name, &DeleteParams::default()).await?;
@@ -61,20 +60,20 @@ async fn tear_down(lab: &Lab, name: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn of_a_cluster_repository() -> Result<()> {
+async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    let home = Home {
+    let location = Location {
         kind: "ClusterRepository",
         namespace: names::OPERATOR_NAMESPACE.to_owned(),
     };
-    let ns = &home.namespace;
+    let ns = &location.namespace;
     let id = suffix();
     let (repository, vault, data) = (format!("all-{id}"), format!("vault-{id}"), format!("data-{id}"));
     let (kept, few, many) = (format!("kept-{id}"), format!("few-{id}"), format!("many-{id}"));
     for claim in [&vault, &data] {
-        lab.create(objects::claim(ns, claim)).await?;
+        lab.create(objects::pvc(ns, claim)).await?;
     }
     lab.create(objects::secret(ns, &repository, "correct horse battery staple"))
         .await?;
@@ -91,9 +90,9 @@ async fn of_a_cluster_repository() -> Result<()> {
                 let list = api.get(&repository).await?.status.unwrap_or_default().conditions;
                 Ok(match conditions::get(&list, kind) {
                     Some(c) if wanted(&c.status, c.observed_generation, &c.message) => {
-                        Look::Done(c.message.clone())
+                        Poll::Ready(c.message.clone())
                     }
-                    Some(_) | None => Look::Not(told(&list, kind)),
+                    Some(_) | None => Poll::Pending(describe_condition(&list, kind)),
                 })
             },
         )
@@ -101,12 +100,12 @@ async fn of_a_cluster_repository() -> Result<()> {
     };
     condition(conditions::READY, &|status, _, _| status == "True").await?;
     let watch = Watch::start(&lab.client, ns).await?;
-    let (_, stay) = tenant(&lab, &kept, &repository, &home, &data, 2).await?;
-    let (_, gone) = tenant(&lab, &few, &repository, &home, &data, 2).await?;
-    let (held, wave) = tenant(&lab, &many, &repository, &home, &data, 4).await?;
+    let (_, stay) = tenant(&lab, &kept, &repository, &location, &data, 2).await?;
+    let (_, gone) = tenant(&lab, &few, &repository, &location, &data, 2).await?;
+    let (held, wave) = tenant(&lab, &many, &repository, &location, &data, 4).await?;
     ensure!(count::files(&lab, ns, &vault).await? == 8);
 
-    // Nobody asked for more than that the namespace goes.
+    // By default the data is kept.
     remove_namespace(&lab, &kept).await?;
     assert_eq!(count::files(&lab, ns, &vault).await?, 8);
     assert!(
@@ -130,7 +129,7 @@ async fn of_a_cluster_repository() -> Result<()> {
     // Four are not.
     tear_down(&lab, &many).await?;
     held.held(&wave).await?;
-    let said = condition(conditions::MASS_DELETION_HELD, &|status, _, message| {
+    let reported = condition(conditions::MASS_DELETION_HELD, &|status, _, message| {
         status == "True" && message.contains("4 held here") && message.contains(&format!("{many} (4)"))
     })
     .await?;
@@ -139,7 +138,7 @@ async fn of_a_cluster_repository() -> Result<()> {
         "a delete Job existed"
     );
     assert_eq!(count::files(&lab, ns, &vault).await?, 6);
-    shell(&lab, &release_command(&said)?, lab.kubeconfig.parent()).await?;
+    shell(&lab, &release_command(&reported)?, lab.kubeconfig.parent()).await?;
     remove_namespace(&lab, &many).await?;
     assert_eq!(count::files(&lab, ns, &vault).await?, 2);
     let jobs = watch.with_member_of(&uids(&wave));
@@ -156,10 +155,9 @@ async fn of_a_cluster_repository() -> Result<()> {
     Ok(())
 }
 
-/// This release makes no backup into a Repository of another namespace, and says so; what an earlier one recorded
-/// there is deleted there.
+/// New backups to a Repository in another namespace are rejected, but existing ones can be deleted.
 #[tokio::test]
-async fn of_a_repository_in_another_namespace() -> Result<()> {
+async fn cascade_to_repository_in_another_namespace_is_opt_in() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -167,11 +165,11 @@ async fn of_a_repository_in_another_namespace() -> Result<()> {
     let ns = &main.namespace;
     let repositories: Api<Repository> = lab.api(ns);
     let watch = Watch::start(&lab.client, ns).await?;
-    let home = Home::repository(ns);
+    let location = Location::repository(ns);
 
-    // Nobody asked for more than that the namespace goes.
+    // By default the data is kept.
     let kept = format!("kept-{}", suffix());
-    tenant(&lab, &kept, REPOSITORY, &home, DATA_CLAIM, 2).await?;
+    tenant(&lab, &kept, REPOSITORY, &location, DATA_PVC, 2).await?;
     remove_namespace(&lab, &kept).await?;
     assert_eq!(main.count().await?, 2);
     assert!(watch.all().is_empty(), "a delete Job existed");
@@ -181,20 +179,20 @@ async fn of_a_repository_in_another_namespace() -> Result<()> {
         .patch(REPOSITORY, &PatchParams::default(), &delete)
         .await?;
     let name = format!("guest-{}", suffix());
-    let (guest, members) = tenant(&lab, &name, REPOSITORY, &home, DATA_CLAIM, 2).await?;
+    let (guest, members) = tenant(&lab, &name, REPOSITORY, &location, DATA_PVC, 2).await?;
     lab.create(objects::secret(&name, SECRET, "correct horse battery staple"))
         .await?;
-    lab.create(objects::claim(&name, VAULT_CLAIM)).await?;
+    lab.create(objects::pvc(&name, VAULT_PVC)).await?;
     lab.create(objects::snapshot(&name, "refused", POLICY)).await?;
-    let said = guest
+    let reported = guest
         .snapshot_condition("refused", conditions::READY, |c| {
             c.reason == "NamespaceNotAllowed"
         })
         .await?;
     assert!(
-        said.message.contains("a Repository serves its own namespace"),
+        reported.message.contains("a Repository serves its own namespace"),
         "{}",
-        said.message
+        reported.message
     );
 
     remove_namespace(&lab, &name).await?;

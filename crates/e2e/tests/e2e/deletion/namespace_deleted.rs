@@ -1,24 +1,25 @@
-//! A namespace that is torn down does not take backups along: the objects go, the data stays.
+//! Tests that deleting a namespace, including its Repository, removes the Snapshot objects but keeps the
+//! backup data.
 
 use anyhow::{Context, Result};
 use holdfast_e2e::jobs::Watch;
-use holdfast_e2e::scenario::{Scenario, VAULT_CLAIM, remove_namespace, suffix};
+use holdfast_e2e::scenario::{Scenario, VAULT_PVC, remove_namespace, suffix};
 use holdfast_e2e::{Lab, count, objects};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 
 #[tokio::test]
-async fn the_namespace_goes_and_the_data_stays() -> Result<()> {
+async fn namespace_deletion_keeps_the_data() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "teardown", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     scenario.seeded("nightly", "Delete", 6).await?;
-    // The volume must outlive its claim, or there were nothing left to look at.
+    // Retain the PV so that it can be inspected afterwards.
     let claims: Api<PersistentVolumeClaim> = lab.api(&scenario.namespace);
-    let claim = claims.get(VAULT_CLAIM).await?;
+    let claim = claims.get(VAULT_PVC).await?;
     let volume = claim
         .spec
         .and_then(|s| s.volume_name)
@@ -43,13 +44,13 @@ async fn the_namespace_goes_and_the_data_stays() -> Result<()> {
             &patch(json!({ "claimRef": null })),
         )
         .await?;
-    let mut claim = objects::claim(&after, VAULT_CLAIM);
+    let mut claim = objects::pvc(&after, VAULT_PVC);
     claim["spec"]["volumeName"] = json!(volume);
     lab.create(claim).await?;
     assert_eq!(
-        count::files(&lab, &after, VAULT_CLAIM).await?,
+        count::files(&lab, &after, VAULT_PVC).await?,
         6,
-        "data went with the namespace"
+        "data was deleted with the namespace"
     );
     let delete = patch(json!({ "persistentVolumeReclaimPolicy": "Delete" }));
     volumes.patch(&volume, &PatchParams::default(), &delete).await?;

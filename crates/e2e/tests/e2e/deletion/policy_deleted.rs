@@ -1,20 +1,21 @@
-//! A policy that goes does not take its backups along, unless it says so; and then the breaker counts them.
+//! Tests that deleting a SnapshotPolicy keeps its backup data unless `onPolicyDelete` is Delete, in which
+//! case the mass-deletion threshold applies.
 
 use anyhow::{Context as _, Result};
 use holdfast_api::SnapshotPolicy;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, Scenario};
-use holdfast_e2e::{Lab, Look, until};
+use holdfast_e2e::{Lab, Poll, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::time::Duration;
 
 /// Deletes the policy and waits until it is gone.
-async fn policy_goes(scenario: &Scenario, on_policy_delete: Option<&str>) -> Result<()> {
+async fn delete_policy(scenario: &Scenario, on_policy_delete: Option<&str>) -> Result<()> {
     let policies: Api<SnapshotPolicy> = scenario.lab.api(&scenario.namespace);
-    if let Some(word) = on_policy_delete {
-        let patch = json!({ "spec": { "deletion": { "onPolicyDelete": word } } });
+    if let Some(value) = on_policy_delete {
+        let patch = json!({ "spec": { "deletion": { "onPolicyDelete": value } } });
         policies
             .patch(POLICY, &PatchParams::default(), &Patch::Merge(patch))
             .await
@@ -23,22 +24,22 @@ async fn policy_goes(scenario: &Scenario, on_policy_delete: Option<&str>) -> Res
     policies.delete(POLICY, &DeleteParams::default()).await?;
     until("the policy to be gone", Duration::from_secs(60), || async {
         Ok(match policies.get_opt(POLICY).await? {
-            None => Look::Done(()),
-            Some(_) => Look::Not("it is there".to_owned()),
+            None => Poll::Ready(()),
+            Some(_) => Poll::Pending("still exists".to_owned()),
         })
     })
     .await
 }
 
 #[tokio::test]
-async fn by_default_a_policy_that_goes_keeps_the_data_loudly() -> Result<()> {
+async fn policy_deletion_retains_data_and_warns() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "policy-keeps", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let (_, members) = scenario.seeded("nightly", "Retain", 5).await?;
-    policy_goes(&scenario, None).await?;
+    delete_policy(&scenario, None).await?;
     scenario.left(&[]).await?;
     assert!(watch.all().is_empty(), "a delete Job existed");
     assert_eq!(scenario.count().await?, 5);
@@ -49,14 +50,14 @@ async fn by_default_a_policy_that_goes_keeps_the_data_loudly() -> Result<()> {
 }
 
 #[tokio::test]
-async fn an_opted_in_policy_is_held_at_the_threshold_and_does_not_wait_for_it() -> Result<()> {
+async fn opted_in_cascade_is_held_without_blocking_policy_deletion() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "policy-deletes", Some(3)).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
     let (_, members) = scenario.seeded("nightly", "Delete", 5).await?;
-    policy_goes(&scenario, Some("Delete")).await?;
+    delete_policy(&scenario, Some("Delete")).await?;
     scenario.held(&members).await?;
     assert!(watch.all().is_empty(), "a delete Job existed");
     assert_eq!(scenario.count().await?, 5);

@@ -1,23 +1,23 @@
-//! Retention prunes at full speed while other deletions of the same repository are held.
+//! Tests that retention keeps pruning while a mass deletion is held on the same repository.
 
 use super::with;
 use anyhow::{Context, Result};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::objects;
-use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, REPOSITORY};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY};
 use holdfast_e2e::seed::Member;
 
 #[tokio::test]
-async fn two_prunes_and_three_stay() -> Result<()> {
+async fn retention_continues_during_a_hold() -> Result<()> {
     with("prunes", Some(2), async |scenario, watch| {
-        let keeps_one = objects::policy(&scenario.namespace, "keeps-one", REPOSITORY, DATA_CLAIM, Some(1));
+        let keeps_one = objects::policy(&scenario.namespace, "keeps-one", REPOSITORY, DATA_PVC, Some(1));
         scenario.lab.create(keeps_one).await?;
         let mut members = Vec::new();
         for name in ["one", "two", "three"] {
-            let made = scenario.back_up(name, POLICY).await?;
+            let created = scenario.back_up(name, POLICY).await?;
             members.push(Member {
                 name: name.to_owned(),
-                uid: made.metadata.uid.context("no UID")?,
+                uid: created.metadata.uid.context("no UID")?,
             });
         }
         scenario.delete_each(&members).await?;
@@ -31,7 +31,7 @@ async fn two_prunes_and_three_stay() -> Result<()> {
         scenario.held(&members).await?;
         assert!(
             watch.with_member_of(&uids(&members)).is_empty(),
-            "a held one rode"
+            "a held Snapshot was included in a delete Job"
         );
         assert_eq!(scenario.count().await?, 4);
 

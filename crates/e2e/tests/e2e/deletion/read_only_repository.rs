@@ -1,21 +1,21 @@
-//! The repository's files cannot be written: no finalizer goes, the delete is tried again and again, and once they
-//! can be written everything drains.
+//! Tests that deletions from a read-only repository keep their finalizers and are retried until it becomes
+//! writable.
 
 use super::with;
 use anyhow::Result;
 use holdfast_e2e::jobs::{Batch, Watch};
-use holdfast_e2e::scenario::{Scenario, VAULT_CLAIM, suffix};
-use holdfast_e2e::{Look, objects, pods, until};
+use holdfast_e2e::scenario::{Scenario, VAULT_PVC, suffix};
+use holdfast_e2e::{Poll, objects, pods, until};
 use std::time::Duration;
 
-/// Changes the mode of everything in the repository; its own folder is not the mover's.
-async fn files(scenario: &Scenario, mode: &str) -> Result<()> {
+/// Changes the mode of the repository's contents; the mover does not own the root directory.
+async fn chmod(scenario: &Scenario, mode: &str) -> Result<()> {
     let job = objects::shell_job(
         &scenario.namespace,
         &format!("chmod-{}", suffix()),
         &scenario.lab.tools_image,
-        &[VAULT_CLAIM.to_owned()],
-        &format!("chmod -R {mode} /volumes/{VAULT_CLAIM}/*"),
+        &[VAULT_PVC.to_owned()],
+        &format!("chmod -R {mode} /volumes/{VAULT_PVC}/*"),
     );
     pods::run(&scenario.lab, job, Duration::from_secs(120)).await?;
     Ok(())
@@ -30,9 +30,9 @@ async fn ended(watch: &Watch, wanted: usize) -> Result<Vec<Batch>> {
             let all = watch.all();
             let ended = all.iter().filter(|b| b.ended.is_some()).count();
             Ok(if ended == wanted {
-                Look::Done(all)
+                Poll::Ready(all)
             } else {
-                Look::Not(format!("{ended} of {} ended", all.len()))
+                Poll::Pending(format!("{ended} of {} ended", all.len()))
             })
         },
     )
@@ -40,30 +40,30 @@ async fn ended(watch: &Watch, wanted: usize) -> Result<Vec<Batch>> {
 }
 
 #[tokio::test]
-async fn read_only_then_writable() -> Result<()> {
+async fn deletion_is_retried_until_repository_is_writable() -> Result<()> {
     with("read-only", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 3).await?;
-        files(scenario, "a-w").await?;
+        chmod(scenario, "a-w").await?;
         scenario.delete_each(&members).await?;
         for generation in 1..=2 {
             let jobs = ended(watch, generation).await?;
             assert!(jobs.iter().all(|j| !j.succeeded), "{jobs:?}");
-            let there = scenario.recorded().await?;
-            assert_eq!(there.len(), 3, "a finalizer was released");
+            let existing = scenario.recorded().await?;
+            assert_eq!(existing.len(), 3, "a finalizer was removed");
             assert_eq!(scenario.count().await?, 3);
         }
-        files(scenario, "u+w").await?;
+        chmod(scenario, "u+w").await?;
         until("everything to drain", Duration::from_secs(240), || async {
             let left = scenario.recorded().await?.len();
             Ok(if left == 0 {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{left} left"))
+                Poll::Pending(format!("{left} left"))
             })
         })
         .await?;
         assert_eq!(scenario.count().await?, 0);
-        assert!(watch.all().len() >= 3 && watch.most() == 1);
+        assert!(watch.all().len() >= 3 && watch.peak() == 1);
         Ok(())
     })
     .await

@@ -1,41 +1,39 @@
-//! What a person needs back comes back: no limit on backups and no held wave stands in the way of a restore.
-//!
-//! The platform's definitions, which this installs if they are missing, are left as they are by everybody else.
+//! Tests that neither an exceeded backup quota nor a held mass deletion blocks a restore.
 
 use super::with;
 use anyhow::{Result, ensure};
 use holdfast_api::names;
-use holdfast_e2e::platform::{self, Asked, SIZED, Tenant};
+use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
 use holdfast_e2e::restores::{completed, content, restore};
-use holdfast_e2e::scenario::{DATA_CLAIM, POLICY, suffix};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, suffix};
 use holdfast_e2e::seed::Member;
-use holdfast_e2e::{Look, objects, until};
+use holdfast_e2e::{Poll, objects, until};
 use serde_json::json;
 use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
 
 #[tokio::test]
-async fn a_restore_waits_for_no_quota_and_for_no_held_wave() -> Result<()> {
+async fn restore_ignores_quota_and_held_deletions() -> Result<()> {
     with("over-its-quota", Some(2), async |scenario, _| {
         let (lab, ns) = (&scenario.lab, scenario.namespace.as_str());
-        platform::install(&lab.client).await?;
-        platform::class(lab).await?;
-        let was = content(lab, ns, DATA_CLAIM).await?;
+        cozystack::install(&lab.client).await?;
+        cozystack::class(lab).await?;
+        let original = content(lab, ns, DATA_PVC).await?;
         scenario.back_up("kept", POLICY).await?;
-        let mut doomed = Vec::new();
+        let mut to_delete = Vec::new();
         for name in ["one", "two"] {
-            let made = scenario.back_up(name, POLICY).await?;
-            doomed.push(Member {
+            let created = scenario.back_up(name, POLICY).await?;
+            to_delete.push(Member {
                 name: name.to_owned(),
-                uid: made.metadata.uid.unwrap_or_default(),
+                uid: created.metadata.uid.unwrap_or_default(),
             });
         }
 
-        // No backup is allowed any more, and the gate says so.
+        // Exhaust the quota.
         lab.create(json!({
             "apiVersion": "v1", "kind": "ResourceQuota",
-            "metadata": { "name": platform::QUOTA, "namespace": ns },
+            "metadata": { "name": cozystack::QUOTA, "namespace": ns },
             "spec": { "hard": { names::QUOTA_SIZE: "1", names::QUOTA_COUNT: "0" } },
         }))
         .await?;
@@ -43,28 +41,28 @@ async fn a_restore_waits_for_no_quota_and_for_no_held_wave() -> Result<()> {
             lab: lab.clone(),
             namespace: ns.to_owned(),
         };
-        until("a backup to be refused", Duration::from_secs(60), || async {
+        until("a backup to be rejected", Duration::from_secs(60), || async {
             let name = format!("over-{}", suffix());
-            Ok(match tenant.ask(&name, SIZED, "control", MIB).await? {
-                Asked::Refused(why) if why.contains("exceeded quota") => Look::Done(()),
-                Asked::Refused(why) => Look::Not(why),
-                Asked::Admitted(name) => Look::Not(format!("{name} was admitted")),
+            Ok(match tenant.request(&name, SIZED, "control", MIB).await? {
+                Admission::Rejected(why) if why.contains("exceeded quota") => Poll::Ready(()),
+                Admission::Rejected(why) => Poll::Pending(why),
+                Admission::Admitted(name) => Poll::Pending(format!("{name} was admitted")),
             })
         })
         .await?;
-        // And a wave of deletions is held on the repository.
-        scenario.delete_each(&doomed).await?;
-        scenario.held(&doomed).await?;
+        // Trip the breaker.
+        scenario.delete_each(&to_delete).await?;
+        scenario.held(&to_delete).await?;
 
-        lab.create(objects::claim(ns, "back")).await?;
+        lab.create(objects::pvc(ns, "back")).await?;
         let source = json!({ "snapshotRef": { "name": "kept" } });
         let target = json!({ "pvcRef": { "name": "back" } });
         lab.create(restore(ns, "back", source, target)).await?;
         completed(lab, ns, "back").await?;
-        assert_eq!(content(lab, ns, "back").await?.entries, was.entries);
-        scenario.held(&doomed).await?;
-        let asked = tenant.ask("still-over", SIZED, "control", MIB).await?;
-        ensure!(matches!(asked, Asked::Refused(_)), "{asked:?}");
+        assert_eq!(content(lab, ns, "back").await?.entries, original.entries);
+        scenario.held(&to_delete).await?;
+        let asked = tenant.request("still-over", SIZED, "control", MIB).await?;
+        ensure!(matches!(asked, Admission::Rejected(_)), "{asked:?}");
         Ok(())
     })
     .await

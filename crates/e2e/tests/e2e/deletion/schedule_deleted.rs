@@ -1,4 +1,4 @@
-//! A schedule that goes does not take its backups along, unless it says so.
+//! Tests that deleting a SnapshotSchedule keeps its backup data unless `onScheduleDelete` is Delete.
 
 use anyhow::Result;
 use holdfast_e2e::Lab;
@@ -7,7 +7,7 @@ use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::Scenario;
 
 #[tokio::test]
-async fn by_default_the_data_is_kept_loudly() -> Result<()> {
+async fn schedule_deletion_retains_data_and_warns() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -18,15 +18,15 @@ async fn by_default_the_data_is_kept_loudly() -> Result<()> {
     scenario.left(&[]).await?;
     assert!(watch.all().is_empty(), "a delete Job existed");
     assert_eq!(scenario.count().await?, 5);
-    let told = scenario
+    let events = scenario
         .events("SnapshotRetainedOnScheduleDelete", &uids(&members))
         .await?;
-    assert!(told.iter().all(|e| e.type_.as_deref() == Some("Warning")));
+    assert!(events.iter().all(|e| e.type_.as_deref() == Some("Warning")));
     scenario.end().await
 }
 
 #[tokio::test]
-async fn below_the_threshold_an_opted_in_cascade_deletes() -> Result<()> {
+async fn opted_in_cascade_deletes_below_the_threshold() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };

@@ -1,5 +1,5 @@
-//! `onScheduleDelete` is set back to Retain and the schedule is deleted at once: its Snapshots still say Delete, and
-//! their data is kept all the same.
+//! Tests that setting `onScheduleDelete: Retain` just before deleting a schedule keeps the data, even though
+//! its Snapshots still specify Delete.
 
 use super::with;
 use anyhow::Result;
@@ -9,7 +9,7 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 
 #[tokio::test]
-async fn over_a_deletion_right_after_it() -> Result<()> {
+async fn last_moment_retain_keeps_the_data() -> Result<()> {
     with("tightens", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Delete", 4).await?;
         let api: Api<SnapshotSchedule> = scenario.lab.api(&scenario.namespace);

@@ -1,17 +1,18 @@
-//! A schedule deleted with `--cascade=orphan` leaves its Snapshots alone; from then on only their own policy matters.
+//! Tests that after a schedule is deleted with `--cascade=orphan`, each Snapshot follows its own
+//! `deletionPolicy`.
 
 use super::with;
 use anyhow::Result;
 use holdfast_api::{Snapshot, SnapshotSchedule};
 use holdfast_e2e::deletions::uids;
-use holdfast_e2e::{Look, until};
+use holdfast_e2e::{Poll, until};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PropagationPolicy};
 use serde_json::json;
 use std::time::Duration;
 
 #[tokio::test]
-async fn only_their_own_policy_matters() -> Result<()> {
+async fn orphaned_snapshots_follow_their_deletion_policy() -> Result<()> {
     with("orphans", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 3).await?;
         let schedules: Api<SnapshotSchedule> = scenario.lab.api(&scenario.namespace);
@@ -32,15 +33,15 @@ async fn only_their_own_policy_matters() -> Result<()> {
                     .count();
                 let schedule = schedules.get_opt("nightly").await?;
                 Ok(if owned == 0 && schedule.is_none() {
-                    Look::Done(())
+                    Poll::Ready(())
                 } else {
-                    Look::Not(format!("{owned} have"))
+                    Poll::Pending(format!("{owned} have"))
                 })
             },
         )
         .await?;
-        let there = scenario.recorded().await?;
-        assert!(there.len() == 3 && there.iter().all(|s| s.metadata.deletion_timestamp.is_none()));
+        let existing = scenario.recorded().await?;
+        assert!(existing.len() == 3 && existing.iter().all(|s| s.metadata.deletion_timestamp.is_none()));
 
         let api: Api<Snapshot> = scenario.lab.api(&scenario.namespace);
         let retain = Patch::Merge(json!({ "spec": { "deletionPolicy": "Retain" } }));

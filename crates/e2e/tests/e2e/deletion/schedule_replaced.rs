@@ -1,5 +1,5 @@
-//! A schedule that is made anew under its name is another one: what the first one made is kept, what the second one
-//! made is deleted when a person asks for it.
+//! Tests that recreating a SnapshotSchedule under the same name counts as deleting it: the old schedule's
+//! data is retained, and the new schedule's Snapshots can be deleted normally.
 
 use super::with;
 use anyhow::Result;
@@ -7,28 +7,32 @@ use holdfast_e2e::deletions::uids;
 use holdfast_e2e::seed;
 
 #[tokio::test]
-async fn same_name_other_uid() -> Result<()> {
+async fn recreated_schedule_retains_old_snapshots() -> Result<()> {
     with("replaces", None, async |scenario, watch| {
         let (mut set, members) = scenario.seeded("nightly", "Retain", 3).await?;
         // Without a pause, as `kubectl replace --force` and some GitOps tools do.
         scenario.delete_schedule("nightly").await?;
         set.schedule_uid = scenario.schedule("nightly", "Retain").await?;
         scenario.left(&[]).await?;
-        let told = scenario
+        let events = scenario
             .events("SnapshotRetainedOnScheduleDelete", &uids(&members))
             .await?;
-        assert!(told.iter().all(|e| e.type_.as_deref() == Some("Warning")));
+        assert!(events.iter().all(|e| e.type_.as_deref() == Some("Warning")));
         assert!(watch.all().is_empty(), "a delete Job existed");
         assert_eq!(scenario.count().await?, 3);
 
-        let of_second = seed::objects(&scenario.lab, &set, 1).await?;
-        let taken = seed::snapshots(&scenario.lab, &set, &of_second).await?;
-        seed::record(&scenario.lab, &set, &of_second, &taken).await?;
+        let new_members = seed::objects(&scenario.lab, &set, 1).await?;
+        let taken = seed::snapshots(&scenario.lab, &set, &new_members).await?;
+        seed::record(&scenario.lab, &set, &new_members, &taken).await?;
         assert_eq!(scenario.count().await?, 4);
-        scenario.delete_each(&of_second).await?;
+        scenario.delete_each(&new_members).await?;
         scenario.left(&[]).await?;
-        assert_eq!(scenario.count().await?, 3, "a living schedule guards nothing");
-        assert_eq!(watch.with_member_of(&uids(&of_second)).len(), 1);
+        assert_eq!(
+            scenario.count().await?,
+            3,
+            "deletion must proceed while the schedule exists"
+        );
+        assert_eq!(watch.with_member_of(&uids(&new_members)).len(), 1);
         Ok(())
     })
     .await

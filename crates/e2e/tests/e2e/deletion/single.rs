@@ -1,22 +1,22 @@
-//! A Snapshot that a person deletes takes its data along, through one Job of one member.
+//! Tests deleting a single Snapshot: one Job deletes its data, unless the Snapshot asks to keep it.
 
 use anyhow::{Context, Result};
 use holdfast_api::{Snapshot, names};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, Scenario};
-use holdfast_e2e::{Lab, Look, until};
+use holdfast_e2e::{Lab, Poll, until};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 #[tokio::test]
-async fn one_job_of_one_member_after_the_quiet_window() -> Result<()> {
+async fn deletion_runs_one_job_after_the_batch_window() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
     let scenario = Scenario::with_repository(&lab, "deletes-one", None).await?;
     let watch = Watch::start(&lab.client, &scenario.namespace).await?;
-    let doomed = scenario.back_up("doomed", POLICY).await?;
+    let to_delete = scenario.back_up("doomed", POLICY).await?;
     scenario.back_up("stays", POLICY).await?;
     assert_eq!(scenario.count().await?, 2);
     let started = Instant::now();
@@ -30,7 +30,7 @@ async fn one_job_of_one_member_after_the_quiet_window() -> Result<()> {
         batches[0].name
     );
     let members: Vec<String> = batches[0].members.iter().cloned().collect();
-    assert_eq!(members, [doomed.metadata.uid.context("a UID")?]);
+    assert_eq!(members, [to_delete.metadata.uid.context("a UID")?]);
     let waited = batches[0].seen.duration_since(started);
     assert!(
         waited >= lab.timers.batch_window - Duration::from_secs(1),
@@ -41,9 +41,9 @@ async fn one_job_of_one_member_after_the_quiet_window() -> Result<()> {
     until("the Job to be reaped", Duration::from_secs(30), || async {
         let left = watch.all().iter().filter(|b| b.removed.is_none()).count();
         Ok(if left == 0 {
-            Look::Done(())
+            Poll::Ready(())
         } else {
-            Look::Not(format!("{left} left"))
+            Poll::Pending(format!("{left} left"))
         })
     })
     .await?;
@@ -51,7 +51,7 @@ async fn one_job_of_one_member_after_the_quiet_window() -> Result<()> {
 }
 
 #[tokio::test]
-async fn skip_and_retain_let_the_object_go_and_keep_the_data() -> Result<()> {
+async fn skip_retain_and_orphan_keep_the_data() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };

@@ -1,4 +1,4 @@
-//! Three of twelve held Snapshots are rescued: the other nine, which are fewer than the threshold, stay held.
+//! Tests that a held mass deletion stays held when the skip-cleanup annotation brings it below the threshold.
 
 use super::with;
 use anyhow::Result;
@@ -7,7 +7,7 @@ use holdfast_e2e::deletions::uids;
 use std::time::Duration;
 
 #[tokio::test]
-async fn three_of_twelve_are_rescued_and_nine_stay_held() -> Result<()> {
+async fn hold_persists_below_the_threshold() -> Result<()> {
     with("rescues", None, async |scenario, watch| {
         let (_, members) = scenario.seeded("nightly", "Retain", 12).await?;
         scenario.delete_each(&members).await?;
@@ -23,7 +23,7 @@ async fn three_of_twelve_are_rescued_and_nine_stay_held() -> Result<()> {
                     && c.message.contains("below the threshold of 10")
             })
             .await?;
-        // Longer than the quiet window: whatever could fire would have fired.
+        // Outlast the batch window, after which a delete Job would exist.
         tokio::time::sleep(scenario.lab.timers.batch_window + Duration::from_secs(5)).await;
         scenario.held(&members[3..]).await?;
         assert!(watch.all().is_empty(), "a delete Job existed");

@@ -1,8 +1,5 @@
-//! A delete Job whose pod finds no place holds up no backup of its repository for more than five minutes; then it is
-//! withdrawn, with the scheduler's own words, and planned anew.
-//!
-//! Where deletions need no silence a backup does not wait at all. Where they do it waits for that Job, says so, and goes
-//! ahead of the next one.
+//! Tests that an unschedulable delete Job is replaced after the start timeout, and blocks backups no longer
+//! than that. On restic, backups are not blocked at all.
 
 use super::with;
 use anyhow::{Context, Result};
@@ -10,28 +7,28 @@ use holdfast_api::{conditions, names};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::movers::Movers;
 use holdfast_e2e::scenario::POLICY;
-use holdfast_e2e::{Look, Scenario, objects, until};
+use holdfast_e2e::{Poll, Scenario, objects, until};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
 use std::time::{Duration, Instant};
 
-/// No node has so much CPU.
-const MORE_THAN_THERE_IS: &str = "100000";
+/// More CPU than any node has.
+const UNSCHEDULABLE_CPU: &str = "100000";
 
 #[tokio::test]
-async fn a_pod_without_a_place() -> Result<()> {
+async fn unschedulable_delete_job_is_replaced() -> Result<()> {
     with("unschedulable", None, async |scenario, watch| {
         let ns = &scenario.namespace;
         let timeout = scenario.lab.timers.delete_start_timeout;
         let movers = Movers::start(&scenario.lab.client, ns).await?;
         scenario.back_up("doomed", POLICY).await?;
-        scenario.cpu_of_new_containers(Some(MORE_THAN_THERE_IS)).await?;
+        scenario.cpu_of_new_containers(Some(UNSCHEDULABLE_CPU)).await?;
         scenario.delete("doomed").await?;
         let pods: Api<Pod> = scenario.lab.api(ns);
         until(
-            "the delete Job's pod to find no place",
+            "the delete Job's pod to be unschedulable",
             Duration::from_secs(60),
             || async {
                 let all = pods.list(&ListParams::default()).await?.items;
@@ -42,9 +39,9 @@ async fn a_pod_without_a_place() -> Result<()> {
                 });
                 let jobs = watch.all().len();
                 Ok(if unschedulable && jobs == 1 {
-                    Look::Done(())
+                    Poll::Ready(())
                 } else {
-                    Look::Not(format!("{jobs} Jobs, {} pods", all.len()))
+                    Poll::Pending(format!("{jobs} Jobs, {} pods", all.len()))
                 })
             },
         )
@@ -52,10 +49,10 @@ async fn a_pod_without_a_place() -> Result<()> {
         let stuck = watch.all()[0].seen;
         scenario.cpu_of_new_containers(None).await?;
 
-        if objects::deletes_need_silence() {
-            after_it(scenario, stuck).await?;
+        if objects::deletes_need_exclusive_access() {
+            backup_is_deferred(scenario, stuck).await?;
         } else {
-            beside_it(scenario, watch, stuck).await?;
+            backup_runs_concurrently(scenario, watch, stuck).await?;
         }
 
         scenario
@@ -65,10 +62,10 @@ async fn a_pod_without_a_place() -> Result<()> {
         let jobs = watch.all();
         assert_eq!(jobs.len(), 2, "{jobs:?}");
         assert!(!jobs[0].succeeded && jobs[1].succeeded);
-        assert_eq!(watch.most(), 1, "the second came before the first was gone");
-        if objects::deletes_need_silence() {
-            let deletions = movers.that_did(names::OP_DELETE_BATCH);
-            let backups = movers.that_did(names::OP_BACKUP);
+        assert_eq!(watch.peak(), 1, "the second came before the first was gone");
+        if objects::deletes_need_exclusive_access() {
+            let deletions = movers.runs(names::OP_DELETE_BATCH);
+            let backups = movers.runs(names::OP_BACKUP);
             let (Some(meanwhile), [second]) = (backups.iter().find(|b| b.job == "meanwhile"), &deletions[..])
             else {
                 anyhow::bail!("{backups:?} and {deletions:?}");
@@ -78,7 +75,7 @@ async fn a_pod_without_a_place() -> Result<()> {
                 "the next delete Job did not wait for the backup: {meanwhile:?} {second:?}"
             );
         }
-        let events = scenario.told(conditions::DELETION_JOBS_FAILING).await?;
+        let events = scenario.event_messages(conditions::DELETION_JOBS_FAILING).await?;
         let [note] = &events[..] else {
             anyhow::bail!("{events:?}");
         };
@@ -95,33 +92,34 @@ async fn a_pod_without_a_place() -> Result<()> {
     .await
 }
 
-/// The backup runs while the delete Job waits for its place.
-async fn beside_it(scenario: &Scenario, watch: &Watch, stuck: Instant) -> Result<()> {
+/// The backup runs while the delete Job is pending.
+async fn backup_runs_concurrently(scenario: &Scenario, watch: &Watch, stuck: Instant) -> Result<()> {
     scenario.back_up("meanwhile", POLICY).await?;
     assert!(
         stuck.elapsed() < scenario.lab.timers.delete_start_timeout,
         "the backup waited {:?}",
         stuck.elapsed()
     );
-    assert!(
-        watch.all()[0].is_alive(),
-        "the delete Job was given up before its time"
-    );
+    assert!(watch.all()[0].is_alive(), "the delete Job was replaced too early");
     Ok(())
 }
 
-/// The backup waits until the delete Job is withdrawn, which it says, and has run before another one is created.
-async fn after_it(scenario: &Scenario, stuck: Instant) -> Result<()> {
+/// The backup is deferred until the delete Job is withdrawn.
+async fn backup_is_deferred(scenario: &Scenario, stuck: Instant) -> Result<()> {
     let ns = &scenario.namespace;
     let timeout = scenario.lab.timers.delete_start_timeout;
     scenario
         .lab
         .create(objects::snapshot(ns, "meanwhile", POLICY))
         .await?;
-    let said = scenario
+    let reported = scenario
         .snapshot_condition("meanwhile", conditions::READY, |c| c.reason == "DeletionsRunning")
         .await?;
-    assert!(said.message.contains("A delete Job runs on"), "{}", said.message);
+    assert!(
+        reported.message.contains("A delete Job runs on"),
+        "{}",
+        reported.message
+    );
     scenario
         .succeeded_within("meanwhile", timeout + Duration::from_secs(420))
         .await?;
@@ -132,7 +130,7 @@ async fn after_it(scenario: &Scenario, stuck: Instant) -> Result<()> {
         .0
         .duration_since(Timestamp::now() - SignedDuration::try_from(stuck.elapsed())?);
     let promised = SignedDuration::try_from(timeout)?;
-    // Whole seconds; the delete Job has to be gone first, which takes a while.
+    // Timestamps are whole seconds, and deleting the Job takes time.
     let about = promised - SignedDuration::from_secs(2)..promised + SignedDuration::from_secs(90);
     assert!(about.contains(&waited), "the backup waited {waited:#}");
     Ok(())

@@ -1,22 +1,21 @@
-//! With `maxConcurrentDeleteJobs: 1`, two repositories take turns: at any instant at most one delete Job is alive in
-//! the cluster, and both drain.
+//! Tests that `maxConcurrentDeleteJobs: 1` serialises the delete Jobs of two repositories.
 //!
-//! Changes a setting of the operator, so it is alone in its program.
+//! This scenario always runs the operator with its production timers.
 
 use anyhow::Result;
 use holdfast_api::conditions;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::tier::{SHORT_TIMERS, Timers};
-use holdfast_e2e::{Lab, Look, Scenario, kill, until};
+use holdfast_e2e::{Lab, Poll, Scenario, kill, until};
 use std::time::{Duration, Instant};
 
 const CAP: &str = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS";
-/// Movers take this long to connect, so that the first Job lives long enough for the second lane to say that it waits.
+/// Keeps the first Job running long enough for the second repository to report that it is blocked.
 const DELAY: (&str, &str) = ("HOLDFAST_TEST_CONNECT_DELAY_SECONDS", "10");
 
 #[tokio::test]
-async fn two_repositories_take_turns() -> Result<()> {
+async fn delete_jobs_run_one_at_a_time_with_default_timers() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -35,32 +34,35 @@ async fn take_turns(lab: &Lab) -> Result<()> {
         Scenario::with_repository(lab, "capped", None),
         Scenario::with_repository(lab, "capped-too", None),
     )?;
-    let ((_, of_left), (_, of_right)) = tokio::try_join!(
+    let ((_, left_members), (_, right_members)) = tokio::try_join!(
         left.seeded("nightly", "Retain", 5),
         right.seeded("nightly", "Retain", 5),
     )?;
     let deleted = Instant::now();
-    tokio::try_join!(left.delete_each(&of_left), right.delete_each(&of_right))?;
-    // The one that has to wait says for what.
-    until("one to wait for the other", Duration::from_secs(60), || async {
-        let waits = |s: &holdfast_api::Snapshot| {
-            let list = s.status.as_ref().map(|s| s.conditions.as_slice());
-            conditions::get(list.unwrap_or_default(), conditions::DELETION_BLOCKED)
-                .is_some_and(|c| c.status == "True" && c.reason == "JobCapReached")
-        };
-        let all = [left.recorded().await?, right.recorded().await?].concat();
-        let waiting = all.iter().filter(|s| waits(s)).count();
-        Ok(if waiting > 0 {
-            Look::Done(())
-        } else {
-            Look::Not(format!("none of {} does", all.len()))
-        })
-    })
+    tokio::try_join!(left.delete_each(&left_members), right.delete_each(&right_members))?;
+    until(
+        "a Snapshot to report JobCapReached",
+        Duration::from_secs(60),
+        || async {
+            let waits = |s: &holdfast_api::Snapshot| {
+                let list = s.status.as_ref().map(|s| s.conditions.as_slice());
+                conditions::get(list.unwrap_or_default(), conditions::DELETION_BLOCKED)
+                    .is_some_and(|c| c.status == "True" && c.reason == "JobCapReached")
+            };
+            let all = [left.recorded().await?, right.recorded().await?].concat();
+            let waiting = all.iter().filter(|s| waits(s)).count();
+            Ok(if waiting > 0 {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(format!("none of {} does", all.len()))
+            })
+        },
+    )
     .await?;
     tokio::try_join!(left.left(&[]), right.left(&[]))?;
-    assert_eq!(watch.most(), 1, "two delete Jobs were alive at once");
-    assert_eq!(watch.with_member_of(&uids(&of_left)).len(), 1);
-    assert_eq!(watch.with_member_of(&uids(&of_right)).len(), 1);
+    assert_eq!(watch.peak(), 1, "two delete Jobs were alive at once");
+    assert_eq!(watch.with_member_of(&uids(&left_members)).len(), 1);
+    assert_eq!(watch.with_member_of(&uids(&right_members)).len(), 1);
     let waited = watch.all()[0].seen.duration_since(deleted);
     assert!(
         waited >= Timers::DEFAULT.batch_window - Duration::from_secs(1),

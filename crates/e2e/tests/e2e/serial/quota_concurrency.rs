@@ -1,8 +1,7 @@
-//! 200 BackupJobs at once, room for one: never more than one is admitted, whoever leads.
+//! Tests that the quota webhook admits at most one of 200 concurrent BackupJobs when the quota has room for
+//! one, even if the leader is killed meanwhile.
 //!
-//! Fifty clients, each with connections of its own, ask over TLS through the API server, as people do; two replicas
-//! stand ready, and in one of five rounds the leader is killed while they ask. What counts is what is there in the end:
-//! an answer that was lost may have been a yes.
+//! A lost response may have been an admission, so the test also counts the objects that exist afterwards.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use futures::future::{join_all, try_join_all};
 use holdfast_api::names;
+use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
 use holdfast_e2e::kill::Leaders;
-use holdfast_e2e::platform::{self, Asked, SIZED, Tenant};
-use holdfast_e2e::{Lab, Look, tier, until};
+use holdfast_e2e::{Lab, Poll, tier, until};
 use serde_json::json;
 
 const CLIENTS: usize = 50;
@@ -23,22 +22,22 @@ const KILLED: usize = 1;
 
 /// Case webhook 2: exactly one.
 #[tokio::test]
-async fn of_two_hundred_at_once_with_room_for_one_never_more_than_one_is_admitted() -> Result<()> {
+async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
-    platform::install(&lab.client).await?;
-    platform::class(&lab).await?;
+    cozystack::install(&lab.client).await?;
+    cozystack::class(&lab).await?;
     let leaders = Leaders::start(&lab);
     let labs = try_join_all((0..CLIENTS).map(|_| lab.another_client())).await?;
     let mut tenants = Vec::new();
     for round in 0..tier::size(3, 5) {
-        // Nobody takes these jobs up: each one that is admitted goes on being counted.
+        // No driver runs, so an admitted BackupJob keeps counting.
         let tenant = Tenant::new(&lab, "tenant-busy", json!({ names::QUOTA_COUNT: "1" })).await?;
         let admitted = AtomicUsize::new(0);
         let unanswered = AtomicUsize::new(0);
         let (asked, asked_after) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        // Each client goes on until it has asked once after the kill.
+        // Each client sends at least one request after the kill.
         let dead = AtomicBool::new(false);
         let clients = labs.iter().enumerate().map(|(client, lab)| {
             let tenant = Tenant {
@@ -57,12 +56,12 @@ async fn of_two_hundred_at_once_with_room_for_one_never_more_than_one_is_admitte
                         asked_after.fetch_add(1, Ordering::Relaxed);
                     }
                     let name = format!("job-{client}-{turn}");
-                    match tenant.ask(&name, SIZED, &name, 1).await {
-                        Ok(Asked::Admitted(_)) => {
+                    match tenant.request(&name, SIZED, &name, 1).await {
+                        Ok(Admission::Admitted(_)) => {
                             admitted.fetch_add(1, Ordering::Relaxed);
                         }
-                        Ok(Asked::Refused(_)) => {}
-                        // Nobody leads for a moment: the failure policy refuses.
+                        Ok(Admission::Rejected(_)) => {}
+                        // Without a leader, the webhook's failure policy rejects the request.
                         Err(_) => {
                             unanswered.fetch_add(1, Ordering::Relaxed);
                         }
@@ -70,20 +69,19 @@ async fn of_two_hundred_at_once_with_room_for_one_never_more_than_one_is_admitte
                 }
             }
         });
-        let ask = join_all(clients);
+        let request = join_all(clients);
         if round == KILLED {
             let leader = leaders.other_than(None).await?;
             let kill = async {
                 tokio::time::sleep(Duration::from_millis(150)).await;
                 let killed = leader.kill(&lab).await;
-                // The next questions meet nobody, or one that takes over.
                 dead.store(true, Ordering::Relaxed);
                 killed
             };
-            let (_, killed) = tokio::join!(ask, kill);
+            let (_, killed) = tokio::join!(request, kill);
             killed?;
         } else {
-            ask.await;
+            request.await;
         }
         let count = admitted.load(Ordering::Relaxed);
         let lost = unanswered.load(Ordering::Relaxed);
@@ -92,32 +90,32 @@ async fn of_two_hundred_at_once_with_room_for_one_never_more_than_one_is_admitte
             "round {round}: {asked} asked, {count} admitted, {lost} not answered, {asked_after} asked after a kill"
         );
         ensure!(asked >= JOBS, "only {asked} were asked for");
-        let there = tenant.jobs().await?;
+        let existing = tenant.jobs().await?;
         ensure!(
-            there.len() <= 1,
-            "{there:?} are there where there was room for one"
+            existing.len() <= 1,
+            "{existing:?} are there where there was room for one"
         );
         ensure!(count <= 1, "{count} were admitted where there was room for one");
         if round != KILLED {
             ensure!(count == 1, "there was room for one, and nobody got it");
         }
-        // Also when everything has settled down.
+        // The limit also holds after the failover.
         until(
-            "somebody to lead and to refuse",
+            "the leader to enforce the quota",
             Duration::from_secs(180),
             || async {
-                Ok(match tenant.ask("after", SIZED, "after", 1).await {
-                    Ok(Asked::Refused(why)) if why.contains("exceeded quota") => Look::Done(()),
-                    Ok(Asked::Admitted(_)) if count == 0 => Look::Done(()),
-                    Ok(Asked::Admitted(_)) => anyhow::bail!("another one was admitted in round {round}"),
-                    Ok(Asked::Refused(why)) => Look::Not(why),
-                    Err(error) => Look::Not(error.to_string()),
+                Ok(match tenant.request("after", SIZED, "after", 1).await {
+                    Ok(Admission::Rejected(why)) if why.contains("exceeded quota") => Poll::Ready(()),
+                    Ok(Admission::Admitted(_)) if count == 0 => Poll::Ready(()),
+                    Ok(Admission::Admitted(_)) => anyhow::bail!("another one was admitted in round {round}"),
+                    Ok(Admission::Rejected(why)) => Poll::Pending(why),
+                    Err(error) => Poll::Pending(error.to_string()),
                 })
             },
         )
         .await?;
-        let there = tenant.jobs().await?;
-        ensure!(there.len() == 1, "{there:?} are there in round {round}");
+        let existing = tenant.jobs().await?;
+        ensure!(existing.len() == 1, "{existing:?} are there in round {round}");
         tenants.push(tenant);
     }
     try_join_all(tenants.into_iter().map(Tenant::end)).await?;

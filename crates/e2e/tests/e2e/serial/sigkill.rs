@@ -1,53 +1,51 @@
-//! The operator is killed at twelve moments of a wave, and the outcome is the same: held until a person says so,
-//! then drained, each snapshot deleted once, never two Jobs at once.
+//! Kills the operator's leader in each phase of a mass deletion, and checks that the deletions stay held
+//! until approved and then complete without concurrent Jobs.
 //!
-//! Waves of 150 instead of 700, so that three rounds take minutes; threshold and batch size are the defaults. Each
-//! round kills the leader once while it marks, once while it claims, once with a live Job and once while it removes
-//! finalizers; how far into the phase is drawn from a seed that is printed (`HOLDFAST_KILL_SEED` repeats it). What
-//! a kill hit is read from the API server after it, while nobody leads.
+//! Each phase must be hit once, or three times in the full tier. Kill times come from a printed seed, which
+//! `HOLDFAST_KILL_SEED` sets.
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use holdfast_api::{Snapshot, conditions};
 use holdfast_e2e::jobs::Watch;
-use holdfast_e2e::kill::{self, How, Leader, Leaders};
+use holdfast_e2e::kill::{self, KillMethod, Leader, Leaders};
 use holdfast_e2e::progress::{State, Wave};
 use holdfast_e2e::scenario::{Scenario, release_command, shell};
-use holdfast_e2e::seed::AT_ONCE;
-use holdfast_e2e::{Lab, Look, tier, until};
+use holdfast_e2e::seed::CONCURRENCY;
+use holdfast_e2e::{Lab, Poll, tier, until};
 use kube::api::{Api, DeleteParams};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 150;
-const MOST_ROUNDS: usize = 6;
+const MAX_ROUNDS: usize = 6;
 
-/// What the leader was doing.
+/// The phases of a mass deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Marking,
-    Claiming,
-    LiveJob,
+    Assigning,
+    JobRunning,
     RemovingFinalizers,
 }
 
 impl Phase {
     const ALL: [Self; 4] = [
         Self::Marking,
-        Self::Claiming,
-        Self::LiveJob,
+        Self::Assigning,
+        Self::JobRunning,
         Self::RemovingFinalizers,
     ];
 
     /// Which phase a state is in the middle of, if any.
-    fn of(state: &State) -> Option<Self> {
+    fn from_state(state: &State) -> Option<Self> {
         let some = |n: usize| n > 0 && n < state.members;
         if state.alive > 0 {
-            Some(Self::LiveJob)
+            Some(Self::JobRunning)
         } else if state.ended > 0 && (some(state.left) || some(state.recorded)) {
             Some(Self::RemovingFinalizers)
         } else if state.ended == 0 && some(state.claimed) && state.left == state.members {
-            Some(Self::Claiming)
+            Some(Self::Assigning)
         } else if state.claimed == 0 && some(state.held) {
             Some(Self::Marking)
         } else {
@@ -55,22 +53,22 @@ impl Phase {
         }
     }
 
-    /// How far into this phase a state is, of 0 to 1.
+    /// Progress through this phase, from 0 to 1.
     fn part(self, state: &State) -> f64 {
         let done = match self {
             Self::Marking => state.held,
-            Self::Claiming => state.claimed,
-            Self::LiveJob => return 1.0,
+            Self::Assigning => state.claimed,
+            Self::JobRunning => return 1.0,
             Self::RemovingFinalizers => state.members - state.left,
         };
         done as f64 / state.members as f64
     }
 }
 
-/// splitmix64: the same moments for the same seed.
-struct Dice(u64);
+/// A splitmix64 generator.
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     /// Between 0 and 1.
     fn roll(&mut self) -> f64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -86,7 +84,7 @@ struct Run {
     scenario: Scenario,
     jobs: Watch,
     leaders: Leaders,
-    dice: Dice,
+    rng: Rng,
     hits: BTreeMap<Phase, usize>,
     kills: usize,
     /// The leader that was killed last.
@@ -94,14 +92,14 @@ struct Run {
 }
 
 impl Run {
-    /// Waits until the leader is as far into `phase` as the dice say, kills it, and notes what it hit.
-    async fn strike(&mut self, wave: &Wave, phase: Phase) -> Result<()> {
+    /// Kills the leader at a random point of `phase` and records the phase actually hit.
+    async fn kill_during(&mut self, wave: &Wave, phase: Phase) -> Result<()> {
         let leader = self.leaders.other_than(self.killed.as_ref()).await?;
-        let roll = self.dice.roll();
+        let roll = self.rng.roll();
         let started = Instant::now();
         loop {
             let state = wave.seen(&self.jobs);
-            if Phase::of(&state) == Some(phase) && phase.part(&state) >= 0.1 + 0.6 * roll {
+            if Phase::from_state(&state) == Some(phase) && phase.part(&state) >= 0.1 + 0.6 * roll {
                 break;
             }
             let missed = state.left == 0 || (phase == Phase::Marking && state.held == state.members);
@@ -111,20 +109,20 @@ impl Run {
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        if phase == Phase::LiveJob {
+        if phase == Phase::JobRunning {
             tokio::time::sleep(Duration::from_secs_f64(roll * 1.5)).await;
         }
-        let how = self.kill(&leader).await?;
+        let method = self.kill(&leader).await?;
         self.killed = Some(leader);
         let after = wave.live(&self.jobs).await?;
-        let hit = Phase::of(&after);
+        let hit = Phase::from_state(&after);
         self.kills += 1;
         println!(
             "  kill {:>2} ({}) meant {phase:?}, hit {}: {after:?}",
             self.kills,
-            match how {
-                How::Sigkill => "SIGKILL",
-                How::PodDeleted => "pod deleted without grace",
+            match method {
+                KillMethod::Sigkill => "SIGKILL",
+                KillMethod::PodDeleted => "pod deleted without grace",
             },
             hit.map_or_else(|| "nothing".to_owned(), |p| format!("{p:?}")),
         );
@@ -134,13 +132,13 @@ impl Run {
         Ok(())
     }
 
-    async fn kill(&self, leader: &Leader) -> Result<How> {
-        let now = self.leaders.now().context("nobody leads")?;
+    async fn kill(&self, leader: &Leader) -> Result<KillMethod> {
+        let now = self.leaders.now().context("no leader")?;
         ensure!(now == *leader, "{} leads by now, not {}", now.pod, leader.pod);
-        let how = leader.kill(&self.lab).await?;
+        let method = leader.kill(&self.lab).await?;
         let (lab, leader) = (self.lab.clone(), leader.clone());
         tokio::spawn(async move { leader.replace(&lab).await });
-        Ok(how)
+        Ok(method)
     }
 
     async fn round(&mut self, n: usize) -> Result<()> {
@@ -155,41 +153,41 @@ impl Run {
         let api = &api;
         stream::iter(&members)
             .map(|m| async move { api.delete(&m.name, &DeleteParams::default()).await.map(drop) })
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(CONCURRENCY)
             .try_collect::<Vec<()>>()
             .await?;
-        self.strike(&wave, Phase::Marking).await?;
+        self.kill_during(&wave, Phase::Marking).await?;
         let all = format!("{MEMBERS} held");
-        let said = self
+        let reported = self
             .scenario
             .repository_condition(conditions::MASS_DELETION_HELD, |c| {
                 c.status == "True" && c.message.contains(&all)
             })
             .await?;
-        // Longer than the quiet window: if anything could fire, it would.
+        // Outlast the batch window, after which a delete Job would exist.
         tokio::time::sleep(self.lab.timers.batch_window + Duration::from_secs(2)).await;
         let state = wave.live(&self.jobs).await?;
         ensure!(
             state.held == MEMBERS && state.claimed == 0 && state.alive + state.ended == 0,
-            "not held until a person says so: {state:?}"
+            "not held before approval: {state:?}"
         );
         kill::rolled_out(&self.lab).await?;
         shell(
             &self.lab,
-            &release_command(&said.message)?,
+            &release_command(&reported.message)?,
             self.lab.kubeconfig.parent(),
         )
         .await?;
-        for phase in [Phase::Claiming, Phase::LiveJob, Phase::RemovingFinalizers] {
-            self.strike(&wave, phase).await?;
+        for phase in [Phase::Assigning, Phase::JobRunning, Phase::RemovingFinalizers] {
+            self.kill_during(&wave, phase).await?;
         }
         until("the wave to drain", Duration::from_secs(180), || async {
             let state = wave.seen(&self.jobs);
             let done = state.left == 0 && state.alive + state.ended == 0;
             Ok(if done {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{state:?}"))
+                Poll::Pending(format!("{state:?}"))
             })
         })
         .await?;
@@ -199,9 +197,9 @@ impl Run {
             "the repository held {before} snapshots before the wave and {after} after it"
         );
         ensure!(
-            self.jobs.most() <= 1,
+            self.jobs.peak() <= 1,
             "{} batch Jobs were alive at once",
-            self.jobs.most()
+            self.jobs.peak()
         );
         println!("round {n}: drained, the repository is back at {after} snapshots");
         Ok(())
@@ -209,7 +207,7 @@ impl Run {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn twelve_kills_do_not_change_the_outcome() -> Result<()> {
+async fn leader_kills_do_not_change_the_outcome() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {
         return Ok(());
     };
@@ -233,14 +231,14 @@ async fn twelve_kills_do_not_change_the_outcome() -> Result<()> {
 
 async fn kills(lab: &Lab, seed: u64) -> Result<()> {
     let scenario = Scenario::with_repository(lab, "kills", None).await?;
-    // Something that must stay, whatever happens.
+    // These Snapshots must survive.
     scenario.seeded("stays", "Retain", 20).await?;
     let mut run = Run {
         lab: lab.clone(),
         jobs: Watch::start(&lab.client, &scenario.namespace).await?,
         leaders: Leaders::start(lab),
         scenario,
-        dice: Dice(seed),
+        rng: Rng(seed),
         hits: BTreeMap::new(),
         kills: 0,
         killed: None,
@@ -251,7 +249,7 @@ async fn kills(lab: &Lab, seed: u64) -> Result<()> {
             .iter()
             .all(|p| run.hits.get(p).is_some_and(|n| *n >= needed))
     };
-    for n in 1..=MOST_ROUNDS {
+    for n in 1..=MAX_ROUNDS {
         if enough(&run) {
             break;
         }
@@ -260,13 +258,13 @@ async fn kills(lab: &Lab, seed: u64) -> Result<()> {
     println!("{} kills: {:?}", run.kills, run.hits);
     if !enough(&run) {
         bail!(
-            "not every phase was hit {needed} times in {MOST_ROUNDS} rounds: {:?}",
+            "not every phase was hit {needed} times in {MAX_ROUNDS} rounds: {:?}",
             run.hits
         );
     }
     ensure!(
         run.scenario.snapshots().await?.len() == 20,
-        "what was not deleted is gone"
+        "unrelated Snapshots were deleted"
     );
     run.scenario.clone().end().await
 }

@@ -127,7 +127,7 @@ pub struct LetGo {
 
 impl LetGo {
     /// Reads the maps of a physical repository.
-    pub(in crate::protect) fn read(mut maps: Vec<ConfigMap>, unique_id: &str) -> Self {
+    pub(in crate::controllers) fn read(mut maps: Vec<ConfigMap>, unique_id: &str) -> Self {
         let of = |map: &ConfigMap| {
             map.metadata
                 .labels

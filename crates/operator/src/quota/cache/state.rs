@@ -41,7 +41,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind that is always the same; kinds of strategies come and go.
-    pub(in crate::account) const FIXED: [Kind; 9] = [
+    pub(in crate::quota) const FIXED: [Kind; 9] = [
         Kind::Quota,
         Kind::Namespace,
         Kind::Artifact,
@@ -674,7 +674,7 @@ impl State {
 }
 
 /// Whether one version of an object is certainly older than another.
-pub(in crate::account) fn is_older(version: &str, than: &str) -> bool {
+pub(in crate::quota) fn is_older(version: &str, than: &str) -> bool {
     match (version.parse::<u64>(), than.parse::<u64>()) {
         (Ok(version), Ok(than)) => version < than,
         // Not numbers: what a watch brings counts.

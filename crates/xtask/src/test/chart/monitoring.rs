@@ -1,4 +1,5 @@
-//! What the chart installs for monitoring: nothing unless asked for, and then the files as they are.
+//! Checks that the chart's dashboards, PrometheusRule and ServiceMonitor are off by default and render
+//! correctly when enabled.
 
 use std::path::Path;
 
@@ -8,14 +9,13 @@ use serde_json::Value;
 use super::{Chart, of_kind};
 use crate::generate::monitoring::{ALERTS, DASHBOARDS};
 
-/// All checks.
 pub fn check(workspace: &Path, chart: &Chart) -> Result<()> {
     let nothing = chart.render(&[])?;
     ensure!(
         dashboards(&nothing).is_empty()
             && of_kind(&nothing, "PrometheusRule").is_empty()
             && of_kind(&nothing, "ServiceMonitor").is_empty(),
-        "the default installs something for monitoring, whose kinds a cluster may not have"
+        "monitoring resources are rendered by default"
     );
     dashboards_are_the_files(workspace, chart)?;
     rules_are_the_files(workspace, chart)?;
@@ -82,7 +82,7 @@ fn rules_are_the_files(workspace: &Path, chart: &Chart) -> Result<()> {
     let enforced = groups(&chart.render(&[on, "quota.accounting=false", "quota.enforcement=true"])?)?;
     ensure!(
         enforced == wanted,
-        "with enforcement alone the rules of Account are missing"
+        "with enforcement alone the quota alerts are missing"
     );
 
     let elsewhere =

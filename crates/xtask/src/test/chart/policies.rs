@@ -1,5 +1,5 @@
-//! The admission policies of the chart: narrow, in force everywhere, never in the way of a deletion, and with the
-//! names that the source has.
+//! Checks that the chart's ValidatingAdmissionPolicies fail closed, apply cluster-wide, never block garbage
+//! collection and use the same names as the Rust source.
 
 use anyhow::{Context, Result, bail};
 use holdfast_api::names;
@@ -11,7 +11,7 @@ use super::of_kind;
 const POLICY: &str = "ValidatingAdmissionPolicy";
 const BINDING: &str = "ValidatingAdmissionPolicyBinding";
 
-/// Each policy, and words of the source that it must carry.
+/// Each policy, with strings that it must contain.
 fn wanted() -> [(&'static str, Vec<String>); 10] {
     let operator = format!(
         "'system:serviceaccount:{}:holdfast-operator'",
@@ -91,8 +91,8 @@ fn wanted() -> [(&'static str, Vec<String>); 10] {
     ]
 }
 
-/// The policy that goes with the right to write Secrets, and with nothing else.
-fn of_secrets() -> (&'static str, Vec<String>) {
+/// The policy installed with credential projection.
+fn secrets_policy() -> (&'static str, Vec<String>) {
     let words = [
         format!(
             "system:serviceaccount:{}:holdfast-operator",
@@ -113,14 +113,14 @@ fn of_secrets() -> (&'static str, Vec<String>) {
         format!("{}={}", names::CREDS_SCOPE_LABEL, names::CREDS_SCOPE),
         r#""operations":["CREATE","UPDATE","DELETE"]"#.to_owned(),
     ];
-    (OF_SECRETS, words.into())
+    (SECRETS_POLICY, words.into())
 }
 
-/// All checks of the policies in `objects`; whether the operator may write Secrets in every namespace.
+/// Checks the rendered policies; `writes_secrets` is whether credential projection is enabled.
 pub fn check(objects: &[Value], writes_secrets: bool) -> Result<()> {
     let policies = of_kind(objects, POLICY);
     let mut wanted = Vec::from(wanted());
-    wanted.extend(writes_secrets.then(of_secrets));
+    wanted.extend(writes_secrets.then(secrets_policy));
     if policies.len() != wanted.len() || of_kind(objects, BINDING).len() != wanted.len() {
         bail!("{} policies instead of {}", policies.len(), wanted.len());
     }
@@ -128,7 +128,7 @@ pub fn check(objects: &[Value], writes_secrets: bool) -> Result<()> {
         let Some(policy) = policies.iter().find(|policy| policy["metadata"]["name"] == name) else {
             bail!("{name} is missing");
         };
-        is_careful(policy).with_context(|| name.to_owned())?;
+        check_policy(policy).with_context(|| name.to_owned())?;
         let text = policy["spec"].to_string();
         if let Some(word) = words.iter().find(|word| !text.contains(*word)) {
             bail!("{name} does not have {word}");
@@ -138,22 +138,19 @@ pub fn check(objects: &[Value], writes_secrets: bool) -> Result<()> {
                 && binding["metadata"]["name"] == name
         });
         if !bound {
-            bail!("{name} is not in force everywhere");
+            bail!("{name} is not enforced cluster-wide");
         }
     }
     Ok(())
 }
 
-/// The one policy on deletions. Records of storage are of no namespace and nobody owns them, so neither a namespace's end
-/// nor the garbage collector waits for one; and one that is gone is bytes that nobody is charged for.
-const ON_DELETIONS: &str = "holdfast-artifact-deletion";
-/// It looks at deletions too, and at the operator's alone, which takes part neither in a namespace's end nor in garbage
-/// collection.
-const OF_SECRETS: &str = "holdfast-secrets";
+/// May match DELETE: Artifacts are cluster-scoped and unowned, so garbage collection never waits for one.
+const DELETION_POLICY: &str = "holdfast-artifact-deletion";
+/// May match DELETE, because it applies only to the operator's requests.
+const SECRETS_POLICY: &str = "holdfast-secrets";
 
-/// It fails closed, looks at nothing it has no need for, never at a deletion but of records of storage and the operator's
-/// of Secrets, and says what to do.
-fn is_careful(policy: &Value) -> Result<()> {
+/// Checks that a policy fails closed, matches narrowly and explains its rejections.
+fn check_policy(policy: &Value) -> Result<()> {
     let spec = &policy["spec"];
     if spec["failurePolicy"] != "Fail" {
         bail!("an error of the policy would let everything through");
@@ -164,12 +161,12 @@ fn is_careful(policy: &Value) -> Result<()> {
         for key in ["apiGroups", "apiVersions", "resources", "operations"] {
             let words = list(&rule[key]);
             if words.is_empty() || words.iter().any(|word| word == "*") {
-                bail!("{key} is everything, or nothing: {rule}");
+                bail!("{key} is a wildcard or empty: {rule}");
             }
         }
         let name = &policy["metadata"]["name"];
-        let records_alone = name == ON_DELETIONS && rule["resources"] == json!(["artifacts"]);
-        let of_the_operator = name == OF_SECRETS
+        let records_alone = name == DELETION_POLICY && rule["resources"] == json!(["artifacts"]);
+        let of_the_operator = name == SECRETS_POLICY
             && rule["resources"] == json!(["secrets"])
             && list(&spec["matchConditions"]).iter().any(|condition| {
                 let expression = condition["expression"].as_str().unwrap_or_default();
@@ -178,7 +175,7 @@ fn is_careful(policy: &Value) -> Result<()> {
         if list(&rule["operations"]).iter().any(|operation| {
             operation != "CREATE" && operation != "UPDATE" && !records_alone && !of_the_operator
         }) {
-            bail!("a deletion must never be refused: {rule}");
+            bail!("a deletion must never be rejected: {rule}");
         }
     }
     let validations = list(&spec["validations"]);
@@ -186,18 +183,18 @@ fn is_careful(policy: &Value) -> Result<()> {
         bail!("no rule, or no validation");
     }
     for validation in validations {
-        let sentence = validation["messageExpression"].as_str().unwrap_or_default();
+        let message = validation["messageExpression"].as_str().unwrap_or_default();
         if validation["reason"] != "Forbidden"
             || validation["message"].as_str().is_none_or(str::is_empty)
-            || !sentence.starts_with("request.userInfo.username")
+            || !message.starts_with("request.userInfo.username")
         {
-            bail!("a refusal is not Forbidden, or does not say who may not do what: {validation}");
+            bail!("a rejection must be Forbidden and name the user: {validation}");
         }
     }
     Ok(())
 }
 
-/// The switch takes all of them away.
+/// Checks that no policy is rendered.
 pub fn are_absent(objects: &[Value]) -> Result<()> {
     if of_kind(objects, POLICY).is_empty() && of_kind(objects, BINDING).is_empty() {
         return Ok(());
@@ -205,8 +202,7 @@ pub fn are_absent(objects: &[Value]) -> Result<()> {
     bail!("admissionPolicies.enabled=false still renders policies");
 }
 
-/// Only the operator may stamp, only the approver may release, only the accountant may write off: no other role of the
-/// chart carries these verbs.
+/// Checks that each custom RBAC verb is granted only to its intended role.
 pub fn verbs(objects: &[Value]) -> Result<()> {
     let mut found = Vec::new();
     for role in of_kind(objects, "ClusterRole")
@@ -252,8 +248,8 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_that_is_not_careful_is_found() {
-        is_careful(&policy()).expect("careful");
+    fn unsafe_policy_is_detected() {
+        check_policy(&policy()).expect("careful");
         for (at, value) in [
             ("/spec/failurePolicy", json!("Ignore")),
             (
@@ -269,29 +265,29 @@ mod tests {
         ] {
             let mut careless = policy();
             *careless.pointer_mut(at).expect("there") = value;
-            is_careful(&careless).expect_err(at);
+            check_policy(&careless).expect_err(at);
         }
     }
 
     #[test]
-    fn only_the_operator_is_refused_a_deletion_of_secrets() {
+    fn secret_deletion_policy_must_match_only_the_operator() {
         let mut secrets = policy();
-        secrets["metadata"]["name"] = json!(OF_SECRETS);
+        secrets["metadata"]["name"] = json!(SECRETS_POLICY);
         let rule = &mut secrets["spec"]["matchConstraints"]["resourceRules"][0];
         rule["resources"] = json!(["secrets"]);
         rule["operations"] = json!(["DELETE"]);
-        is_careful(&secrets).expect_err("of everybody");
+        check_policy(&secrets).expect_err("of everybody");
         for (condition, careful) in [
             ("request.userInfo.username == 'operator'", true),
             ("request.userInfo.username != 'operator'", false),
             ("request.userInfo.username == 'operator' || true", false),
         ] {
             secrets["spec"]["matchConditions"] = json!([{ "name": "who", "expression": condition }]);
-            assert_eq!(is_careful(&secrets).is_ok(), careful, "{condition}");
+            assert_eq!(check_policy(&secrets).is_ok(), careful, "{condition}");
         }
         secrets["metadata"]["name"] = json!("another");
         secrets["spec"]["matchConditions"][0]["expression"] =
             json!("request.userInfo.username == 'operator'");
-        is_careful(&secrets).expect_err("another policy");
+        check_policy(&secrets).expect_err("another policy");
     }
 }

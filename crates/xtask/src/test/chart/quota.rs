@@ -1,20 +1,16 @@
-//! The switches of backup storage quota: what each renders, and that nothing is on that nobody switched on.
+//! Checks the webhook, RBAC rules and CRDs that the chart renders for each `quota.*` value.
 
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 
-use super::{Chart, least_rights, of_kind};
+use super::{Chart, least_privilege, of_kind};
 
-/// Definitions of the platform are never the chart's own, unless asked for.
-const PLATFORM: [&str; 2] = [".backups.cozystack.io", ".strategy.backups.cozystack.io"];
+/// Cozystack's API groups, whose CRDs are installed only on request.
+const COZYSTACK_GROUPS: [&str; 2] = [".backups.cozystack.io", ".strategy.backups.cozystack.io"];
 
-/// All of it.
 pub fn check(chart: &Chart) -> Result<()> {
     let off = chart.render(&[])?;
-    ensure!(
-        webhooks(&off).is_empty(),
-        "the gate is on although nobody switched it on"
-    );
+    ensure!(webhooks(&off).is_empty(), "the webhook is enabled by default");
     ensure!(
         environment(&off, "HOLDFAST_QUOTA_ENFORCEMENT") == "false",
         "enforcement by default"
@@ -25,35 +21,35 @@ pub fn check(chart: &Chart) -> Result<()> {
     );
     ensure!(
         platform(&off).is_empty(),
-        "definitions of the platform by default: {:?}",
+        "Cozystack CRDs are rendered by default: {:?}",
         platform(&off)
     );
 
     let on = chart.render(&["quota.enforcement=true"])?;
-    least_rights(&on)?;
-    gate(&on, "Fail")?;
-    gate(
+    least_privilege(&on)?;
+    check_webhook(&on, "Fail")?;
+    check_webhook(
         &chart.render(&["quota.enforcement=true", "quota.failurePolicy=Ignore"])?,
         "Ignore",
     )?;
     let only = chart.render(&["quota.enforcement=true", "quota.accounting=false"])?;
     ensure!(
         environment(&only, "HOLDFAST_QUOTA_ACCOUNTING") == "true",
-        "a gate without a ledger refuses everything"
+        "enforcement must enable accounting"
     );
 
     let none = chart.render(&["quota.accounting=false"])?;
-    least_rights(&none)?;
+    least_privilege(&none)?;
     ensure!(
-        !rights(&none).contains("resourcequotas/status"),
-        "rights on quotas with all of it off"
+        !permissions(&none).contains("resourcequotas/status"),
+        "ResourceQuota permissions are granted with quota disabled"
     );
     for (touch, rendered) in [("true", true), ("false", false)] {
         let setting = format!("quota.touchPlans={touch}");
         let objects = chart.render(&["quota.enforcement=true", &setting])?;
         ensure!(
             environment(&objects, "HOLDFAST_QUOTA_TOUCH_PLANS") == touch,
-            "{setting} is not told"
+            "{setting} does not reach the operator"
         );
         ensure!(
             may_patch_plans(&objects) == rendered,
@@ -67,10 +63,10 @@ pub fn check(chart: &Chart) -> Result<()> {
         .iter()
         .filter_map(|definition| definition.metadata.name.clone())
         .collect();
-    let there = platform(&asked);
+    let rendered_crds = platform(&asked);
     let missing: Vec<&String> = wanted
         .iter()
-        .filter(|name| !there.contains(&name.as_str()))
+        .filter(|name| !rendered_crds.contains(&name.as_str()))
         .collect();
     ensure!(missing.is_empty(), "asked for and not rendered: {missing:?}");
     Ok(())
@@ -80,8 +76,8 @@ fn webhooks(objects: &[Value]) -> Vec<&Value> {
     of_kind(objects, "ValidatingWebhookConfiguration")
 }
 
-/// The gate asks about BackupJobs that are created or changed, and about nothing else.
-fn gate(objects: &[Value], policy: &str) -> Result<()> {
+/// The webhook matches only CREATE and UPDATE of BackupJobs.
+fn check_webhook(objects: &[Value], policy: &str) -> Result<()> {
     let [configuration] = webhooks(objects)[..] else {
         bail!(
             "{} webhook configurations instead of one",
@@ -102,26 +98,26 @@ fn gate(objects: &[Value], policy: &str) -> Result<()> {
     );
     ensure!(
         hook["sideEffects"] == "NoneOnDryRun",
-        "a dry run leaves a trace: {hook}"
+        "sideEffects must be NoneOnDryRun: {hook}"
     );
     for rule in hook["rules"].as_array().into_iter().flatten() {
         ensure!(
             rule["resources"] == serde_json::json!(["backupjobs"])
                 && rule["operations"] == serde_json::json!(["CREATE", "UPDATE"]),
-            "the gate stands before more than the beginning of backups: {rule}"
+            "the webhook matches too much: {rule}"
         );
     }
     Ok(())
 }
 
-/// Definitions of the platform's groups; those of the ledger are ours.
+/// The names of the rendered Cozystack CRDs.
 fn platform(objects: &[Value]) -> Vec<&str> {
     let names = of_kind(objects, "CustomResourceDefinition")
         .into_iter()
         .filter_map(|definition| definition["metadata"]["name"].as_str());
     names
         .filter(|name| !name.ends_with(".ledger.backups.cozystack.io"))
-        .filter(|name| PLATFORM.iter().any(|group| name.ends_with(group)))
+        .filter(|name| COZYSTACK_GROUPS.iter().any(|group| name.ends_with(group)))
         .collect()
 }
 
@@ -135,14 +131,13 @@ fn environment(objects: &[Value], name: &str) -> String {
 }
 
 fn rules(objects: &[Value]) -> impl Iterator<Item = &Value> {
-    let roles = of_kind(objects, "ClusterRole").into_iter().filter(|role| {
-        // Those of people say nothing of the operator.
-        role["metadata"]["name"] == "holdfast-operator"
-    });
+    let roles = of_kind(objects, "ClusterRole")
+        .into_iter()
+        .filter(|role| role["metadata"]["name"] == "holdfast-operator");
     roles.filter_map(|role| role["rules"].as_array()).flatten()
 }
 
-fn rights(objects: &[Value]) -> String {
+fn permissions(objects: &[Value]) -> String {
     rules(objects).map(Value::to_string).collect()
 }
 

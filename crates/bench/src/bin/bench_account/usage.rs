@@ -1,4 +1,4 @@
-//! What quotas show, by a watch of our own.
+//! Watches the backup usage that the operator publishes in ResourceQuotas during the quota benchmark.
 
 use super::cluster::{Cluster, SIZE};
 use anyhow::{Result, bail};
@@ -12,32 +12,31 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// The longest that figures are waited for.
-const PATIENCE: Duration = Duration::from_secs(1_800);
+const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// Size and count as written, and how often they changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Shown {
+struct Published {
     size: Option<String>,
     count: Option<String>,
     changes: usize,
 }
 
-/// See the module.
+/// The published usage by namespace.
 #[derive(Clone, Default)]
-pub struct Figures(Arc<Mutex<HashMap<String, Shown>>>);
+pub struct Usage(Arc<Mutex<HashMap<String, Published>>>);
 
-impl Figures {
+impl Usage {
     /// Begins to watch.
     pub fn watch(client: &Client) -> Self {
         let this = Self::default();
         let api: Api<ResourceQuota> = Api::all(client.clone());
-        let sees = this.clone();
+        let observer = this.clone();
         tokio::spawn(async move {
             let mut events = std::pin::pin!(watcher(api, watcher::Config::default()).default_backoff());
             while let Some(event) = events.next().await {
                 match event {
-                    Ok(Event::InitApply(quota) | Event::Apply(quota)) => sees.see(quota),
+                    Ok(Event::InitApply(quota) | Event::Apply(quota)) => observer.observe(quota),
                     Ok(Event::Init | Event::InitDone | Event::Delete(_)) => {}
                     Err(error) => eprintln!("the watch of quotas broke: {error}"),
                 }
@@ -46,54 +45,54 @@ impl Figures {
         this
     }
 
-    fn see(&self, quota: ResourceQuota) {
+    fn observe(&self, quota: ResourceQuota) {
         let used = quota.status.and_then(|status| status.used).unwrap_or_default();
         let value = |key: &str| used.get(key).map(|value| value.0.clone());
         let (size, count) = (value(names::QUOTA_SIZE), value(names::QUOTA_COUNT));
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown = all
+        let published = all
             .entry(quota.metadata.namespace.unwrap_or_default())
             .or_default();
-        if shown.size != size || shown.count != count {
-            let changes = shown.changes + 1;
-            *shown = Shown { size, count, changes };
+        if published.size != size || published.count != count {
+            let changes = published.changes + 1;
+            *published = Published { size, count, changes };
         }
     }
 
-    /// How often the figures of a namespace changed.
+    /// How often a namespace's usage changed.
     pub fn changes(&self, namespace: &str) -> usize {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(namespace).map_or(0, |shown| shown.changes)
+        all.get(namespace).map_or(0, |published| published.changes)
     }
 
     /// Whether a namespace shows this size.
     pub fn shows(&self, namespace: &str, size: i64) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let shown = all.get(namespace).and_then(|shown| shown.size.as_deref());
-        shown.is_some_and(|shown| holdfast_core::quota::amount::same(shown, &size.to_string()))
+        let published = all.get(namespace).and_then(|published| published.size.as_deref());
+        published.is_some_and(|published| holdfast_core::quota::amount::same(published, &size.to_string()))
     }
 
     /// Waits until every namespace shows all its Backups; returns how long that took.
-    pub async fn until_right(&self, cluster: &Cluster, what: &str) -> Result<Duration> {
+    pub async fn until_right(&self, cluster: &Cluster, label: &str) -> Result<Duration> {
         let count = cluster.each().to_string();
         let size = cluster.each() as i64 * SIZE;
-        self.until(cluster, what, |namespace, shown| {
-            shown.count.as_ref() == Some(&count) && self.shows(namespace, size)
+        self.until(cluster, label, |namespace, published| {
+            published.count.as_ref() == Some(&count) && self.shows(namespace, size)
         })
         .await
     }
 
     /// Waits until no namespace shows anything.
     pub async fn until_wiped(&self, cluster: &Cluster) -> Result<Duration> {
-        self.until(cluster, "empty quotas", |_, shown| {
-            shown.count.is_none() && shown.size.is_none()
+        self.until(cluster, "empty quotas", |_, published| {
+            published.count.is_none() && published.size.is_none()
         })
         .await
     }
 
-    /// Waits until every namespace shows one more byte than this many in each.
+    /// Waits until every namespace reports `size` bytes.
     pub async fn until_sizes(&self, cluster: &Cluster, size: i64) -> Result<Duration> {
-        self.until(cluster, "changed figures", |namespace, _| {
+        self.until(cluster, "the updated usage", |namespace, _| {
             self.shows(namespace, size)
         })
         .await
@@ -102,36 +101,36 @@ impl Figures {
     async fn until(
         &self,
         cluster: &Cluster,
-        what: &str,
-        is: impl Fn(&str, &Shown) -> bool,
+        label: &str,
+        condition: impl Fn(&str, &Published) -> bool,
     ) -> Result<Duration> {
         let began = Instant::now();
-        let mut said = began;
+        let mut last_report = began;
         loop {
             let missing = (0..cluster.namespaces)
                 .map(Cluster::namespace)
                 .filter(|namespace| {
-                    let shown = {
+                    let published = {
                         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
                         all.get(namespace).cloned().unwrap_or_default()
                     };
-                    !is(namespace, &shown)
+                    !condition(namespace, &published)
                 })
                 .count();
             if missing == 0 {
                 return Ok(began.elapsed());
             }
-            if said.elapsed() > Duration::from_secs(2) {
+            if last_report.elapsed() > Duration::from_secs(2) {
                 eprintln!(
-                    "waiting for {what}: {missing} of {} namespaces",
+                    "waiting for {label}: {missing} of {} namespaces",
                     cluster.namespaces
                 );
-                said = Instant::now();
+                last_report = Instant::now();
             }
-            if began.elapsed() > PATIENCE {
+            if began.elapsed() > TIMEOUT {
                 bail!(
-                    "waited {} s for {what}; {missing} namespaces lack it",
-                    PATIENCE.as_secs()
+                    "waited {} s for {label}; {missing} namespaces lack it",
+                    TIMEOUT.as_secs()
                 );
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

@@ -1,7 +1,4 @@
-//! The systems around Account, stood in for: an S3 server and a backup driver in a namespace of their own.
-//!
-//! **Promises.** The archives are real objects of a real S3 server; the driver records Backups as the platform's
-//! drivers do (`crates/testkit`). Both run restricted.
+//! Deploys the S3 server and the fake Cozystack backup driver from `crates/testkit` into the test cluster.
 
 use std::time::Duration;
 
@@ -13,10 +10,10 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use serde_json::{Value, json};
 
 use crate::objects::{USER, namespace};
-use crate::wait::{Look, until};
+use crate::wait::{Poll, until};
 use crate::{Lab, pods, scenario};
 
-/// The image with both programs that the local cluster's node has.
+/// The testkit image on the local cluster.
 pub const IMAGE: &str = "localhost/holdfast-testkit:dev";
 /// The image to use: of `HOLDFAST_E2E_TESTKIT_IMAGE`, else [`IMAGE`].
 #[must_use]
@@ -24,48 +21,39 @@ pub fn image() -> String {
     std::env::var("HOLDFAST_E2E_TESTKIT_IMAGE").unwrap_or_else(|_| IMAGE.to_owned())
 }
 
-/// The bucket that everything goes into.
+/// The test bucket.
 pub const BUCKET: &str = "shared-archive";
-/// The Secret with what to sign in with, in the standins' namespace.
+/// The Secret with the S3 credentials.
 pub const CREDENTIALS: &str = "archive-credentials";
-/// Annotation on a BackupJob: how many bytes its archive is to have.
+/// BackupJob annotation that sets the archive size in bytes.
 pub const BYTES: &str = "standin.holdfast/bytes";
 
 const PORT: u16 = 9000;
 
-/// Starts the S3 server alone in a new namespace and waits until it runs; answers with its `host:port`. It takes the keys
-/// of [`KEYS`].
-///
-/// # Errors
-/// What the API server says, or that it does not start.
+/// Starts the S3 server in a new namespace and returns its `host:port`. It accepts [`KEYS`].
 pub async fn s3(lab: &Lab, name: &str) -> Result<String> {
     s3_with(lab, name, &[]).await
 }
 
-/// The same behind TLS, under an authority that nobody knows; answers with its certificate too, as PEM.
-///
-/// # Errors
-/// As [`s3`].
+/// Like [`s3`], with TLS from a private CA. Also returns the CA certificate as PEM.
 pub async fn s3_behind_tls(lab: &Lab, name: &str) -> Result<(String, String)> {
-    let mut authority = CertificateParams::default();
-    authority
-        .distinguished_name
-        .push(DnType::CommonName, "an authority of its own");
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let authority_key = KeyPair::generate()?;
-    let trusted = authority.self_signed(&authority_key)?.pem();
+    let mut ca = CertificateParams::default();
+    ca.distinguished_name.push(DnType::CommonName, "test CA");
+    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+    let ca_key = KeyPair::generate()?;
+    let trusted = ca.self_signed(&ca_key)?.pem();
     let key = KeyPair::generate()?;
     let certificate = CertificateParams::new([host(name)])?
-        .signed_by(&key, &Issuer::new(authority, authority_key))?
+        .signed_by(&key, &Issuer::new(ca, ca_key))?
         .pem();
     let tls = [("TLS_CERTIFICATE", certificate), ("TLS_KEY", key.serialize_pem())];
     Ok((s3_with(lab, name, &tls).await?, trusted))
 }
 
-/// Starts it with these variables beside its keys.
+/// Starts the S3 server with additional environment variables.
 async fn s3_with(lab: &Lab, name: &str, variables: &[(&str, String)]) -> Result<String> {
-    lab.create(namespace(name, "standins")).await?;
+    lab.create(namespace(name, "testkit")).await?;
     for mut object in archive(name, &image()) {
         if object["kind"] == "Secret" {
             for (key, value) in variables {
@@ -74,7 +62,7 @@ async fn s3_with(lab: &Lab, name: &str, variables: &[(&str, String)]) -> Result<
         }
         lab.create(object).await?;
     }
-    runs(lab, name, "archive").await?;
+    wait_available(lab, name, "archive").await?;
     Ok(format!("{}:{PORT}", host(name)))
 }
 
@@ -82,47 +70,44 @@ fn host(namespace: &str) -> String {
     format!("archive.{namespace}.svc")
 }
 
-/// What the S3 server takes: access key id and secret.
+/// The S3 access key id and secret key.
 pub const KEYS: (&str, &str) = ("archive", "archive-secret");
 
-async fn runs(lab: &Lab, namespace: &str, deployment: &str) -> Result<()> {
+async fn wait_available(lab: &Lab, namespace: &str, deployment: &str) -> Result<()> {
     let deployments: Api<Deployment> = lab.api(namespace);
     until(
-        &format!("the {deployment} of the standins to run"),
+        &format!("Deployment {deployment} to be available"),
         Duration::from_secs(120),
         || async {
             let status = deployments.get(deployment).await?.status.unwrap_or_default();
             Ok(match status.available_replicas {
-                Some(1..) => Look::Done(()),
-                _ => Look::Not(format!("{status:?}")),
+                Some(1..) => Poll::Ready(()),
+                _ => Poll::Pending(format!("{status:?}")),
             })
         },
     )
     .await
 }
 
-/// An S3 server and a driver that runs.
-pub struct Standins {
-    /// Where they run.
+/// A running S3 server and fake backup driver.
+pub struct Fakes {
+    /// The namespace of both Deployments.
     pub namespace: String,
     /// URL of the S3 server, for pods.
     pub endpoint: String,
     image: String,
 }
 
-impl Standins {
+impl Fakes {
     /// Starts both in a new namespace and waits until they run.
-    ///
-    /// # Errors
-    /// What the API server says, or that they do not start.
     pub async fn start(lab: &Lab, name: &str, image: &str) -> Result<Self> {
-        lab.create(namespace(name, "standins")).await?;
+        lab.create(namespace(name, "testkit")).await?;
         let endpoint = format!("http://{}:{PORT}", host(name));
         for object in objects(name, image, &endpoint) {
             lab.create(object).await?;
         }
         for deployment in ["archive", "driver"] {
-            runs(lab, name, deployment).await?;
+            wait_available(lab, name, deployment).await?;
         }
         Ok(Self {
             namespace: name.to_owned(),
@@ -131,10 +116,7 @@ impl Standins {
         })
     }
 
-    /// Removes what lies below `path` in the bucket, behind everybody's back.
-    ///
-    /// # Errors
-    /// What the API server says, or that the Job does not succeed.
+    /// Deletes the objects under `path` directly from the bucket.
     pub async fn prune(&self, lab: &Lab, path: &str) -> Result<()> {
         let name = format!("prune-{}", scenario::suffix());
         let args = json!([
@@ -153,22 +135,19 @@ impl Standins {
         pods::run(lab, job, Duration::from_secs(60)).await.map(drop)
     }
 
-    /// Takes both away.
-    ///
-    /// # Errors
-    /// What the API server says.
+    /// Deletes the namespace and the driver's RBAC objects.
     pub async fn end(&self, lab: &Lab) -> Result<()> {
         let name = format!("{}-driver", self.namespace);
         let params = DeleteParams::default();
         let bindings: Api<ClusterRoleBinding> = Api::all(lab.client.clone());
-        gone(bindings.delete(&name, &params).await)?;
+        ignore_not_found(bindings.delete(&name, &params).await)?;
         let roles: Api<ClusterRole> = Api::all(lab.client.clone());
-        gone(roles.delete(&name, &params).await)?;
+        ignore_not_found(roles.delete(&name, &params).await)?;
         scenario::remove_namespace(lab, &self.namespace).await
     }
 }
 
-fn gone<T>(answer: kube::Result<T>) -> Result<()> {
+fn ignore_not_found<T>(answer: kube::Result<T>) -> Result<()> {
     match answer {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),

@@ -1,9 +1,5 @@
-//! The platform's kinds, and a tenant of it, in a cluster that has none.
-//!
-//! **Promises.** Definitions that are there already are left as they are. A tenant is a namespace with a quota and
-//! what its driver needs, named with a random suffix.
-//!
-//! **Assumes.** Account is switched on in the installed chart, and [`crate::standin`] runs.
+//! Installs Cozystack's backup CRDs in the test cluster and creates tenants: namespaces with a backup
+//! ResourceQuota.
 
 use std::path::Path;
 use std::time::Duration;
@@ -19,10 +15,10 @@ use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::scenario::{remove_namespace, suffix};
-use crate::wait::{Look, until};
-use crate::{Lab, objects, standin};
+use crate::wait::{Poll, until};
+use crate::{Lab, objects, testkit};
 
-/// The BackupClass that binds applications of the kinds below to the stood-in driver.
+/// The BackupClass served by the fake backup driver.
 pub const CLASS: &str = "standin";
 /// A kind whose driver reports sizes.
 pub const SIZED: &str = "Etcd";
@@ -31,38 +27,37 @@ pub const UNSIZED: &str = "MongoDB";
 /// The quota's name.
 pub const QUOTA: &str = "backup-storage";
 
-/// Installs the platform's definitions and the class, if they are missing.
-///
-/// # Errors
-/// What the API server says, or that the definitions are not served within a minute.
+/// Installs any missing Cozystack CRDs and waits until they are established.
 pub async fn install(client: &Client) -> Result<()> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dev/cozystack/crds");
-    let definitions: Api<CustomResourceDefinition> = Api::all(client.clone());
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../dev/cozystack/crds");
+    let crds: Api<CustomResourceDefinition> = Api::all(client.clone());
     let mut names = Vec::new();
-    for entry in std::fs::read_dir(&folder).with_context(|| format!("{} is not there", folder.display()))? {
+    for entry in
+        std::fs::read_dir(&directory).with_context(|| format!("{} is not there", directory.display()))?
+    {
         let path = entry?.path();
         let text = std::fs::read_to_string(&path)?;
-        let definition: CustomResourceDefinition =
+        let crd: CustomResourceDefinition =
             serde_saphyr::from_str(&text).with_context(|| format!("{} cannot be read", path.display()))?;
-        names.push(definition.name_any());
-        match definitions.create(&PostParams::default(), &definition).await {
+        names.push(crd.name_any());
+        match crds.create(&PostParams::default(), &crd).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {}
-            Err(error) => return Err(error).with_context(|| format!("{} is refused", path.display())),
+            Err(error) => return Err(error).with_context(|| format!("{} was rejected", path.display())),
         }
     }
     for name in names {
         let what = format!("{name} to be served");
         until(&what, Duration::from_secs(60), || async {
-            let definition = definitions.get(&name).await?;
-            let conditions = definition.status.and_then(|s| s.conditions).unwrap_or_default();
+            let crd = crds.get(&name).await?;
+            let conditions = crd.status.and_then(|s| s.conditions).unwrap_or_default();
             let served = conditions
                 .iter()
                 .any(|c| c.type_ == "Established" && c.status == "True");
             Ok(if served {
-                Look::Done(())
+                Poll::Ready(())
             } else {
-                Look::Not(format!("{conditions:?}"))
+                Poll::Pending(format!("{conditions:?}"))
             })
         })
         .await?;
@@ -70,10 +65,7 @@ pub async fn install(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// The class and its strategies; what is there already stays.
-///
-/// # Errors
-/// What the API server says.
+/// Creates the BackupClass and its strategies, unless they exist.
 pub async fn class(lab: &Lab) -> Result<()> {
     let strategy = |kind: &str| {
         json!({
@@ -111,20 +103,17 @@ pub struct Tenant {
     pub namespace: String,
 }
 
-/// What became of a request for a backup.
+/// The admission result of a BackupJob.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
-    /// It was admitted under this name.
+pub enum Admission {
+    /// Admitted with this name.
     Admitted(String),
-    /// It was refused with this sentence.
-    Refused(String),
+    /// Rejected with this message.
+    Rejected(String),
 }
 
 impl Tenant {
     /// A new tenant with these hard limits.
-    ///
-    /// # Errors
-    /// What the API server says.
     pub async fn new(lab: &Lab, name: &str, hard: Value) -> Result<Self> {
         let namespace = format!("{name}-{}", suffix());
         lab.create(objects::namespace(&namespace, "tenant")).await?;
@@ -138,20 +127,20 @@ impl Tenant {
             lab: lab.clone(),
             namespace,
         };
-        let what = format!("the first figures of {}", this.namespace);
+        let what = format!("the initial quota usage of {}", this.namespace);
         until(&what, Duration::from_secs(60), || async {
             let used = this.used().await?;
             Ok(if used.is_empty() {
-                Look::Not("nothing published".to_owned())
+                Poll::Pending("nothing published".to_owned())
             } else {
-                Look::Done(())
+                Poll::Ready(())
             })
         })
         .await?;
         Ok(this)
     }
 
-    /// A BackupJob as people write it; `bytes` are what its archive is to have.
+    /// A BackupJob whose archive will have `bytes` bytes.
     #[must_use]
     pub fn job(&self, name: &str, kind: &str, application: &str, bytes: u64) -> Value {
         json!({
@@ -159,7 +148,7 @@ impl Tenant {
             "kind": "BackupJob",
             "metadata": {
                 "name": name, "namespace": self.namespace,
-                "annotations": { standin::BYTES: bytes.to_string() },
+                "annotations": { testkit::BYTES: bytes.to_string() },
             },
             "spec": {
                 "applicationRef": {
@@ -170,41 +159,34 @@ impl Tenant {
         })
     }
 
-    /// Asks for a backup.
-    ///
-    /// # Errors
-    /// What the API server says other than that it is forbidden.
-    pub async fn ask(&self, name: &str, kind: &str, application: &str, bytes: u64) -> Result<Asked> {
+    /// Creates a BackupJob. API errors other than 403 are returned as errors.
+    pub async fn request(&self, name: &str, kind: &str, application: &str, bytes: u64) -> Result<Admission> {
         match self.lab.create(self.job(name, kind, application, bytes)).await {
-            Ok(job) => Ok(Asked::Admitted(job.name_any())),
-            Err(kube::Error::Api(status)) if status.code == 403 => Ok(Asked::Refused(status.message.clone())),
+            Ok(job) => Ok(Admission::Admitted(job.name_any())),
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                Ok(Admission::Rejected(status.message.clone()))
+            }
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Names of the BackupJobs that are there.
-    ///
-    /// # Errors
-    /// When they cannot be listed.
+    /// The names of the tenant's BackupJobs.
     pub async fn jobs(&self) -> Result<Vec<String>> {
         let api: Api<BackupJob> = self.lab.api(&self.namespace);
         let all = api.list(&ListParams::default()).await?;
         Ok(all.iter().map(BackupJob::name_any).collect())
     }
 
-    /// Asks for a backup and waits until its run has ended well.
-    ///
-    /// # Errors
-    /// When it is refused, or does not end within two minutes.
+    /// Creates a BackupJob and waits until it succeeds.
     pub async fn back_up(&self, name: &str, kind: &str, application: &str, bytes: u64) -> Result<()> {
-        // A run that has just ended counts beside its result for a moment: on doubt the gate counts more.
+        // The webhook briefly counts both a finished BackupJob and its Backup.
         until(
             &format!("{name} to be admitted"),
             Duration::from_secs(20),
             || async {
-                Ok(match self.ask(name, kind, application, bytes).await? {
-                    Asked::Admitted(_) => Look::Done(()),
-                    Asked::Refused(why) => Look::Not(why),
+                Ok(match self.request(name, kind, application, bytes).await? {
+                    Admission::Admitted(_) => Poll::Ready(()),
+                    Admission::Rejected(why) => Poll::Pending(why),
                 })
             },
         )
@@ -212,10 +194,7 @@ impl Tenant {
         self.succeeded(name).await
     }
 
-    /// Waits until a run has ended well.
-    ///
-    /// # Errors
-    /// When it does not within two minutes.
+    /// Waits until a BackupJob succeeds.
     pub async fn succeeded(&self, name: &str) -> Result<()> {
         let jobs: Api<BackupJob> = self.lab.api(&self.namespace);
         until(
@@ -224,19 +203,16 @@ impl Tenant {
             || async {
                 let phase = jobs.get(name).await?.status.and_then(|status| status.phase);
                 Ok(match phase {
-                    Some(JobPhase::Succeeded) => Look::Done(()),
+                    Some(JobPhase::Succeeded) => Poll::Ready(()),
                     Some(JobPhase::Pending | JobPhase::Running | JobPhase::Failed | JobPhase::Unknown)
-                    | None => Look::Not(format!("{phase:?}")),
+                    | None => Poll::Pending(format!("{phase:?}")),
                 })
             },
         )
         .await
     }
 
-    /// `status.used` of the quota, our keys alone.
-    ///
-    /// # Errors
-    /// What the API server says.
+    /// The backup keys of the ResourceQuota's `status.used`.
     pub async fn used(&self) -> Result<std::collections::BTreeMap<String, String>> {
         let quotas: Api<ResourceQuota> = self.lab.api(&self.namespace);
         let used = quotas.get(QUOTA).await?.status.and_then(|status| status.used);
@@ -248,10 +224,7 @@ impl Tenant {
             .collect())
     }
 
-    /// Waits until the quota shows exactly these figures.
-    ///
-    /// # Errors
-    /// When it does not within `limit`.
+    /// Waits until the ResourceQuota reports this usage.
     pub async fn until_used(&self, size: &str, count: &str, limit: Duration) -> Result<()> {
         let what = format!("{} to show size {size} and count {count}", self.namespace);
         until(&what, limit, || async {
@@ -259,19 +232,16 @@ impl Tenant {
             let shows = |key: &str, value: &str| used.get(key).is_none_or(|shown| shown == value);
             Ok(
                 if shows(names::QUOTA_SIZE, size) && shows(names::QUOTA_COUNT, count) && !used.is_empty() {
-                    Look::Done(())
+                    Poll::Ready(())
                 } else {
-                    Look::Not(format!("{used:?}"))
+                    Poll::Pending(format!("{used:?}"))
                 },
             )
         })
         .await
     }
 
-    /// Its records.
-    ///
-    /// # Errors
-    /// What the API server says.
+    /// The tenant's Artifacts.
     pub async fn records(&self) -> Result<Vec<Artifact>> {
         let artifacts: Api<Artifact> = Api::all(self.lab.client.clone());
         let params = ListParams::default().fields(&format!("spec.namespace={}", self.namespace));
@@ -279,9 +249,6 @@ impl Tenant {
     }
 
     /// Deletes every Backup, as an administrator can.
-    ///
-    /// # Errors
-    /// What the API server says.
     pub async fn delete_backups(&self) -> Result<usize> {
         let backups: Api<Backup> = self.lab.api(&self.namespace);
         let all = backups.list(&ListParams::default()).await?.items;
@@ -294,9 +261,6 @@ impl Tenant {
     }
 
     /// Removes the namespace and waits until it is gone.
-    ///
-    /// # Errors
-    /// What the API server says.
     pub async fn end(self) -> Result<()> {
         remove_namespace(&self.lab, &self.namespace).await
     }
