@@ -21,6 +21,8 @@ maxConcurrentDeleteJobs: 0
 deletions:
   paused: false
 
+trustedLeaseNamespaces: [kopiur-system, holdfast-system]
+
 admissionPolicies:
   enabled: true
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
 use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_cache::dry_run::{self, Unread};
+use holdfast_cache::keys::QueueKey;
+use holdfast_cache::views::{JobView, RepositoryView, SnapshotView};
+use holdfast_cache::{Cache, Change, Kind, NamespaceView, Observed};
 use holdfast_core::deletion::{Decision, DeletionQueue, Plan, RepositoryPlan, Settings, wave};
-use holdfast_operator::cache::keys::QueueKey;
-use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::cache::{Cache, Change, Kind, NamespaceView, Observed};
-use holdfast_operator::controllers::deletion::foresee::{self, Unread};
 use jiff::{SignedDuration, Timestamp};
 
 /// The objects that deletion and retention decisions depend on.
@@ -84,7 +84,7 @@ impl Cluster {
         Ok(keys
             .into_iter()
             .map(|key| {
-                let queue = foresee::queue(&cache, &self.operator_namespace, &key, &self.unread);
+                let queue = dry_run::queue(&cache, &self.operator_namespace, &key, &self.unread);
                 let plan = wave(&queue, &settings, at);
                 Prediction { queue, plan }
             })
@@ -97,7 +97,7 @@ impl Cluster {
         for prediction in self.decide(now, now)? {
             for plan in &prediction.plan.repositories {
                 for view in self.repositories.iter_mut().filter(|view| view.key == plan.key) {
-                    foresee::record(view, plan);
+                    dry_run::record(view, plan);
                 }
             }
         }

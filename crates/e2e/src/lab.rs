@@ -1,7 +1,7 @@
-//! A cluster with Holdfast in it.
-//!
-//! **Promises.** Nothing is guessed: the mover's image is the one that the installed operator uses.
+//! Connects tests to a cluster with Holdfast installed, and reads the operator's settings from its
+//! Deployment.
 
+use crate::tier::Timers;
 use anyhow::{Context, Result};
 use holdfast_api::names;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -12,6 +12,7 @@ use kube::core::gvk::GroupVersionKind;
 use kube::discovery::ApiResource;
 use kube::{Client, Config, Resource};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,32 +21,31 @@ pub const DEPLOYMENT: &str = "holdfast-operator";
 /// The image with a shell that the local cluster's node has.
 pub const TOOLS_IMAGE: &str = "localhost/holdfast-busybox:dev";
 
-/// Told how far a long step is.
+/// A progress callback.
 pub type Note = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// A cluster with Holdfast in it.
+/// A connection to the test cluster.
 #[derive(Clone)]
 pub struct Lab {
     /// An administrator's client.
     pub client: Client,
-    /// Where its kubeconfig is.
+    /// Path of the kubeconfig.
     pub kubeconfig: PathBuf,
-    /// UID of `kube-system`: which cluster this is.
+    /// UID of the `kube-system` namespace, which identifies the cluster.
     pub cluster: String,
     /// The mover's image, as the operator uses it.
     pub mover_image: String,
     /// An image with a shell.
     pub tools_image: String,
+    /// The operator's timers at the time of connecting.
+    pub timers: Timers,
     note: Note,
 }
 
 impl Lab {
-    /// Opens the cluster of `kubeconfig`.
-    ///
-    /// # Errors
-    /// When it does not answer, or Holdfast is not installed in it.
+    /// Connects to the cluster. Fails if it is unreachable or Holdfast is not installed.
     pub async fn open(kubeconfig: &Path, tools_image: &str) -> Result<Self> {
-        // Another part of the process may have done so already.
+        // A provider may already be installed.
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let file = Kubeconfig::read_from(kubeconfig)
             .with_context(|| format!("the kubeconfig {} cannot be read", kubeconfig.display()))?;
@@ -63,14 +63,17 @@ impl Lab {
                 kubeconfig.display()
             )
         })?;
-        let mover_image = deployment
+        let env: BTreeMap<String, String> = deployment
             .spec
             .and_then(|s| s.template.spec)
             .into_iter()
             .flat_map(|pod| pod.containers)
             .flat_map(|container| container.env.unwrap_or_default())
-            .find(|variable| variable.name == "HOLDFAST_MOVER_IMAGE")
-            .and_then(|variable| variable.value)
+            .filter_map(|variable| Some((variable.name, variable.value?)))
+            .collect();
+        let mover_image = env
+            .get("HOLDFAST_MOVER_IMAGE")
+            .cloned()
             .context("the operator's Deployment names no HOLDFAST_MOVER_IMAGE")?;
         Ok(Self {
             client,
@@ -78,37 +81,21 @@ impl Lab {
             cluster: system.metadata.uid.unwrap_or_default(),
             mover_image,
             tools_image: tools_image.to_owned(),
+            timers: Timers::from_env(&env)?,
             note: Arc::new(|_| {}),
         })
     }
 
-    /// The cluster for tests: of `HOLDFAST_E2E_KUBECONFIG`, else the checkout's own. None: there is none, and
-    /// standard error says that the test was skipped.
-    ///
-    /// # Errors
-    /// When there is a kubeconfig and its cluster cannot be used.
-    pub async fn for_test(test: &str) -> Result<Option<Self>> {
-        let kubeconfig = match std::env::var_os("HOLDFAST_E2E_KUBECONFIG").filter(|v| !v.is_empty()) {
-            Some(path) => PathBuf::from(path),
-            None => {
-                let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/cluster/kubeconfig");
-                if !own.exists() {
-                    eprintln!(
-                        "skipped: {test}: no cluster; run `cargo xtask cluster up` and `cargo xtask deploy`, or set HOLDFAST_E2E_KUBECONFIG"
-                    );
-                    return Ok(None);
-                }
-                own
-            }
+    /// Connects to the test cluster, or returns `None` if the test is skipped (see [`test_kubeconfig`]).
+    pub async fn for_test() -> Result<Option<Self>> {
+        let Some(kubeconfig) = test_kubeconfig() else {
+            return Ok(None);
         };
         let tools = std::env::var("HOLDFAST_E2E_TOOLS_IMAGE").unwrap_or_else(|_| TOOLS_IMAGE.to_owned());
         Self::open(&kubeconfig, &tools).await.map(Some)
     }
 
-    /// The same cluster through a client of its own: no connection is shared with another one.
-    ///
-    /// # Errors
-    /// When the kubeconfig cannot be read any more.
+    /// A copy with its own connection pool.
     pub async fn another_client(&self) -> Result<Self> {
         let file = Kubeconfig::read_from(&self.kubeconfig)?;
         let config = Config::from_custom_kubeconfig(file, &KubeConfigOptions::default()).await?;
@@ -118,31 +105,25 @@ impl Lab {
         })
     }
 
-    /// The same, telling `note` how far long steps are.
+    /// Sets the progress callback.
     #[must_use]
-    pub fn heard_by(mut self, note: Note) -> Self {
+    pub fn with_progress(mut self, note: Note) -> Self {
         self.note = note;
         self
     }
 
-    /// Tells how far a long step is.
+    /// Reports progress.
     pub fn note(&self, text: impl AsRef<str>) {
         (self.note)(text.as_ref());
     }
 
-    /// Creates an object of any kind; the API server's refusal is the error.
-    ///
-    /// # Errors
-    /// What the API server says.
+    /// Creates an object of any kind.
     pub async fn create(&self, object: Value) -> Result<DynamicObject, kube::Error> {
         self.post(object, false).await
     }
 
-    /// What the API server says against creating an object; none if nothing. Nothing is created.
-    ///
-    /// # Errors
-    /// When it cannot be asked.
-    pub async fn refusal(&self, object: Value) -> Result<Option<String>, kube::Error> {
+    /// Creates an object as a dry run and returns the API server's rejection message, if any.
+    pub async fn rejection(&self, object: Value) -> Result<Option<String>, kube::Error> {
         match self.post(object, true).await {
             Ok(_) => Ok(None),
             Err(kube::Error::Api(status)) if (400..500).contains(&status.code) => {
@@ -180,4 +161,14 @@ impl Lab {
     {
         Api::namespaced(self.client.clone(), namespace)
     }
+}
+
+/// Returns `HOLDFAST_E2E_KUBECONFIG`, or reports the calling test as skipped if it is unset.
+#[must_use]
+pub fn test_kubeconfig() -> Option<PathBuf> {
+    let path = std::env::var_os("HOLDFAST_E2E_KUBECONFIG").filter(|path| !path.is_empty());
+    if path.is_none() {
+        println!("skipped: no cluster (HOLDFAST_E2E_KUBECONFIG is not set)");
+    }
+    path.map(PathBuf::from)
 }

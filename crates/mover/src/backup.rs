@@ -284,7 +284,7 @@ mod tests {
             &self,
             id: &str,
             _to: &Path,
-            _how: &RestoreOptions,
+            _options: &RestoreOptions,
             _meter: &ProgressCounter,
         ) -> Result<Restored, EngineError> {
             panic!("asked to restore {id}");

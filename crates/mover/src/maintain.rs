@@ -21,7 +21,7 @@ pub fn run(
         Takeover::Never
     };
     match lease(found(recorded.as_ref()), &ownership.owner, takeover) {
-        Lease::Ours => {}
+        Lease::Owned => {}
         Lease::Claim => {
             log(&format!("setting the maintenance owner to {}", ownership.owner));
             repository.set_maintainer(&ownership.owner)?;

@@ -1,14 +1,14 @@
-//! The runtime against a real API server: Lease, Secret, EndpointSlice, TokenReview, events.
+//! Tests leader election, certificates, EndpointSlices, TokenReviews and events against a real API server.
 //!
-//! Runs where `HOLDFAST_E2E_KUBECONFIG` names one; elsewhere it says that it was skipped.
+//! Skipped unless `HOLDFAST_E2E_KUBECONFIG` is set.
 
 use holdfast_api::names;
 use holdfast_operator::runtime::certs::{self, Certs, KubeCerts};
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::endpoints::{self, Here};
+use holdfast_operator::runtime::endpoints::{self, Replica};
 use holdfast_operator::runtime::events::{Events, Published};
-use holdfast_operator::runtime::foreign::{self, Answer, Foreign};
-use holdfast_operator::runtime::leader::{self, Leadership, Standing};
+use holdfast_operator::runtime::foreign::{self, Foreign, Presence};
+use holdfast_operator::runtime::leader::{self, Leadership, Role};
 use holdfast_operator::runtime::lease::Settings;
 use holdfast_operator::runtime::lease_store::KubeLease;
 use holdfast_operator::runtime::review::{KubeReviewer, Reviewer, Verdict};
@@ -23,13 +23,13 @@ use kube::{Client, Resource};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// A namespace of its own, or nothing where there is no API server.
+/// Creates a namespace for the test. Returns `None` if no API server is configured.
 async fn cluster(test: &str) -> Option<(Client, String)> {
     let Some(path) = std::env::var_os("HOLDFAST_E2E_KUBECONFIG") else {
         println!("skipped: no API server (HOLDFAST_E2E_KUBECONFIG is not set)");
         return None;
     };
-    // A second test of the same process finds the provider installed already.
+    // Another test in this process may have installed the provider.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let kubeconfig = Kubeconfig::read_from(path).expect("a kubeconfig");
     let config = kube::Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
@@ -52,7 +52,7 @@ async fn cluster(test: &str) -> Option<(Client, String)> {
     Some((client, name))
 }
 
-async fn gone(client: Client, namespace: &str) {
+async fn delete_namespace(client: Client, namespace: &str) {
     let namespaces: Api<Namespace> = Api::all(client);
     namespaces
         .delete(namespace, &DeleteParams::default())
@@ -60,9 +60,9 @@ async fn gone(client: Client, namespace: &str) {
         .expect("deleted");
 }
 
-async fn leads(leadership: &Leadership) {
+async fn wait_for_leadership(leadership: &Leadership) {
     let mut changed = leadership.changed();
-    let leading = changed.wait_for(|standing| *standing != Standing::Standby);
+    let leading = changed.wait_for(|role| *role != Role::Standby);
     drop(
         tokio::time::timeout(Duration::from_secs(30), leading)
             .await
@@ -72,7 +72,7 @@ async fn leads(leadership: &Leadership) {
 }
 
 #[tokio::test]
-async fn two_replicas_share_a_lease_and_a_graceful_end_hands_it_over() {
+async fn graceful_shutdown_hands_over_lease() {
     let Some((client, namespace)) = cluster("lease").await else {
         return;
     };
@@ -87,24 +87,24 @@ async fn two_replicas_share_a_lease_and_a_graceful_end_hands_it_over() {
         (leadership, end, task)
     };
     let (first, end_first, task_first) = start("first");
-    leads(&first).await;
+    wait_for_leadership(&first).await;
     let (other, end_other, task_other) = start("other");
     tokio::time::sleep(second * 3).await;
     assert!(first.is_leader() && !other.is_leader());
     let leases: Api<Lease> = Api::namespaced(client.clone(), &namespace);
-    // An edit of somebody else costs a conflict, not the leadership.
+    // An external edit causes a conflict but does not end the leadership.
     let edit = serde_json::json!({ "metadata": { "labels": { "edited": "yes" } } });
     leases
         .patch("holdfast-leader", &PatchParams::default(), &Patch::Merge(edit))
         .await
         .expect("edited");
     tokio::time::sleep(second * 3).await;
-    assert_eq!(*first.changed().borrow(), Standing::Leader { term: 1 });
+    assert_eq!(*first.changed().borrow(), Role::Leader { term: 1 });
 
     let released = Instant::now();
     end_first.cancel();
     task_first.await.expect("ended");
-    leads(&other).await;
+    wait_for_leadership(&other).await;
     assert!(released.elapsed() < second * 5, "took {:?}", released.elapsed());
     let lease = leases
         .get("holdfast-leader")
@@ -120,11 +120,11 @@ async fn two_replicas_share_a_lease_and_a_graceful_end_hands_it_over() {
     assert_eq!(lease.lease_transitions, Some(1));
     end_other.cancel();
     task_other.await.expect("ended");
-    gone(client, &namespace).await;
+    delete_namespace(client, &namespace).await;
 }
 
 #[tokio::test]
-async fn certificates_are_made_once_and_served_by_both_replicas() {
+async fn certificates_are_issued_once_and_served_by_both_replicas() {
     let Some((client, namespace)) = cluster("certs").await else {
         return;
     };
@@ -150,17 +150,17 @@ async fn certificates_are_made_once_and_served_by_both_replicas() {
         *leader.bundle().expect("a bundle")
     );
     end.cancel();
-    gone(client, &namespace).await;
+    delete_namespace(client, &namespace).await;
 }
 
 #[tokio::test]
-async fn the_leader_writes_itself_into_the_endpoint_slice_whatever_stood_there() {
+async fn leader_replaces_endpoint_slice_address() {
     let Some((client, namespace)) = cluster("slice").await else {
         return;
     };
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &namespace);
     for ip in ["10.1.2.3", "10.1.2.4", "fd00::7"] {
-        let here = Here {
+        let here = Replica {
             namespace: namespace.clone(),
             pod_ip: ip.parse().expect("an address"),
             pod: "holdfast-0".into(),
@@ -190,11 +190,11 @@ async fn the_leader_writes_itself_into_the_endpoint_slice_whatever_stood_there()
         end.cancel();
         running.await.expect("ended");
     }
-    gone(client, &namespace).await;
+    delete_namespace(client, &namespace).await;
 }
 
 #[tokio::test]
-async fn only_a_token_of_our_audience_is_a_mover() {
+async fn token_review_requires_results_audience() {
     let Some((client, namespace)) = cluster("token").await else {
         return;
     };
@@ -211,7 +211,7 @@ async fn only_a_token_of_our_audience_is_a_mover() {
         .await
         .expect("an account");
     let reviewer = KubeReviewer::new(client.clone());
-    for (audience, ours) in [
+    for (audience, accepted) in [
         ("holdfast-results", true),
         ("https://kubernetes.default.svc", false),
     ] {
@@ -232,7 +232,7 @@ async fn only_a_token_of_our_audience_is_a_mover() {
         let expected = format!("system:serviceaccount:{namespace}:holdfast-mover");
         assert_eq!(
             verdict,
-            if ours {
+            if accepted {
                 Verdict::User(expected)
             } else {
                 Verdict::Refused
@@ -240,11 +240,11 @@ async fn only_a_token_of_our_audience_is_a_mover() {
         );
     }
     assert_eq!(reviewer.review("forged").await, Ok(Verdict::Refused));
-    gone(client, &namespace).await;
+    delete_namespace(client, &namespace).await;
 }
 
 #[tokio::test]
-async fn an_event_is_published_once_and_not_in_a_terminating_namespace() {
+async fn events_are_deduplicated_and_skipped_in_terminating_namespace() {
     let Some((client, namespace)) = cluster("event").await else {
         return;
     };
@@ -284,7 +284,7 @@ async fn an_event_is_published_once_and_not_in_a_terminating_namespace() {
         Published::Yes,
         "a repeat is a series"
     );
-    gone(client.clone(), &namespace).await;
+    delete_namespace(client.clone(), &namespace).await;
     assert_eq!(
         publish("SnapshotRetainedOnScheduleDelete").await,
         Published::NamespaceTerminating
@@ -292,12 +292,12 @@ async fn an_event_is_published_once_and_not_in_a_terminating_namespace() {
     let free = serde_json::json!({ "metadata": { "finalizers": null } });
     maps.patch("about", &PatchParams::default(), &Patch::Merge(free))
         .await
-        .expect("let go");
+        .expect("finalizer removed");
 }
 
-/// The Lease of the Kopia operator, in a namespace that nobody told us of.
+/// The Lease of Kopiur, in a trusted namespace.
 #[tokio::test]
-async fn a_lease_of_another_manager_is_found_wherever_it_is_and_noticed_when_it_is_given_back() {
+async fn trusted_foreign_lease_is_detected_until_released() {
     let Some((client, namespace)) = cluster("foreign").await else {
         return;
     };
@@ -322,19 +322,20 @@ async fn a_lease_of_another_manager_is_found_wherever_it_is_and_noticed_when_it_
     let foreign = Foreign::unknown();
     let end = CancellationToken::new();
     let mut answer = foreign.changed();
-    let looking = tokio::spawn(foreign::run(
+    let detector = tokio::spawn(foreign::run(
         client.clone(),
         foreign.clone(),
-        // Our own, where Holdfast runs beside this test; elsewhere there is none.
+        // Holdfast's own Lease, in case the operator runs in this cluster.
         (
             names::OPERATOR_NAMESPACE.to_owned(),
             names::LEADER_LEASE.to_owned(),
         ),
+        vec![namespace.clone()],
         Clock::system(),
         end.clone(),
     ));
     let minute = Duration::from_secs(60);
-    let alive = answer.wait_for(|now| matches!(now, Answer::Alive(_)));
+    let alive = answer.wait_for(|now| matches!(now, Presence::Alive(_)));
     drop(
         tokio::time::timeout(minute, alive)
             .await
@@ -342,12 +343,12 @@ async fn a_lease_of_another_manager_is_found_wherever_it_is_and_noticed_when_it_
             .expect("running"),
     );
     assert!(foreign.alive().is_some_and(|why| why.contains("kopiur-leader")));
-    let given_back = Patch::Merge(serde_json::json!({ "spec": { "holderIdentity": "" } }));
+    let release = Patch::Merge(serde_json::json!({ "spec": { "holderIdentity": "" } }));
     leases
-        .patch("kopiur-leader", &PatchParams::default(), &given_back)
+        .patch("kopiur-leader", &PatchParams::default(), &release)
         .await
         .expect("given back");
-    let gone_now = answer.wait_for(|now| *now == Answer::None);
+    let gone_now = answer.wait_for(|now| *now == Presence::None);
     drop(
         tokio::time::timeout(minute, gone_now)
             .await
@@ -355,6 +356,6 @@ async fn a_lease_of_another_manager_is_found_wherever_it_is_and_noticed_when_it_
             .expect("running"),
     );
     end.cancel();
-    looking.await.expect("ended");
-    gone(client, &namespace).await;
+    detector.await.expect("ended");
+    delete_namespace(client, &namespace).await;
 }

@@ -1,4 +1,4 @@
-//! The HTTPS server as a client sees it: a real TLS client, a real listener, no cluster.
+//! Tests the operator's HTTPS server with a real TLS client and no cluster.
 
 mod client;
 
@@ -10,7 +10,7 @@ use holdfast_operator::runtime::leader::Leadership;
 use holdfast_operator::runtime::results::Results;
 use holdfast_operator::runtime::review::{Reviewer, Reviews, Unavailable, Verdict};
 use holdfast_operator::runtime::server;
-use holdfast_operator::runtime::tls::{Material, settle};
+use holdfast_operator::runtime::tls::{Material, renew};
 use holdfast_protocol::chunks::{CHUNK_LIMIT, InvalidScan, ListedSnapshot, digest, path, split};
 use holdfast_protocol::work::Source;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio_util::sync::CancellationToken;
 
-/// Stands in for the API server: three tokens are known.
+/// A fake TokenReview API with three valid tokens.
 #[derive(Default)]
 struct Tokens(AtomicUsize);
 
@@ -50,8 +50,8 @@ struct Operator {
 }
 
 fn material() -> Material {
-    let (made, _) = settle(None, &certs::names("ns"), jiff::Timestamp::now()).expect("made");
-    made.expect("new")
+    let (issued, _) = renew(None, &certs::names("ns"), jiff::Timestamp::now()).expect("made");
+    issued.expect("new")
 }
 
 async fn operator(leadership: Leadership) -> Operator {
@@ -116,7 +116,7 @@ fn listing(n: usize) -> Vec<ListedSnapshot> {
 }
 
 #[tokio::test]
-async fn a_listing_of_ten_thousand_arrives_complete_or_not_at_all() {
+async fn large_listing_is_accepted_only_if_complete() {
     let operator = operator(Leadership::always()).await;
     let rows = listing(10_000);
     let bodies = split(&rows, CHUNK_LIMIT).expect("json");
@@ -159,7 +159,7 @@ async fn a_listing_of_ten_thousand_arrives_complete_or_not_at_all() {
 async fn only_the_mover_of_the_announced_namespace_may_post() {
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
-    for (token, status, word) in [
+    for (token, status, expected) in [
         ("", 401, "Bearer"),
         ("forged", 401, "audience"),
         ("app", 403, "holdfast-mover"),
@@ -169,14 +169,14 @@ async fn only_the_mover_of_the_announced_namespace_may_post() {
         let (found, text) = operator.post(token, "scan", 0, b"[]").await;
         assert_eq!(found, status, "{token}: {text}");
         let error = answer(&text)["error"].as_str().expect("a sentence").to_owned();
-        assert!(error.contains(word), "{token}: {error}");
+        assert!(error.contains(expected), "{token}: {error}");
     }
     let (status, text) = operator.post("mover", "another", 0, b"[]").await;
     assert_eq!(status, 404);
     assert!(
         answer(&text)["error"]
             .as_str()
-            .is_some_and(|error| error.contains("not expected"))
+            .is_some_and(|error| error.contains("unknown scan"))
     );
     assert_eq!(
         operator.results.finish("scan", 1, 0, &digest([b"[]".as_slice()])),
@@ -185,7 +185,7 @@ async fn only_the_mover_of_the_announced_namespace_may_post() {
 }
 
 #[tokio::test]
-async fn what_is_too_large_or_makes_no_sense_is_refused_and_takes_nothing() {
+async fn oversized_or_malformed_chunks_are_rejected() {
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let (status, text) = operator
@@ -208,7 +208,7 @@ async fn what_is_too_large_or_makes_no_sense_is_refused_and_takes_nothing() {
 }
 
 #[tokio::test]
-async fn a_standby_answers_nothing_but_that_it_does_not_lead() {
+async fn standby_responds_with_503() {
     let operator = operator(Leadership::standby()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let (status, text) = operator.post("mover", "scan", 0, b"[]").await;
@@ -216,14 +216,14 @@ async fn a_standby_answers_nothing_but_that_it_does_not_lead() {
     assert!(
         answer(&text)["error"]
             .as_str()
-            .is_some_and(|error| error.contains("does not lead"))
+            .is_some_and(|error| error.contains("not the leader"))
     );
     assert_eq!(operator.tokens.0.load(Ordering::SeqCst), 0);
 }
 
-/// The API server and movers keep a connection, and with it the replica that it leads to, for as long as it lives.
+/// Clients reuse connections, and would otherwise stay connected to the standby.
 #[tokio::test]
-async fn a_standby_hangs_up_after_its_answer_and_a_leader_does_not() {
+async fn only_standby_closes_connection_after_response() {
     for (leadership, status) in [(Leadership::standby(), 503), (Leadership::always(), 204)] {
         let leads = leadership.is_leader();
         let operator = operator(leadership).await;
@@ -243,7 +243,7 @@ async fn a_standby_hangs_up_after_its_answer_and_a_leader_does_not() {
 }
 
 #[tokio::test]
-async fn losing_the_leadership_closes_every_connection_and_the_listener_goes_on() {
+async fn leadership_loss_closes_connections_but_not_listener() {
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let mut busy = operator.client().await;
@@ -264,14 +264,14 @@ async fn losing_the_leadership_closes_every_connection_and_the_listener_goes_on(
     assert_eq!(
         operator.post("mover", "scan", 1, b"[]").await.0,
         503,
-        "new connections hear the reason"
+        "new connections get the reason"
     );
     operator.end.cancel();
     operator.server.await.expect("no panic").expect("a clean end");
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_served_without_a_restart_and_without_cutting_connections() {
+async fn certificate_rotation_keeps_connections_open() {
     let operator = operator(Leadership::always()).await;
     operator.results.expect("scan", "tenant").expect("announced");
     let old = operator.certs.bundle().expect("a bundle");
@@ -296,15 +296,12 @@ async fn a_new_certificate_is_served_without_a_restart_and_without_cutting_conne
         204,
         "clients with the new bundle"
     );
-    let stranger = Client::connect(operator.address, &old).await;
-    assert!(
-        stranger.is_err(),
-        "an authority that never was in the bundle is not trusted"
-    );
+    let outdated = Client::connect(operator.address, &old).await;
+    assert!(outdated.is_err(), "the old bundle does not trust the new CA");
 }
 
 #[tokio::test]
-async fn readiness_follows_the_world_and_metrics_follow_the_leadership() {
+async fn readiness_follows_cache_and_metrics_follow_leadership() {
     use holdfast_operator::runtime::metrics::Metrics;
     let (ready, watching) = tokio::sync::watch::channel(false);
     let leadership = Leadership::always();

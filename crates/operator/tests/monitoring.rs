@@ -1,13 +1,14 @@
-//! Dashboards, alerts and pages speak of figures that the operator exports, in sentences that Prometheus can read.
+//! Checks that dashboards, alerts and docs use valid PromQL and only metrics that the operator exports.
 
 use holdfast_api::ledger::{BackupStoreStatus, convert};
 use holdfast_core::quota::publish::{Published, WarningReason, WriteReason};
+use holdfast_operator::metrics::{
+    BackupMetrics, BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult,
+    MemberOutcome, ProbeOutcome, RepositoryKind,
+};
 use holdfast_operator::quota::inventory::reason::StoreReason;
 use holdfast_operator::quota::metrics::Limits;
-use holdfast_operator::runtime::metrics::{
-    BackupResult, BatchOutcome, DeletionOutcome, ErrorClass, Kind, MaintenanceMode, MaintenanceResult,
-    MemberOutcome, Metrics, ProbeOutcome, RepositoryKind,
-};
+use holdfast_operator::runtime::metrics::{ErrorClass, Kind};
 use promql_parser::parser::{self, Expr, VectorSelector};
 use promql_parser::util::{ExprVisitor, walk_expr};
 use serde_json::{Value, json};
@@ -16,17 +17,20 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Labels of each figure, by its name.
+/// Label names by metric name.
 type Exported = BTreeMap<String, BTreeSet<String>>;
 
 fn checkout() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// Every figure once; one that is missing here is not known to dashboards either.
+/// Records every metric once. New metrics must be added here before dashboards can use them.
 fn exported() -> Exported {
-    let metrics = Metrics::new();
-    metrics.reconciled(Kind::Snapshot, Duration::ZERO, Some(ErrorClass::Transient));
+    let metrics = BackupMetrics::new(Default::default());
+    let exported = holdfast_operator::quota::Exporter::new(metrics.runtime.clone());
+    metrics
+        .runtime
+        .reconciled(Kind::Snapshot, Duration::ZERO, Some(ErrorClass::Transient));
     for outcome in [
         DeletionOutcome::Deleted,
         DeletionOutcome::Orphaned,
@@ -53,9 +57,9 @@ fn exported() -> Exported {
         Some(1),
     );
     metrics.maintenance_configured(RepositoryKind::Repository, "a", true);
-    metrics.leader(true);
-    metrics.foreign(true);
-    let quota = &metrics.quota;
+    metrics.runtime.leader(true);
+    metrics.runtime.foreign(true);
+    let quota = &exported.quota;
     let published = Published {
         own: Default::default(),
         stranded: Default::default(),
@@ -86,14 +90,19 @@ fn exported() -> Exported {
     quota.invalid_capabilities(1);
     quota.record_decision("NoLimit", Duration::ZERO);
     quota.reserved(1);
-    metrics.stores.attempted("a", StoreReason::Listed);
+    exported.stores.attempted("a", StoreReason::Listed);
     let status = json!({ "lastCompleteListing": {
         "startedAt": "2026-01-01T00:00:00Z", "completedAt": "2026-01-01T00:00:00Z", "objects": 1, "bytes": 1,
     } });
     let status: BackupStoreStatus = serde_json::from_value(status).expect("a status");
-    metrics.stores.set_from_status("a", &status);
+    exported.stores.set_from_status("a", &status);
     let mut all = Exported::new();
-    for line in metrics.text().lines().filter(|line| !line.starts_with('#')) {
+    for line in metrics
+        .runtime
+        .text()
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+    {
         let end = line.find(['{', ' ']).expect("a name");
         let labels = line[end..]
             .strip_prefix('{')
@@ -110,21 +119,21 @@ fn exported() -> Exported {
     all
 }
 
-/// What an expression names.
+/// The metrics and labels that an expression uses.
 #[derive(Default)]
 struct Names {
     metrics: BTreeSet<String>,
-    /// Figure and a label that is asked of it.
-    asked: BTreeSet<(String, String)>,
-    /// Labels by which something is added up.
+    /// Metric and label of each matcher.
+    matchers: BTreeSet<(String, String)>,
+    /// Aggregation labels.
     by: BTreeSet<String>,
 }
 
 impl Names {
     fn selector(&mut self, selector: &VectorSelector) {
-        let name = selector.name.clone().expect("a figure without a name");
+        let name = selector.name.clone().expect("a selector with a metric name");
         for matcher in &selector.matchers.matchers {
-            self.asked.insert((name.clone(), matcher.name.clone()));
+            self.matchers.insert((name.clone(), matcher.name.clone()));
         }
         self.metrics.insert(name);
     }
@@ -157,43 +166,43 @@ impl ExprVisitor for Names {
     }
 }
 
-/// Reads an expression and fails if it names something that is not exported.
-fn names(of: &str, expr: &str, exported: &Exported) -> Names {
+/// Parses an expression and panics if it uses an unknown metric or label.
+fn names(source: &str, expr: &str, exported: &Exported) -> Names {
     // Grafana puts a list of values there.
     let parsed = parser::parse(&expr.replace("$namespace", ".*"));
-    let parsed = parsed.unwrap_or_else(|error| panic!("{of}: {expr} cannot be read: {error}"));
+    let parsed = parsed.unwrap_or_else(|error| panic!("{source}: cannot parse {expr}: {error}"));
     let mut names = Names::default();
     let Ok(_) = walk_expr(&mut names, &parsed);
-    assert!(!names.metrics.is_empty(), "{of}: {expr} asks for nothing");
+    assert!(!names.metrics.is_empty(), "{source}: {expr} selects no metric");
     let mut labels = BTreeSet::new();
     for metric in &names.metrics {
         let known = exported.get(metric);
-        labels.extend(known.unwrap_or_else(|| panic!("{of}: {metric} is not exported")));
+        labels.extend(known.unwrap_or_else(|| panic!("{source}: {metric} is not exported")));
     }
-    for (metric, label) in &names.asked {
+    for (metric, label) in &names.matchers {
         assert!(
             exported[metric].contains(label),
-            "{of}: {metric} has no label {label}"
+            "{source}: {metric} has no label {label}"
         );
     }
     for label in &names.by {
         assert!(
             labels.contains(label),
-            "{of}: nothing in {expr} has a label {label}"
+            "{source}: nothing in {expr} has a label {label}"
         );
     }
     names
 }
 
-fn files(folder: &str) -> Vec<PathBuf> {
-    let all = std::fs::read_dir(checkout().join(folder)).expect(folder);
+fn files(directory: &str) -> Vec<PathBuf> {
+    let all = std::fs::read_dir(checkout().join(directory)).expect(directory);
     let all: Vec<PathBuf> = all.map(|entry| entry.expect("an entry").path()).collect();
-    assert!(!all.is_empty(), "{folder} is empty");
+    assert!(!all.is_empty(), "{directory} is empty");
     all
 }
 
-/// Words between `open` and whatever cannot be part of a name.
-fn words<'a>(text: &'a str, open: &'a str) -> impl Iterator<Item = &'a str> {
+/// The identifiers that follow each occurrence of `open`.
+fn identifiers_after<'a>(text: &'a str, open: &'a str) -> impl Iterator<Item = &'a str> {
     text.split(open).skip(1).map(|rest| {
         let end = rest.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         &rest[..end.unwrap_or(rest.len())]
@@ -201,7 +210,7 @@ fn words<'a>(text: &'a str, open: &'a str) -> impl Iterator<Item = &'a str> {
 }
 
 #[test]
-fn alerts_can_be_read_and_ask_for_what_is_exported() {
+fn alerts_parse_and_use_exported_metrics() {
     let exported = exported();
     let mut rules = 0;
     for file in files("charts/holdfast/alerts") {
@@ -215,18 +224,18 @@ fn alerts_can_be_read_and_ask_for_what_is_exported() {
             let name = rule["alert"].as_str().expect("a name");
             let names = names(name, rule["expr"].as_str().expect("an expression"), &exported);
             for annotation in rule["annotations"].as_object().expect("annotations").values() {
-                for label in words(annotation.as_str().expect("a text"), "$labels.") {
+                for label in identifiers_after(annotation.as_str().expect("a text"), "$labels.") {
                     assert!(
                         names.by.contains(label),
-                        "{name} speaks of {label}, by which it does not add up"
+                        "{name} uses label {label} but does not aggregate by it"
                     );
                 }
             }
-            let lasting = rule["for"].as_str().expect("for");
-            let (number, unit) = lasting.split_at(lasting.len() - 1);
+            let duration = rule["for"].as_str().expect("for");
+            let (number, unit) = duration.split_at(duration.len() - 1);
             assert!(
                 number.parse::<u32>().is_ok() && "smhd".contains(unit),
-                "{name}: {lasting}"
+                "{name}: {duration}"
             );
         }
     }
@@ -234,7 +243,7 @@ fn alerts_can_be_read_and_ask_for_what_is_exported() {
 }
 
 #[test]
-fn dashboards_can_be_read_and_ask_for_what_is_exported() {
+fn dashboards_parse_and_use_exported_metrics() {
     let exported = exported();
     let mut shown = BTreeSet::new();
     for file in files("charts/holdfast/dashboards") {
@@ -244,14 +253,14 @@ fn dashboards_can_be_read_and_ask_for_what_is_exported() {
             let title = panel["title"].as_str().expect("a title");
             for target in panel["targets"].as_array().expect("queries") {
                 let names = names(title, target["expr"].as_str().expect("a query"), &exported);
-                for label in words(target["legendFormat"].as_str().expect("a legend"), "{{") {
+                for label in identifiers_after(target["legendFormat"].as_str().expect("a legend"), "{{") {
                     assert!(names.by.contains(label), "{title}: the legend has {label}");
                 }
                 shown.extend(names.metrics);
             }
         }
         for variable in dashboard["templating"]["list"].as_array().expect("variables") {
-            for metric in words(variable["query"].as_str().expect("a query"), "label_values(") {
+            for metric in identifiers_after(variable["query"].as_str().expect("a query"), "label_values(") {
                 assert!(exported.contains_key(metric), "{metric} is not exported");
             }
         }
@@ -261,14 +270,14 @@ fn dashboards_can_be_read_and_ask_for_what_is_exported() {
         .keys()
         .filter(series)
         .filter(|name| !shown.contains(*name))
-        // Each is a Snapshot that a schedule made: the runs are shown.
+        // Redundant with the panels for backup runs.
         .filter(|name| *name != "kopiur_schedule_snapshots_created_total")
         .collect();
     assert!(missing.is_empty(), "no dashboard shows {missing:?}");
 }
 
 #[test]
-fn pages_name_figures_that_are_exported() {
+fn docs_mention_only_exported_metrics() {
     let exported = exported();
     let mut pages = files("docs");
     pages.extend(files("docs/reference"));
@@ -280,32 +289,31 @@ fn pages_name_figures_that_are_exported() {
     {
         let text = std::fs::read_to_string(page).expect("a page");
         for prefix in ["`cozystack_backup_", "`kopiur_", "`holdfast_"] {
-            for rest in words(&text, prefix) {
+            for rest in identifiers_after(&text, prefix) {
                 let name = format!("{}{rest}", &prefix[1..]);
-                // A common beginning, as in `cozystack_backup_quota_`.
+                // A prefix such as `cozystack_backup_quota_`.
                 let begins = name.ends_with('_') && exported.keys().any(|known| known.starts_with(&name));
                 assert!(
                     begins || exported.contains_key(&name),
-                    "{} speaks of {name}, which is not exported",
+                    "{} mentions {name}, which is not exported",
                     page.display()
                 );
                 found += 1;
             }
         }
     }
-    assert!(found > 0, "no page names a figure");
+    assert!(found > 0, "no page mentions a metric");
 }
 
-/// The list of the page about counting is whole, and has nothing else in it.
 #[test]
-fn the_page_about_counting_lists_every_figure_of_account() {
+fn quota_docs_list_exactly_the_quota_metrics() {
     let prefix = "cozystack_backup_quota_";
     let text = std::fs::read_to_string(checkout().join("docs/quota.md")).expect("the page");
     let (_, rest) = text
         .split_once(&format!("Metrics begin with `{prefix}`."))
         .expect("the list of metrics");
     let (list, _) = rest.split_once("\n\n").expect("its end");
-    let listed: BTreeSet<String> = words(list, "`")
+    let listed: BTreeSet<String> = identifiers_after(list, "`")
         .filter(|word| !word.is_empty())
         .map(|word| format!("{prefix}{word}"))
         .collect();

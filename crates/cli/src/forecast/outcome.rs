@@ -1,10 +1,10 @@
 //! Maps a deletion decision to the outcome that the CLI shows: deleted, held, kept, waiting or unknown.
 
+use holdfast_cache::facts::ANNOTATION_KEYS;
 use holdfast_core::deletion::messages::describe;
 use holdfast_core::deletion::{
     Decision, DeleteReason, MemberFacts, RepositoryKey, RepositoryPlan, Verdict, Wait,
 };
-use holdfast_operator::controllers::deletion::foresee::WORDS;
 use serde::Serialize;
 
 use crate::waves::without_commands;
@@ -75,10 +75,10 @@ impl DecisionSummary {
                     deferred_by: None,
                     ..decision.clone()
                 };
-                describe(WORDS, member, &now, plan)
+                describe(ANNOTATION_KEYS, member, &now, plan)
             }
             (Outcome::Held | Outcome::Kept | Outcome::Waits | Outcome::Unknown, _) => {
-                without_commands(&describe(WORDS, member, decision, plan)).to_owned()
+                without_commands(&describe(ANNOTATION_KEYS, member, decision, plan)).to_owned()
             }
         };
         Self {

@@ -12,9 +12,9 @@ use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::Retention;
+use holdfast_cache::keys::ObjectKey;
+use holdfast_cache::retention::{completed, decide, observe};
 use holdfast_core::retention::KeepReason;
-use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::policy::{completed, decide, observe};
 use jiff::Timestamp;
 use serde::Serialize;
 
@@ -226,7 +226,7 @@ pub fn forecast(
         pruned: count(RetentionOutcome::Pruned),
         held: count(RetentionOutcome::Held),
         to_prune: decision.held.clone(),
-        stopped: (!decision.asked).then(|| decision.message.clone()),
+        stopped: (!decision.evaluated).then(|| decision.message.clone()),
         histories,
         notes: cluster.notes.clone(),
     })

@@ -261,7 +261,8 @@ fn warnings(
             .iter()
             .filter(|snapshot| {
                 crate::cluster::view_of(snapshot).is_ok_and(|view| {
-                    view.pin().as_ref() == Some(key) && view.metadata.deletion_timestamp.is_none()
+                    view.recorded_repository().as_ref() == Some(key)
+                        && view.metadata.deletion_timestamp.is_none()
                 })
             })
             .count();
@@ -285,7 +286,7 @@ fn volume_warnings(before: &Cluster, target: &Target) -> Vec<String> {
         .iter()
         .filter(|view| view.key.namespace() == Some(namespace.as_str()))
         .filter_map(|view| {
-            let claim = view.claim()?;
+            let claim = view.pvc_name()?;
             Some(format!(
                 "The {} is stored on PVC {claim}, which would be deleted with the namespace. Check \
                  the PersistentVolume's reclaim policy, or all backups on it may be lost.",

@@ -326,7 +326,7 @@ fn write_off_patches_exactly_five_status_fields() {
     let plan = write_off::plan(&all, &["etcd-2".to_owned()], "ada", at(9));
     let status = before.status.unwrap();
     let after = write_off::written_off_status(&status, &plan.write[0]);
-    let patch = holdfast_operator::runtime::diff::merge_patch(&status, &after).unwrap();
+    let patch = holdfast_api::diff::merge_patch(&status, &after).unwrap();
     assert_eq!(
         patch,
         json!({

@@ -186,7 +186,7 @@ pub fn recorded_namespace(hostname: &str) -> &str {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InForce {
     /// The identity that the specs request.
-    Asked(SourceIdentity),
+    Requested(SourceIdentity),
     /// The identity of existing snapshots, kept until a user approves a valid change.
     Kept {
         /// The effective identity.
@@ -201,7 +201,7 @@ impl InForce {
     #[must_use]
     pub fn named(&self) -> &SourceIdentity {
         match self {
-            Self::Asked(named) | Self::Kept { named, asked: _ } => named,
+            Self::Requested(named) | Self::Kept { named, asked: _ } => named,
         }
     }
 }
@@ -221,7 +221,7 @@ pub fn in_force(
             named,
             asked: Ok(asked),
         }),
-        (Ok(asked), Some(_) | None) => Ok(InForce::Asked(asked)),
+        (Ok(asked), Some(_) | None) => Ok(InForce::Requested(asked)),
         (Err(error), Some(named)) => Ok(InForce::Kept {
             named,
             asked: Err(error),

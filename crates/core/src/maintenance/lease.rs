@@ -29,7 +29,7 @@ pub enum Found<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Lease {
     /// Run without changing the owner.
-    Ours,
+    Owned,
     /// Become the owner, then run.
     Claim,
     /// Another client is the owner: do not run.
@@ -40,9 +40,9 @@ pub enum Lease {
 #[must_use]
 pub fn lease(found: Found<'_>, own: &str, takeover: Takeover) -> Lease {
     match found {
-        Found::Unsupported => Lease::Ours,
+        Found::Unsupported => Lease::Owned,
         Found::Unowned => Lease::Claim,
-        Found::Owner(name) if name == own => Lease::Ours,
+        Found::Owner(name) if name == own => Lease::Owned,
         Found::Owner(_) => match takeover {
             Takeover::Force => Lease::Claim,
             Takeover::Never | Takeover::Prompt => Lease::Yield,

@@ -17,11 +17,11 @@ use crate::identity::recorded_namespace;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Tagged {
     /// Tagged by this cluster.
-    Ours,
+    ThisCluster,
     /// Tagged by another cluster.
-    Another,
+    OtherCluster,
     /// Untagged: created by another client, which may still be active, or by an older release.
-    Nobody,
+    Untagged,
 }
 
 /// Whether a Snapshot object records the snapshot.
@@ -181,8 +181,8 @@ pub fn adopt(found: &Found<'_>, adopter: &Adopter<'_>) -> Adoption {
 
 fn check_cluster(found: &Found<'_>) -> Option<SkipReason> {
     match found.tagged {
-        Tagged::Another => Some(SkipReason::OtherCluster),
-        Tagged::Ours | Tagged::Nobody => None,
+        Tagged::OtherCluster => Some(SkipReason::OtherCluster),
+        Tagged::ThisCluster | Tagged::Untagged => None,
     }
 }
 
@@ -212,8 +212,8 @@ fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReaso
         return Some(SkipReason::RetainedUnderPolicy);
     }
     match found.tagged {
-        Tagged::Nobody => found.taken_since.then_some(SkipReason::OfAnotherProgram),
-        Tagged::Ours | Tagged::Another => None,
+        Tagged::Untagged => found.taken_since.then_some(SkipReason::OfAnotherProgram),
+        Tagged::ThisCluster | Tagged::OtherCluster => None,
     }
 }
 

@@ -11,7 +11,7 @@ const IDENTITY: Identity<'static> = Identity {
 };
 
 const FOUND: Found<'static> = Found {
-    tagged: Tagged::Ours,
+    tagged: Tagged::ThisCluster,
     recorded: Recorded::Free,
     identity: IDENTITY,
     remembered: JournalEntry::Nothing,
@@ -44,7 +44,7 @@ fn matching_snapshot_is_adopted_with_policy_default() {
         policy: Policy::Delete,
         pinned: false,
     };
-    for tagged in [Tagged::Ours, Tagged::Nobody] {
+    for tagged in [Tagged::ThisCluster, Tagged::Untagged] {
         assert_eq!(adopt(&Found { tagged, ..FOUND }, &ADOPTER), adopted);
     }
 }
@@ -57,11 +57,11 @@ fn untagged_snapshot_newer_than_policy_is_not_adopted() {
         ..FOUND
     };
     assert_eq!(
-        adopt(&since(Tagged::Nobody), &ADOPTER),
+        adopt(&since(Tagged::Untagged), &ADOPTER),
         Adoption::Leave(SkipReason::OfAnotherProgram)
     );
     assert!(matches!(
-        adopt(&since(Tagged::Ours), &ADOPTER),
+        adopt(&since(Tagged::ThisCluster), &ADOPTER),
         Adoption::Adopt { .. }
     ));
 }
@@ -69,7 +69,7 @@ fn untagged_snapshot_newer_than_policy_is_not_adopted() {
 #[test]
 fn snapshot_of_other_cluster_is_not_adopted() {
     let found = Found {
-        tagged: Tagged::Another,
+        tagged: Tagged::OtherCluster,
         ..FOUND
     };
     assert_eq!(adopt(&found, &ADOPTER), Adoption::Leave(SkipReason::OtherCluster));
@@ -272,7 +272,7 @@ fn no_input_combination_adopts_unsafely() {
         .chain([JournalEntry::Nothing, JournalEntry::Unreadable]);
     let (mut all, mut adopted) = (0, 0);
     for remembered in remembered {
-        for tagged in [Tagged::Ours, Tagged::Another, Tagged::Nobody] {
+        for tagged in [Tagged::ThisCluster, Tagged::OtherCluster, Tagged::Untagged] {
             for recorded in [
                 Recorded::Free,
                 Recorded::ByObject,
@@ -330,7 +330,7 @@ fn no_input_combination_adopts_unsafely() {
                             continue;
                         };
                         adopted += 1;
-                        assert!(tagged != Tagged::Another && recorded == Recorded::Free);
+                        assert!(tagged != Tagged::OtherCluster && recorded == Recorded::Free);
                         assert_eq!(identity, own);
                         assert!(!shared || grants_hostname || identity.hostname == "app");
                         assert_ne!(becomes, Policy::Unknown);
@@ -376,7 +376,7 @@ fn hostname_with_cluster_suffix_belongs_to_namespace() {
         ..IDENTITY
     };
     let found = Found {
-        tagged: Tagged::Nobody,
+        tagged: Tagged::Untagged,
         identity: foreign,
         ..FOUND
     };

@@ -180,11 +180,11 @@ fn identity_change_requires_approval() {
     let requested = |named: &SourceIdentity| Ok(named.clone());
     assert_eq!(
         in_force(requested(&new), None, false),
-        Ok(InForce::Asked(new.clone()))
+        Ok(InForce::Requested(new.clone()))
     );
     assert_eq!(
         in_force(requested(&old), Some(old.clone()), false),
-        Ok(InForce::Asked(old.clone()))
+        Ok(InForce::Requested(old.clone()))
     );
     let kept = in_force(requested(&new), Some(old.clone()), false).unwrap();
     assert_eq!(kept.named(), &old);
@@ -197,7 +197,7 @@ fn identity_change_requires_approval() {
     assert_eq!(in_force(Err("no".to_owned()), None, true), Err("no".to_owned()));
     assert_eq!(
         in_force(requested(&new), Some(old), true),
-        Ok(InForce::Asked(new))
+        Ok(InForce::Requested(new))
     );
 }
 

@@ -196,9 +196,9 @@ fn an_edited_schedule_begins_with_its_next_slot() {
 fn only_force_replaces_owner() {
     use Takeover::{Force, Never, Prompt};
     for takeover in [Never, Prompt, Force] {
-        assert_eq!(lease(Found::Unsupported, "we", takeover), Lease::Ours);
+        assert_eq!(lease(Found::Unsupported, "we", takeover), Lease::Owned);
         assert_eq!(lease(Found::Unowned, "we", takeover), Lease::Claim);
-        assert_eq!(lease(Found::Owner("we"), "we", takeover), Lease::Ours);
+        assert_eq!(lease(Found::Owner("we"), "we", takeover), Lease::Owned);
         let expected = match takeover {
             Force => Lease::Claim,
             Never | Prompt => Lease::Yield,

@@ -73,10 +73,12 @@ pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
     let has = |pattern: &str| stderr.contains(pattern);
     // Checked first, because a restored file's name could match the patterns below.
     if phase == Phase::Restoring {
-        if DAMAGE.into_iter().any(has) {
+        // Before copying starts, "not found" means that the snapshot was deleted.
+        let is_copying = has("restore error: ");
+        if is_copying && DAMAGE.into_iter().any(has) {
             return ErrorClass::Damaged;
         }
-        if WRITING.into_iter().any(has) || (has("restore error: ") && !SNAPSHOT_READ.into_iter().any(has)) {
+        if WRITING.into_iter().any(has) || (is_copying && !SNAPSHOT_READ.into_iter().any(has)) {
             return ErrorClass::TargetUnwritable;
         }
     }

@@ -97,7 +97,8 @@ fn restored_files(stderr: &str) -> Option<u64> {
 
 /// Parses the `ignored error <reason> on <path>` messages of `--ignore-errors`.
 fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
-    let (messages, summary) = stderr.rsplit_once("\nRestored ").unwrap_or((stderr, ""));
+    let stderr = format!("\n{stderr}");
+    let (messages, summary) = stderr.rsplit_once("\nRestored ").unwrap_or((&stderr, ""));
     let parse = |message: &str| {
         let message = message.trim_end_matches('\n');
         // Both parts may contain " on ". A file's path is repeated in the reason, and a directory exists.
@@ -218,15 +219,18 @@ impl Connection {
         }
         let stderr = self.run_restore(id, &to, options, progress)?;
         let skipped = skipped_entries(&stderr, &to);
-        if !skipped.is_empty() {
+        let mismatches = if skipped.is_empty() {
+            self.verify_metadata(root, &to, options)
+        } else {
             // An outage must not be reported as lost files.
             self.check_reachable()?;
             self.finish_directories(root, &to, &skipped, options);
-        }
+            None
+        };
         Ok(Restored {
             files: restored_files(&stderr).unwrap_or_default(),
             bytes,
-            mismatches: self.verify_metadata(root, &to, options),
+            mismatches,
             skipped,
         })
     }
@@ -322,7 +326,7 @@ mod tests {
 
     #[test]
     fn errors_lost_to_truncation_still_count() {
-        let stderr = "\nignored error bad on a\nRestored 1 files, 1 directories (1 B), ignored 3 errors.\n";
+        let stderr = "ignored error bad on a\nRestored 1 files, 1 directories (1 B), ignored 3 errors.\n";
         let skipped = skipped_entries(stderr, Path::new("/absent"));
         assert_eq!((skipped.len(), skipped[0].path.as_path()), (3, Path::new("a")));
     }

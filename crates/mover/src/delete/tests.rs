@@ -123,7 +123,7 @@ impl Repository for Fake {
         &self,
         id: &str,
         _to: &Path,
-        _how: &RestoreOptions,
+        _options: &RestoreOptions,
         _meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         panic!("asked to restore {id}");

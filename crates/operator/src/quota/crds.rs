@@ -10,9 +10,10 @@ use futures::StreamExt;
 use holdfast_api::names;
 use holdfast_core::quota::StrategyKind;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
+use kube::Resource as _;
 use kube::api::Api;
 use kube::core::{ApiResource, GroupVersionKind, Object, PartialObjectMeta};
-use kube::runtime::{WatchStreamExt, watcher};
+use kube::runtime::watcher;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -144,14 +145,13 @@ fn usable(interest: &Interest, slim: &Slim) -> Option<Watched> {
 
 /// Watches CRDs and manages the watches of their kinds. Dropping the future stops them all.
 pub async fn run(ctx: Arc<QuotaContext>) {
-    let crds: Api<PartialObjectMeta<CustomResourceDefinition>> = Api::all(ctx.client.clone());
     let slim = ApiResource::from_gvk_with_plural(
         &GroupVersionKind::gvk("apiextensions.k8s.io", "v1", "CustomResourceDefinition"),
         "customresourcedefinitions",
     );
     let slim: Api<Slim> = Api::all_with(ctx.client.clone(), &slim);
     let config = watcher::Config::default();
-    let mut events = watcher(crds, config).default_backoff().boxed();
+    let mut events = super::watch::stream(&ctx, ctx.client.clone(), (), config);
     let mut manager = WatchManager {
         ctx,
         slim,
@@ -198,11 +198,14 @@ impl Drop for WatchManager {
 }
 
 impl WatchManager {
-    fn seen(&mut self, event: watcher::Event<PartialObjectMeta<CustomResourceDefinition>>) {
+    fn seen(
+        &mut self,
+        event: watcher::Event<crate::runtime::decode::Decoded<PartialObjectMeta<CustomResourceDefinition>>>,
+    ) {
         match event {
             watcher::Event::Init => self.listed = Some(BTreeSet::new()),
             watcher::Event::InitApply(crd) | watcher::Event::Apply(crd) => {
-                let Some(name) = crd.metadata.name else {
+                let Some(name) = crd.meta().name.clone() else {
                     return;
                 };
                 if interest(&name, &self.ctx.settings.strategy_groups).is_none() {
@@ -220,7 +223,7 @@ impl WatchManager {
                 self.synced = true;
             }
             watcher::Event::Delete(crd) => {
-                self.known.remove(&crd.metadata.name.unwrap_or_default());
+                self.known.remove(&crd.meta().name.clone().unwrap_or_default());
             }
         }
     }

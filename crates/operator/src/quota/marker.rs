@@ -6,10 +6,11 @@
 //! The ConfigMap is namespaced and Artifacts are cluster-scoped, so they are unlikely to be lost together.
 
 use super::QuotaContext;
-use crate::context::Error;
+use crate::runtime::Error;
+use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Api, Patch};
 use kube::runtime::events::EventType;
 use serde_json::json;
 
@@ -159,27 +160,21 @@ pub async fn store_counts(ctx: &QuotaContext, counts: RecordCounts) -> Result<()
 }
 
 async fn write(ctx: &QuotaContext, data: serde_json::Value) -> Result<(), Error> {
-    ctx.leadership.guard()?;
     let patch = json!({
         "metadata": { "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } },
         "data": data,
     });
-    let params = PatchParams {
-        field_manager: Some(names::FIELD_MANAGER.to_owned()),
-        ..PatchParams::default()
-    };
-    let written = api(ctx)
-        .patch(names::LEDGER_MARKER, &params, &Patch::Merge(&patch))
+    let written = ctx
+        .writer
+        .patch_unversioned(&api(ctx), names::LEDGER_MARKER, &Patch::Merge(patch.clone()))
         .await;
     match written {
         Ok(_) => Ok(()),
-        Err(kube::Error::Api(status)) if status.code == 404 => {
+        Err(WriteError::Gone) => {
             let mut object = patch;
             object["metadata"]["name"] = json!(names::LEDGER_MARKER);
             let object: ConfigMap = serde_json::from_value(object).unwrap_or_default();
-            api(ctx)
-                .create(&kube::api::PostParams::default(), &object)
-                .await?;
+            ctx.writer.create(&api(ctx), &object).await?;
             Ok(())
         }
         Err(error) => Err(error.into()),

@@ -13,6 +13,7 @@
 pub mod admission;
 pub mod cache;
 pub mod crds;
+mod exporter;
 pub mod inventory;
 pub mod ledger;
 mod marker;
@@ -28,6 +29,7 @@ use crate::runtime::events::Events;
 use crate::runtime::leader::Leadership;
 use crate::runtime::metrics::Metrics;
 use crate::runtime::queue::Queue;
+use crate::runtime::write::Writer;
 use cache::{Cache, Change, Dirty, Kind, Observed};
 use holdfast_api::{Artifact, names};
 use holdfast_core::quota::admission::LedgerState;
@@ -60,7 +62,9 @@ pub struct QuotaContext {
     /// The Kubernetes event recorder.
     pub events: Events,
     /// Prometheus metrics.
-    pub metrics: Arc<Metrics>,
+    pub metrics: Arc<Exporter>,
+    /// Sends every write to the API server.
+    pub writer: Writer,
     /// The watch cache.
     pub cache: Arc<Cache>,
     /// Detects stalled watches.
@@ -91,12 +95,13 @@ impl QuotaContext {
         metrics: Arc<Metrics>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            writer: Writer::new(client.clone(), leadership.clone()),
             client,
             settings,
             clock,
             leadership,
             events,
-            metrics,
+            metrics: Exporter::new(metrics),
             cache: Cache::new(),
             watch_health: Arc::default(),
             ledger: LedgerCache::default(),
@@ -297,4 +302,5 @@ impl QuotaContext {
     }
 }
 
+pub use exporter::Exporter;
 pub use work::start;

@@ -9,14 +9,15 @@ use super::cache::views::QuotaView;
 use super::cache::wire::{self, WireQuota};
 use super::metrics::Limits;
 use super::{DIMENSIONS, QuotaContext};
-use crate::context::Error;
+use crate::runtime::Error;
 use crate::runtime::queue::Next;
+use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use holdfast_core::quota::admission::lowest_limit;
 use holdfast_core::quota::publish::{self, Published, WarningReason, Write, WriteReason};
 use holdfast_core::quota::{Dimension, Ledger, Usage, amount, tenancy};
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::Api;
 use kube::runtime::events::EventType;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -122,8 +123,8 @@ pub async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Erro
         for write in &writes {
             match apply(ctx, view, write).await {
                 Ok(()) => {}
-                Err(error) if is_deleted_or_recreated(&error) => {}
-                Err(error) if is_forbidden(&error) => {
+                Err(WriteError::NotLeader | WriteError::Conflict | WriteError::Gone) => {}
+                Err(WriteError::Api(error)) if is_forbidden(&error) => {
                     next = sooner(next, denied(ctx, view, &error).await);
                     continue;
                 }
@@ -155,7 +156,7 @@ fn remaining_backoff(ctx: &QuotaContext, view: &QuotaView) -> Option<Duration> {
     (!wait.is_zero()).then_some(wait)
 }
 
-async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<(), kube::Error> {
+async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<(), WriteError> {
     let api: Api<WireQuota> = Api::namespaced(ctx.client.clone(), &view.namespace);
     let patch = json!({
         "apiVersion": "v1",
@@ -169,12 +170,9 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
         },
         "status": { "used": write.used },
     });
-    if ctx.leadership.guard().is_err() {
-        return Ok(());
-    }
-    let params = PatchParams::apply(names::QUOTA_MANAGER).force();
-    let response = api
-        .patch_status(&write.quota, &params, &Patch::Apply(&patch))
+    let response = ctx
+        .writer
+        .apply_status(&api, &write.quota, names::QUOTA_MANAGER, patch)
         .await?;
     ctx.metrics.quota.written(write.reason);
     // Cache the response, so that the old value is not mistaken for drift before the watch catches up.
@@ -214,11 +212,6 @@ async fn apply(ctx: &QuotaContext, view: &QuotaView, write: &Write) -> Result<()
         WriteReason::Missing | WriteReason::Changed | WriteReason::Breakdown => {}
     }
     Ok(())
-}
-
-/// Whether the quota was deleted or recreated, in which case a watch event requeues it.
-fn is_deleted_or_recreated(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.code == 404 || status.code == 409)
 }
 
 fn is_forbidden(error: &kube::Error) -> bool {

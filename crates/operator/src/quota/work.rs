@@ -5,9 +5,9 @@
 
 use super::ledger::{self, resync};
 use super::{QuotaContext, crds, inventory, marker, publisher, watch};
-use crate::controllers::work;
-use crate::runtime::leader::Standing;
+use crate::runtime::leader::Role;
 use crate::runtime::metrics::Kind;
+use crate::runtime::worker::work;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,7 +45,7 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
     for _ in 0..ctx.settings.concurrency {
         let (worker, ends) = (Arc::clone(ctx), end.clone());
         set.spawn(async move {
-            let (leadership, metrics) = (&worker.leadership, &worker.metrics);
+            let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
             let reconcile = |item| {
                 let ctx = Arc::clone(&worker);
                 async move { ledger::reconcile(&ctx, &item).await }
@@ -62,7 +62,7 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
         });
         let (worker, end) = (Arc::clone(ctx), end.clone());
         set.spawn(async move {
-            let (leadership, metrics) = (&worker.leadership, &worker.metrics);
+            let (leadership, metrics) = (&worker.leadership, &worker.metrics.runtime);
             let reconcile = |namespace: String| {
                 let ctx = Arc::clone(&worker);
                 async move { publisher::reconcile(&ctx, &namespace).await }
@@ -86,21 +86,21 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
 
 /// Runs a full resync whenever this replica is the leader and the cache becomes complete.
 async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
-    let mut standing = ctx.leadership.changed();
+    let mut role = ctx.leadership.changed();
     let mut complete = ctx.cache.completeness();
     let mut resynced_in = None;
     let mut failed = false;
     loop {
-        let now = *standing.borrow_and_update();
+        let now = *role.borrow_and_update();
         let is_complete = *complete.borrow_and_update();
         match now {
-            Standing::Standby => {
+            Role::Standby => {
                 if resynced_in.take().is_some() {
                     ctx.backlog.reset();
                     ctx.reset_publisher();
                 }
             }
-            Standing::Leader { .. } if is_complete && resynced_in != Some(now) => {
+            Role::Leader { .. } if is_complete && resynced_in != Some(now) => {
                 match marker::compare(&ctx).await {
                     Ok(found) => {
                         let started = Instant::now();
@@ -118,13 +118,13 @@ async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
                 }
             }
             // A CRD was installed; resync once its kind has been listed.
-            Standing::Leader { .. } if !is_complete => resynced_in = None,
-            Standing::Leader { .. } => {}
+            Role::Leader { .. } if !is_complete => resynced_in = None,
+            Role::Leader { .. } => {}
         }
         tokio::select! {
             biased;
             () = end.cancelled() => return,
-            changed = standing.changed() => if changed.is_err() { return },
+            changed = role.changed() => if changed.is_err() { return },
             changed = complete.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(Duration::from_secs(2)), if failed => {}
         }

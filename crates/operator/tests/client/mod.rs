@@ -1,4 +1,4 @@
-//! The smallest HTTP/1.1 client that shows when a server closes the connection.
+//! A minimal HTTP/1.1 test client that can detect when the server closes the connection.
 
 use std::io::{Error, ErrorKind, Result};
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ impl Client {
     pub async fn connect(address: SocketAddr, bundle: &str) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         for root in CertificateDer::pem_slice_iter(bundle.as_bytes()) {
-            roots.add(root.expect("pem")).expect("an authority");
+            roots.add(root.expect("pem")).expect("a CA certificate");
         }
         let config = ClientConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
@@ -44,13 +44,13 @@ impl Client {
             body.len()
         );
         self.0.write_all(head.as_bytes()).await?;
-        // A server that refuses early stops reading; its answer counts, not our broken write.
+        // A server that rejects early stops reading, so prefer its response over the write error.
         let sent = async {
             self.0.write_all(body).await?;
             self.0.flush().await
         };
         let sent = sent.await;
-        match answered(&mut self.0).await {
+        match read_response(&mut self.0).await {
             Ok(answer) => Ok(answer),
             Err(error) => sent.and(Err(error)),
         }
@@ -73,15 +73,15 @@ pub async fn get_plain(address: SocketAddr, path: &str) -> Result<(u16, String)>
     stream
         .write_all(format!("GET {path} HTTP/1.1\r\nHost: holdfast\r\n\r\n").as_bytes())
         .await?;
-    answered(&mut stream).await
+    read_response(&mut stream).await
 }
 
-/// The JSON of an answer.
+/// Parses a JSON response body.
 pub fn answer(text: &str) -> serde_json::Value {
     serde_json::from_str(text).expect("an answer in JSON")
 }
 
-async fn answered(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> Result<(u16, String)> {
+async fn read_response(stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> Result<(u16, String)> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await?);

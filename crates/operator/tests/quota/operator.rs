@@ -127,7 +127,7 @@ impl TestOperator {
 
     /// The value of a metric, given its full name with labels.
     pub fn metric(&self, name: &str) -> Option<f64> {
-        let text = self.ctx().metrics.text();
+        let text = self.ctx().metrics.runtime.text();
         let line = text
             .lines()
             .find(|line| line.strip_prefix(name).is_some_and(|rest| rest.starts_with(' ')))?;

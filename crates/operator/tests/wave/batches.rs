@@ -1,9 +1,10 @@
-//! Batches to the last sentence of `docs/design.md` 3.6: what is refused, forged, silent, capped, and whose turn it is.
+//! Tests delete Jobs (`docs/design.md` 3.6): rejected writes, forged results, crashes, the Job limit and
+//! ordering with backups.
 
-use crate::story::{JOBS, Story, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::views::JobView;
-use holdfast_operator::jobs::outcome::{self, Read};
+use holdfast_operator::jobs::output::{self, NoResult, Output};
 use holdfast_operator::runtime::queue::Next;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
@@ -16,9 +17,9 @@ fn members(job: &Value) -> Vec<String> {
     text.unwrap().split(',').map(str::to_owned).collect()
 }
 
-/// Lets the repository's backoff pass.
-fn no_backoff(story: &Story) {
-    story.server.edit(&repository_path(), |r| {
+/// Expires the repository's backoff.
+fn no_backoff(fixture: &Fixture) {
+    fixture.server.edit(&repository_path(), |r| {
         if let Some(jobs) = r["status"]["deletionProtection"]["jobs"].as_object_mut() {
             jobs.remove("nextAttemptAt");
         }
@@ -26,49 +27,49 @@ fn no_backoff(story: &Story) {
 }
 
 #[tokio::test]
-async fn a_status_that_is_refused_keeps_neither_the_job_nor_the_lane() {
-    let story = Story::new(10);
+async fn rejected_status_does_not_keep_job_or_lock() {
+    let fixture = Fixture::new(10);
     for name in ["a", "b", "c"] {
-        story.snapshot(name, json!({}));
+        fixture.snapshot(name, json!({}));
     }
-    story.reconcile().await;
-    let (path, _) = story.job().unwrap();
-    story.finish(&path, Some("DDF"), Some("OperationFailed"));
-    story.server.on_write(|write, _| {
-        let refused = ["snapshots/a/status", "snapshots/c/status"];
-        let hit = refused.iter().any(|part| write.path.contains(part));
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().unwrap();
+    fixture.finish(&path, Some("DDF"), Some("OperationFailed"));
+    fixture.server.on_write(|write, _| {
+        let rejected = ["snapshots/a/status", "snapshots/c/status"];
+        let hit = rejected.iter().any(|part| write.path.contains(part));
         hit.then_some(StatusCode::FORBIDDEN)
     });
-    story.reconcile().await;
-    assert!(story.job().is_none(), "reaped");
-    let lease = story.lease().unwrap();
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "the Job should be deleted");
+    let lease = fixture.lease().unwrap();
     assert!(lease["metadata"]["annotations"][QUEUE_JOB].is_null(), "free");
     assert!(
-        story.server.get(&snapshot_path("a")).is_none(),
-        "its letter proves the data gone, and its finalizer may go"
+        fixture.server.get(&snapshot_path("a")).is_none(),
+        "the result confirms the deletion, so the finalizer is removed"
     );
-    assert!(story.server.get(&snapshot_path("b")).is_none());
-    assert!(story.server.get(&snapshot_path("c")).is_some());
-    // Its claim is refused like any other write: no Job, and no hurry.
-    let next = story.reconcile().await;
-    assert!(story.job().is_none());
+    assert!(fixture.server.get(&snapshot_path("b")).is_none());
+    assert!(fixture.server.get(&snapshot_path("c")).is_some());
+    // The batch assignment is rejected too, so no Job is created and the retry is slow.
+    let next = fixture.reconcile().await;
+    assert!(fixture.job().is_none());
     assert!(
         matches!(next, Next::After(delay) if delay >= Duration::from_secs(15)),
         "{next:?}"
     );
-    story.server.on_write(|_, _| None);
-    story.reconcile().await;
-    assert_eq!(members(&story.job().unwrap().1), ["u-c"]);
+    fixture.server.on_write(|_, _| None);
+    fixture.reconcile().await;
+    assert_eq!(members(&fixture.job().unwrap().1), ["u-c"]);
 }
 
 #[tokio::test]
-async fn a_pod_that_only_carries_the_jobs_label_answers_nothing() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    let (path, job) = story.job().unwrap();
-    story.finish(&path, Some("D"), None);
-    let pods = story.server.under("/api/v1/namespaces/backup/pods");
+async fn result_from_unowned_pod_is_ignored() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    let (path, job) = fixture.job().unwrap();
+    fixture.finish(&path, Some("D"), None);
+    let pods = fixture.server.under("/api/v1/namespaces/backup/pods");
     let forgeries: [fn(&mut Value); 3] = [
         |pod| _ = pod["metadata"].as_object_mut().unwrap().remove("ownerReferences"),
         |pod| pod["metadata"]["ownerReferences"][0]["controller"] = json!(false),
@@ -77,64 +78,64 @@ async fn a_pod_that_only_carries_the_jobs_label_answers_nothing() {
     for forge in forgeries {
         let mut pod = pods[0].1.clone();
         forge(&mut pod);
-        story.server.put(&pods[0].0, pod);
+        fixture.server.put(&pods[0].0, pod);
         let job: JobView = serde_json::from_value(job.clone()).unwrap();
-        let read = outcome::read(&story.ctx.client, &job).await.unwrap();
-        assert!(matches!(read, Read::Unreadable(_)), "{read:?}");
+        let read = output::read(&fixture.ctx.client, &job).await.unwrap();
+        assert!(matches!(read, Output::Missing(NoResult::NoPod)), "{read:?}");
     }
-    story.reconcile().await;
+    fixture.reconcile().await;
     assert!(
-        story.server.get(&snapshot_path("a")).is_some(),
+        fixture.server.get(&snapshot_path("a")).is_some(),
         "nothing is proven"
     );
 }
 
 #[tokio::test]
-async fn a_lane_without_the_definition_of_snapshot_is_looked_at_every_half_minute() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.server.remove(
+async fn missing_snapshot_crd_requeues_every_30_seconds() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.server.remove(
         "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/snapshots.kopiur.home-operations.com",
     );
-    let next = story.reconcile().await;
+    let next = fixture.reconcile().await;
     assert_eq!(next, Next::After(Duration::from_secs(30)));
-    assert!(story.server.writes(&Method::PATCH, "").is_empty());
+    assert!(fixture.server.writes(&Method::PATCH, "").is_empty());
 }
 
 #[tokio::test]
-async fn prunes_fire_before_a_growing_wave_is_wholly_marked() {
-    let story = Story::new(10);
+async fn prunes_are_submitted_before_wave_is_fully_marked() {
+    let fixture = Fixture::new(10);
     for n in 0..300 {
-        story.snapshot(&format!("s{n:03}"), json!({}));
+        fixture.snapshot(&format!("s{n:03}"), json!({}));
     }
     let now = Timestamp::now() - SignedDuration::from_secs(60);
     let now = now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    story.snapshot("kept", json!({}));
-    story.server.edit(&snapshot_path("kept"), |s| {
+    fixture.snapshot("kept", json!({}));
+    fixture.server.edit(&snapshot_path("kept"), |s| {
         s["metadata"]["deletionTimestamp"] = Value::Null;
     });
-    story.snapshot("pruned", json!({}));
-    story.server.edit(&snapshot_path("pruned"), |s| {
+    fixture.snapshot("pruned", json!({}));
+    fixture.server.edit(&snapshot_path("pruned"), |s| {
         s["metadata"]["annotations"] = json!({
             "kopiur.home-operations.com/pruned-by": "failed-history",
             "kopiur.home-operations.com/pruned-at": now,
         });
     });
-    // Every mark of the wave ends in a conflict: somebody writes all the time.
-    story.server.on_write(|write, _| {
+    // Every DeletionHeld update conflicts.
+    fixture.server.on_write(|write, _| {
         let mark = write.path.contains("/snapshots/s") && write.path.ends_with("/status");
         mark.then_some(StatusCode::CONFLICT)
     });
-    story.reconcile().await;
+    fixture.reconcile().await;
     assert_eq!(
-        members(&story.job().unwrap().1),
+        members(&fixture.job().unwrap().1),
         ["u-pruned"],
-        "fired all the same"
+        "submitted despite the conflicts"
     );
-    story.server.on_write(|_, _| None);
-    story.reconcile().await;
-    story.reconcile().await;
-    let order: Vec<String> = story
+    fixture.server.on_write(|_, _| None);
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    let order: Vec<String> = fixture
         .server
         .writes(&Method::PATCH, "/status")
         .iter()
@@ -142,19 +143,19 @@ async fn prunes_fire_before_a_growing_wave_is_wholly_marked() {
         .collect();
     assert!(order[0].contains("/repositories/"), "the latch is first");
     for n in [0, 150, 299] {
-        let s = story.server.get(&snapshot_path(&format!("s{n:03}"))).unwrap();
-        assert_eq!(story.condition(&s, "DeletionHeld").0, "True");
+        let s = fixture.server.get(&snapshot_path(&format!("s{n:03}"))).unwrap();
+        assert_eq!(fixture.condition(&s, "DeletionHeld").0, "True");
     }
 }
 
 #[tokio::test]
-async fn a_job_that_has_ended_does_not_wait_for_the_marks_of_a_large_wave() {
-    let story = Story::new(10);
+async fn finished_job_is_recorded_before_large_wave_is_marked() {
+    let fixture = Fixture::new(10);
     for n in 0..700 {
-        story.snapshot(&format!("s{n:03}"), json!({}));
+        fixture.snapshot(&format!("s{n:03}"), json!({}));
     }
-    story.snapshot("pruned", json!({}));
-    story.server.edit(&snapshot_path("pruned"), |s| {
+    fixture.snapshot("pruned", json!({}));
+    fixture.server.edit(&snapshot_path("pruned"), |s| {
         let now = Timestamp::now() - SignedDuration::from_secs(60);
         s["metadata"]["annotations"] = json!({
             "kopiur.home-operations.com/pruned-by": "failed-history",
@@ -162,40 +163,43 @@ async fn a_job_that_has_ended_does_not_wait_for_the_marks_of_a_large_wave() {
         });
     });
     let marked = || {
-        let all = (0..700).map(|n| story.server.get(&snapshot_path(&format!("s{n:03}"))).unwrap());
+        let all = (0..700).map(|n| fixture.server.get(&snapshot_path(&format!("s{n:03}"))).unwrap());
         all.filter(|s| s["status"]["conditions"].is_array()).count()
     };
-    let next = story.reconcile().await;
-    let (path, _) = story.job().unwrap();
+    let next = fixture.reconcile().await;
+    let (path, _) = fixture.job().unwrap();
     assert_eq!(marked(), 300);
     assert!(
         matches!(next, Next::After(delay) if delay <= Duration::from_secs(1)),
         "{next:?}"
     );
-    story.finish(&path, Some("D"), None);
-    story.reconcile().await;
-    assert!(story.job().is_none(), "settled");
-    assert_eq!(marked(), 300, "before the others are told");
-    story.reconcile().await;
+    fixture.finish(&path, Some("D"), None);
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "settled");
+    assert_eq!(marked(), 300, "before the remaining Snapshots are marked");
+    fixture.reconcile().await;
     assert_eq!(marked(), 700);
 }
 
 #[tokio::test]
-async fn a_live_snapshot_of_the_same_id_that_the_watch_has_not_told_is_found_before_firing() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    let mut twin = story.server.get(&snapshot_path("a")).unwrap();
+async fn preflight_finds_uncached_snapshot_with_same_id() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    let mut twin = fixture.server.get(&snapshot_path("a")).unwrap();
     twin["metadata"]["name"] = json!("twin");
     twin["metadata"]["uid"] = json!("u-twin");
     twin["metadata"]
         .as_object_mut()
         .unwrap()
         .remove("deletionTimestamp");
-    story.server.objects().put(&snapshot_path("twin"), twin.clone());
-    story.reconcile().await;
-    assert!(story.server.writes(&Method::POST, JOBS).is_empty(), "read live");
-    assert!(story.server.get(&snapshot_path("a")).is_some());
-    // A row of the catalog is no other.
+    fixture.server.objects().put(&snapshot_path("twin"), twin.clone());
+    fixture.reconcile().await;
+    assert!(
+        fixture.server.writes(&Method::POST, JOBS).is_empty(),
+        "found by the uncached read"
+    );
+    assert!(fixture.server.get(&snapshot_path("a")).is_some());
+    // A discovered Snapshot does not count as sharing the data.
     twin["metadata"]["labels"] = json!({ "kopiur.home-operations.com/origin": "discovered" });
     for origin in ["manual", ""] {
         twin["status"]["origin"] = if origin.is_empty() {
@@ -203,28 +207,28 @@ async fn a_live_snapshot_of_the_same_id_that_the_watch_has_not_told_is_found_bef
         } else {
             json!(origin)
         };
-        story.server.objects().put(&snapshot_path("twin"), twin.clone());
-        story.reconcile().await;
-        assert!(story.job().is_none(), "anybody may write a label: {origin}");
+        fixture.server.objects().put(&snapshot_path("twin"), twin.clone());
+        fixture.reconcile().await;
+        assert!(fixture.job().is_none(), "the label alone is untrusted: {origin}");
     }
     twin["status"]["origin"] = json!("discovered");
-    story.server.objects().put(&snapshot_path("twin"), twin);
-    story.reconcile().await;
-    assert!(story.job().is_some());
+    fixture.server.objects().put(&snapshot_path("twin"), twin);
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some());
 }
 
 #[tokio::test]
-async fn one_that_no_mover_survives_is_found_by_halving_and_keeps_no_other() {
-    let story = Story::new(0);
+async fn bisection_isolates_snapshot_that_crashes_mover() {
+    let fixture = Fixture::new(0);
     let names = ["a", "b", "c", "d", "e"];
     for name in names {
-        story.snapshot(name, json!({}));
+        fixture.snapshot(name, json!({}));
     }
     let mut sizes = Vec::new();
     for _ in 0..60 {
-        story.reconcile().await;
-        no_backoff(&story);
-        let Some((path, job)) = story.job() else {
+        fixture.reconcile().await;
+        no_backoff(&fixture);
+        let Some((path, job)) = fixture.job() else {
             continue;
         };
         if !job["status"]["conditions"].is_null() {
@@ -233,107 +237,110 @@ async fn one_that_no_mover_survives_is_found_by_halving_and_keeps_no_other() {
         let members = members(&job);
         sizes.push(members.len());
         if members.contains(&"u-d".to_owned()) {
-            story.finish(&path, None, None);
+            fixture.finish(&path, None, None);
         } else {
-            story.finish(&path, Some(&"D".repeat(members.len())), None);
+            fixture.finish(&path, Some(&"D".repeat(members.len())), None);
         }
-        let d = story.server.get(&snapshot_path("d")).unwrap();
+        let d = fixture.server.get(&snapshot_path("d")).unwrap();
         if d["status"]["deletion"]["outcome"] == "NoResult" {
             break;
         }
     }
-    story.reconcile().await;
-    let d = story.server.get(&snapshot_path("d")).unwrap();
+    fixture.reconcile().await;
+    let d = fixture.server.get(&snapshot_path("d")).unwrap();
     assert_eq!(d["status"]["deletion"]["outcome"], "NoResult", "{sizes:?}");
-    assert_eq!(d["status"]["deletion"]["attempts"], 1, "it answers for itself");
+    assert_eq!(
+        d["status"]["deletion"]["attempts"], 1,
+        "the failure is attributed to the Snapshot"
+    );
     assert!(!d["status"]["deletion"]["nextAttemptAt"].is_null());
     for _ in 0..6 {
-        story.reconcile().await;
-        no_backoff(&story);
-        if let Some((path, job)) = story.job()
+        fixture.reconcile().await;
+        no_backoff(&fixture);
+        if let Some((path, job)) = fixture.job()
             && job["status"]["conditions"].is_null()
         {
-            story.finish(&path, Some(&"D".repeat(members(&job).len())), None);
+            fixture.finish(&path, Some(&"D".repeat(members(&job).len())), None);
         }
     }
     for name in ["a", "b", "c", "e"] {
         assert!(
-            story.server.get(&snapshot_path(name)).is_none(),
+            fixture.server.get(&snapshot_path(name)).is_none(),
             "{name}: {sizes:?}"
         );
     }
-    // Its time comes: alone, and one more silent end is its own at once.
-    story.server.edit(&snapshot_path("d"), |s| {
+    // The retry runs alone, and another crash counts immediately.
+    fixture.server.edit(&snapshot_path("d"), |s| {
         s["status"]["deletion"]["nextAttemptAt"] = Value::Null;
     });
-    no_backoff(&story);
-    story.reconcile().await;
-    let (path, job) = story.job().unwrap();
+    no_backoff(&fixture);
+    fixture.reconcile().await;
+    let (path, job) = fixture.job().unwrap();
     assert_eq!(members(&job), ["u-d"]);
-    story.finish(&path, None, None);
-    story.reconcile().await;
-    let d = story.server.get(&snapshot_path("d")).unwrap();
+    fixture.finish(&path, None, None);
+    fixture.reconcile().await;
+    let d = fixture.server.get(&snapshot_path("d")).unwrap();
     assert_eq!(d["status"]["deletion"]["attempts"], 2);
 }
 
-fn batch_elsewhere(story: &Story, name: &str) {
+fn batch_elsewhere(fixture: &Fixture, name: &str) {
     let labels = json!({
         "kopiur.home-operations.com/op": "snapshot-delete-batch", "app.kubernetes.io/managed-by": "holdfast",
     });
-    story.server.put(
+    fixture.server.put(
         &format!("/apis/batch/v1/namespaces/elsewhere/jobs/{name}"),
         json!({ "metadata": { "name": name, "namespace": "elsewhere", "labels": labels } }),
     );
 }
 
 #[tokio::test]
-async fn a_cap_of_three_lets_the_third_job_through_and_tells_the_fourth_to_wait() {
-    let mut story = Story::new(10);
-    story.ctx.settings.max_concurrent_delete_jobs = 3;
+async fn job_limit_defers_fourth_job() {
+    let mut fixture = Fixture::new(10);
+    fixture.ctx.settings.max_concurrent_delete_jobs = 3;
     for name in ["one", "two", "three"] {
-        batch_elsewhere(&story, name);
+        batch_elsewhere(&fixture, name);
     }
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    assert!(story.job().is_none());
-    let a = story.server.get(&snapshot_path("a")).unwrap();
-    let (status, reason, message) = story.condition(&a, "DeletionBlocked");
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
+    let (status, reason, message) = fixture.condition(&a, "DeletionBlocked");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "JobCapReached"));
     assert!(message.contains("maxConcurrentDeleteJobs"), "{message}");
-    story
+    fixture
         .server
         .remove("/apis/batch/v1/namespaces/elsewhere/jobs/three");
-    story.reconcile().await;
-    assert!(story.job().is_some(), "two live ones leave room");
-    let a = story.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(story.condition(&a, "DeletionBlocked").0, "False");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some(), "two active Jobs are below the limit");
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
+    assert_eq!(fixture.condition(&a, "DeletionBlocked").0, "False");
 }
 
-/// Before each batch it is asked once, by label, whether the Kopia operator left delete Jobs.
-const LOOKS_FOR_LEGACY: usize = 1;
+/// One list before each batch checks for delete Jobs left by Kopiur.
+const LEGACY_JOB_LISTS: usize = 1;
 
 #[tokio::test]
-async fn without_a_cap_nobody_lists_the_jobs_of_the_cluster() {
-    for (cap, lists) in [(0, LOOKS_FOR_LEGACY), (3, LOOKS_FOR_LEGACY + 1)] {
-        let mut story = Story::new(10);
-        story.ctx.settings.max_concurrent_delete_jobs = cap;
-        story.snapshot("a", json!({}));
-        story.reconcile().await;
-        assert!(story.job().is_some());
-        let asked = story.server.reads("/apis/batch/v1/jobs");
-        assert_eq!(asked, lists, "cap {cap}");
+async fn jobs_are_counted_only_with_a_limit() {
+    for (cap, lists) in [(0, LEGACY_JOB_LISTS), (3, LEGACY_JOB_LISTS + 1)] {
+        let mut fixture = Fixture::new(10);
+        fixture.ctx.settings.max_concurrent_delete_jobs = cap;
+        fixture.snapshot("a", json!({}));
+        fixture.reconcile().await;
+        assert!(fixture.job().is_some());
+        let reads = fixture.server.reads("/apis/batch/v1/jobs");
+        assert_eq!(reads, lists, "cap {cap}");
     }
 }
 
-// --- the repository to itself
+// Exclusive access.
 
-fn needs_silence(story: &mut Story) {
-    story.ctx.settings.needs_silence = true;
+fn enable_exclusive_deletes(fixture: &mut Fixture) {
+    fixture.ctx.settings.exclusive_deletes = true;
 }
 
-fn writer(story: &Story, name: &str) -> String {
+fn writer(fixture: &Fixture, name: &str) -> String {
     let path = format!("{JOBS}/{name}");
-    story.server.put(
+    fixture.server.put(
         &path,
         json!({
             "metadata": {
@@ -352,145 +359,144 @@ fn writer(story: &Story, name: &str) -> String {
     path
 }
 
-fn lane_time(story: &Story, which: &str) -> Option<Timestamp> {
-    let lease = story.lease()?;
+fn lease_time(fixture: &Fixture, which: &str) -> Option<Timestamp> {
+    let lease = fixture.lease()?;
     let at = &lease["metadata"]["annotations"][format!("kopiur.home-operations.com/{which}")];
     at.as_str()?.parse().ok()
 }
 
 #[tokio::test]
-async fn a_batch_waits_for_running_writers_says_so_and_goes_when_they_have_ended() {
-    let mut story = Story::new(10);
-    needs_silence(&mut story);
-    story.snapshot("a", json!({}));
-    let path = writer(&story, "nightly");
-    story.reconcile().await;
-    assert!(story.job().is_none());
-    let a = story.server.get(&snapshot_path("a")).unwrap();
-    let (status, reason, _) = story.condition(&a, "DeletionBlocked");
+async fn batch_waits_for_running_backups() {
+    let mut fixture = Fixture::new(10);
+    enable_exclusive_deletes(&mut fixture);
+    fixture.snapshot("a", json!({}));
+    let path = writer(&fixture, "nightly");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
+    let (status, reason, _) = fixture.condition(&a, "DeletionBlocked");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "WritersRunning"));
-    let since =
-        lane_time(&story, "lane-waiting-since").expect("recorded, so that a restart does not wait anew");
-    story.reconcile().await;
-    assert_eq!(lane_time(&story, "lane-waiting-since"), Some(since));
-    story.server.edit(&path, |job| {
+    let since = lease_time(&fixture, "lane-waiting-since").expect("the wait must survive a restart");
+    fixture.reconcile().await;
+    assert_eq!(lease_time(&fixture, "lane-waiting-since"), Some(since));
+    fixture.server.edit(&path, |job| {
         job["status"] = json!({ "conditions": [{ "type": "Complete", "status": "True" }] });
     });
-    story.reconcile().await;
-    assert!(story.job().is_some());
-    assert_eq!(lane_time(&story, "lane-waiting-since"), None);
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some());
+    assert_eq!(lease_time(&fixture, "lane-waiting-since"), None);
 }
 
 #[tokio::test]
-async fn a_batch_that_waited_ten_minutes_runs_beside_them() {
-    let mut story = Story::new(10);
-    needs_silence(&mut story);
-    story.snapshot("a", json!({}));
-    writer(&story, "endless");
-    story.reconcile().await;
-    let lease = story.lease_path();
+async fn batch_runs_concurrently_after_ten_minutes() {
+    let mut fixture = Fixture::new(10);
+    enable_exclusive_deletes(&mut fixture);
+    fixture.snapshot("a", json!({}));
+    writer(&fixture, "endless");
+    fixture.reconcile().await;
+    let lease = fixture.lease_path();
     let long_ago = (Timestamp::now() - SignedDuration::from_mins(11)).to_string();
-    story.server.edit(&lease, |l| {
+    fixture.server.edit(&lease, |l| {
         l["metadata"]["annotations"]["kopiur.home-operations.com/lane-waiting-since"] = json!(long_ago);
     });
-    story.reconcile().await;
-    assert!(story.job().is_some());
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some());
 }
 
 #[tokio::test]
-async fn a_writer_that_the_watch_has_not_told_is_found_before_firing() {
-    let mut story = Story::new(10);
-    needs_silence(&mut story);
-    story.snapshot("a", json!({}));
-    let path = writer(&story, "nightly");
-    story.forget_job(&path);
-    story.reconcile().await;
-    assert!(story.job().is_none(), "read live");
+async fn preflight_finds_uncached_backup_job() {
+    let mut fixture = Fixture::new(10);
+    enable_exclusive_deletes(&mut fixture);
+    fixture.snapshot("a", json!({}));
+    let path = writer(&fixture, "nightly");
+    fixture.forget_job(&path);
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "found by the uncached read");
 }
 
 #[tokio::test]
-async fn an_engine_that_does_not_mind_waits_for_nobody_and_reads_nothing() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    writer(&story, "nightly");
-    story.reconcile().await;
-    let of = members_of(&story);
-    assert_eq!(of, ["u-a"]);
-    assert_eq!(story.server.reads("/apis/batch/v1/jobs"), LOOKS_FOR_LEGACY);
+async fn non_exclusive_engine_ignores_backups() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    writer(&fixture, "nightly");
+    fixture.reconcile().await;
+    let uids = members_of(&fixture);
+    assert_eq!(uids, ["u-a"]);
+    assert_eq!(fixture.server.reads("/apis/batch/v1/jobs"), LEGACY_JOB_LISTS);
 }
 
-fn members_of(story: &Story) -> Vec<String> {
-    let jobs = story.server.writes(&Method::POST, JOBS);
+fn members_of(fixture: &Fixture) -> Vec<String> {
+    let jobs = fixture.server.writes(&Method::POST, JOBS);
     members(&jobs.last().unwrap().body)
 }
 
 #[tokio::test]
-async fn a_writer_does_not_begin_while_a_batch_is_live_and_goes_first_after_it() {
-    let mut story = Story::new(10);
-    needs_silence(&mut story);
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    let (path, _) = story.job().unwrap();
-    story.run("nightly");
-    // The watch has not told the delete Job: the lane's lock does.
-    story.forget_job(&path);
-    story.run_pass("nightly").await;
-    story.run_pass("nightly").await;
+async fn backup_waits_for_batch_then_has_priority() {
+    let mut fixture = Fixture::new(10);
+    enable_exclusive_deletes(&mut fixture);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().unwrap();
+    fixture.run("nightly");
+    // The delete Job is not cached, but the lock names it.
+    fixture.forget_job(&path);
+    fixture.reconcile_snapshot("nightly").await;
+    fixture.reconcile_snapshot("nightly").await;
     assert!(
-        story.server.get(&format!("{JOBS}/nightly")).is_none(),
-        "held back"
+        fixture.server.get(&format!("{JOBS}/nightly")).is_none(),
+        "deferred"
     );
-    let run = story.server.get(&snapshot_path("nightly")).unwrap();
-    let (_, reason, message) = story.condition(&run, "Ready");
+    let run = fixture.server.get(&snapshot_path("nightly")).unwrap();
+    let (_, reason, message) = fixture.condition(&run, "Ready");
     assert_eq!(reason, "DeletionsRunning");
-    assert!(message.contains("A delete Job runs"), "{message}");
+    assert!(message.contains("Waiting for snapshot deletion"), "{message}");
 
-    story.snapshot("b", json!({}));
-    story.finish(&path, Some("D"), None);
-    story.reconcile().await;
-    assert!(lane_time(&story, "lane-batch-ended").is_some());
-    story.reconcile().await;
-    assert!(story.job().is_none(), "the writer it held back goes first");
-    let b = story.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(story.condition(&b, "DeletionBlocked").1, "WritersFirst");
-    story.run_pass("nightly").await;
-    let backup = story.server.get(&format!("{JOBS}/nightly")).expect("begun");
+    fixture.snapshot("b", json!({}));
+    fixture.finish(&path, Some("D"), None);
+    fixture.reconcile().await;
+    assert!(lease_time(&fixture, "lane-batch-ended").is_some());
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "the deferred backup has priority");
+    let b = fixture.server.get(&snapshot_path("b")).unwrap();
+    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "WritersFirst");
+    fixture.reconcile_snapshot("nightly").await;
+    let backup = fixture.server.get(&format!("{JOBS}/nightly")).expect("begun");
     assert_eq!(
         backup["metadata"]["annotations"]["kopiur.home-operations.com/writes-to"],
         "id"
     );
-    story.reconcile().await;
-    let b = story.server.get(&snapshot_path("b")).unwrap();
+    fixture.reconcile().await;
+    let b = fixture.server.get(&snapshot_path("b")).unwrap();
     assert_eq!(
-        story.condition(&b, "DeletionBlocked").1,
+        fixture.condition(&b, "DeletionBlocked").1,
         "WritersFirst",
         "it has not started"
     );
-    story.server.edit(&format!("{JOBS}/nightly"), |job| {
+    fixture.server.edit(&format!("{JOBS}/nightly"), |job| {
         job["status"] = json!({ "active": 1, "ready": 1 });
     });
-    story.reconcile().await;
-    let b = story.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(story.condition(&b, "DeletionBlocked").1, "WritersRunning");
+    fixture.reconcile().await;
+    let b = fixture.server.get(&snapshot_path("b")).unwrap();
+    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "WritersRunning");
 }
 
 #[tokio::test]
-async fn a_batch_that_cannot_start_holds_writers_back_for_five_minutes_and_no_longer() {
-    let mut story = Story::new(10);
-    needs_silence(&mut story);
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    let (path, _) = story.job().unwrap();
-    story.run("nightly");
-    story.run_pass("nightly").await;
-    story.run_pass("nightly").await;
-    assert!(story.server.get(&format!("{JOBS}/nightly")).is_none());
-    story
+async fn unstartable_batch_defers_backups_at_most_five_minutes() {
+    let mut fixture = Fixture::new(10);
+    enable_exclusive_deletes(&mut fixture);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().unwrap();
+    fixture.run("nightly");
+    fixture.reconcile_snapshot("nightly").await;
+    fixture.reconcile_snapshot("nightly").await;
+    assert!(fixture.server.get(&format!("{JOBS}/nightly")).is_none());
+    fixture
         .server
         .set_created(&path, Timestamp::now() - SignedDuration::from_mins(6));
-    story.reconcile().await;
-    assert!(story.job().is_none(), "withdrawn");
-    story.reconcile().await;
-    story.run_pass("nightly").await;
-    assert!(story.server.get(&format!("{JOBS}/nightly")).is_some());
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "withdrawn");
+    fixture.reconcile().await;
+    fixture.reconcile_snapshot("nightly").await;
+    assert!(fixture.server.get(&format!("{JOBS}/nightly")).is_some());
 }

@@ -1,31 +1,27 @@
-//! Given, when, then: what a careful operator does, numbered as its cases are. Those that the decision alone answers
-//! are tests of `holdfast-core`, those that the mover answers are tests of its plan, the others are here; where the
-//! design says something else than the case, the name says so.
+//! The specification's numbered deletion cases that need the controller. The others are tested in
+//! `holdfast-core` and the mover. `design` in a name marks a deliberate deviation from the case.
 
-use crate::server::{Fate, Server};
-use crate::story::{JOBS, Story, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::server::{Handling, Server};
 use axum::http::{Method, StatusCode};
-use holdfast_operator::cache::Cache;
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::foreign::Foreign;
 use holdfast_operator::runtime::queue::Next;
-use holdfast_operator::runtime::watch;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const MEMBERS: &str = "kopiur.home-operations.com/delete-members";
 
-impl Story {
-    /// So many members, and one more object that is not to count.
+impl Fixture {
+    /// Creates `members` pending deletions and one more Snapshot modified by `change`.
     fn with_one_more(members: usize, threshold: u32, change: impl FnOnce(&mut Value)) -> Self {
-        let story = Self::new(threshold);
+        let fixture = Self::new(threshold);
         for n in 0..members {
-            story.snapshot(&format!("m{n}"), json!({}));
+            fixture.snapshot(&format!("m{n}"), json!({}));
         }
-        story.snapshot("odd", json!({}));
-        story.server.edit(&snapshot_path("odd"), change);
-        story
+        fixture.snapshot("odd", json!({}));
+        fixture.server.edit(&snapshot_path("odd"), change);
+        fixture
     }
 
     fn members(&self) -> Vec<String> {
@@ -42,74 +38,72 @@ impl Story {
 }
 
 #[tokio::test]
-async fn case_04_one_that_is_not_being_deleted_is_no_member() {
-    let story = Story::with_one_more(1, 2, |s| {
+async fn case_04_non_terminating_snapshot_is_not_pending() {
+    let fixture = Fixture::with_one_more(1, 2, |s| {
         s["metadata"].as_object_mut().unwrap().remove("deletionTimestamp");
     });
-    story.reconcile().await;
-    assert_eq!(story.members(), ["u-m0"], "one of a threshold of two");
+    fixture.reconcile().await;
+    assert_eq!(fixture.members(), ["u-m0"], "below the threshold of two");
 }
 
 #[tokio::test]
-async fn case_05_one_whose_finalizer_is_gone_is_no_member() {
-    let story = Story::with_one_more(1, 2, |s| s["metadata"]["finalizers"] = json!(["somebody.else/s"]));
-    story.reconcile().await;
-    assert_eq!(story.members(), ["u-m0"]);
-    assert!(story.server.writes(&Method::PATCH, "snapshots/odd").is_empty());
+async fn case_05_snapshot_without_finalizer_is_not_pending() {
+    let fixture = Fixture::with_one_more(1, 2, |s| s["metadata"]["finalizers"] = json!(["somebody.else/s"]));
+    fixture.reconcile().await;
+    assert_eq!(fixture.members(), ["u-m0"]);
+    assert!(fixture.server.writes(&Method::PATCH, "snapshots/odd").is_empty());
 }
 
 #[tokio::test]
-async fn case_10_one_that_is_pinned_to_another_repository_is_no_member() {
-    let story = Story::with_one_more(1, 2, |s| {
+async fn case_10_snapshot_of_other_repository_is_not_pending() {
+    let fixture = Fixture::with_one_more(1, 2, |s| {
         s["status"]["resolved"]["repository"]["name"] = json!("another");
     });
-    story.reconcile().await;
-    assert_eq!(story.members(), ["u-m0"]);
+    fixture.reconcile().await;
+    assert_eq!(fixture.members(), ["u-m0"]);
 }
 
-/// An owner reference of another kind, or of the same kind in another group, makes no child of a schedule.
 #[tokio::test]
-async fn case_12_only_an_owner_of_our_kind_is_a_schedule() {
+async fn case_12_schedule_owner_must_match_group_and_kind() {
     for (version, kind, kept) in [
         ("kopiur.home-operations.com/v1alpha1", "SnapshotSchedule", true),
         ("kopiur.home-operations.com/v2", "SnapshotSchedule", true),
         ("kopiur.home-operations.com/v1alpha1", "SnapshotPolicy", false),
         ("example.org/v1", "SnapshotSchedule", false),
     ] {
-        let story = Story::new(10);
-        story.snapshot(
+        let fixture = Fixture::new(10);
+        fixture.snapshot(
             "a",
             json!([{ "apiVersion": version, "kind": kind, "name": "gone", "uid": "gone" }]),
         );
-        story.reconcile().await;
-        assert_eq!(story.job().is_none(), kept, "{version} {kind}");
+        fixture.reconcile().await;
+        assert_eq!(fixture.job().is_none(), kept, "{version} {kind}");
     }
 }
 
-/// Each distinct namespace of a batch is read once; one in which nothing is being deleted is not asked about.
 #[tokio::test]
-async fn case_15_namespaces_are_read_once_each_and_only_those_of_members() {
-    let mut story = Story::new(10);
-    let asked: Arc<Mutex<Vec<String>>> = Arc::default();
-    let log = Arc::clone(&asked);
-    story.ctx.client = story.server.client_with(Arc::new(move |method, path, _| {
+async fn case_15_only_namespaces_of_the_batch_are_read_once() {
+    let mut fixture = Fixture::new(10);
+    let reads: Arc<Mutex<Vec<String>>> = Arc::default();
+    let log = Arc::clone(&reads);
+    fixture.ctx.client = fixture.server.client_with(Arc::new(move |method, path, _| {
         let name = path
             .strip_prefix("/api/v1/namespaces/")
             .filter(|name| !name.contains('/'));
         if let (&Method::GET, Some(name)) = (method, name) {
             log.lock().unwrap().push(name.to_owned());
         }
-        Fate::Answered
+        Handling::Normal
     }));
     for name in ["a", "b", "c"] {
-        story.snapshot(name, json!({}));
+        fixture.snapshot(name, json!({}));
     }
-    story.server.put(
+    fixture.server.put(
         "/api/v1/namespaces/quiet",
         json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "quiet" } }),
     );
     let quiet = snapshot_path("live").replace("/backup/", "/quiet/");
-    story.server.put(
+    fixture.server.put(
         &quiet,
         json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Snapshot",
@@ -117,9 +111,9 @@ async fn case_15_namespaces_are_read_once_each_and_only_those_of_members() {
             "spec": { "policyRef": { "name": "p" } },
         }),
     );
-    story.reconcile().await;
-    assert_eq!(story.members().len(), 3);
-    assert_eq!(*asked.lock().unwrap(), ["backup"]);
+    fixture.reconcile().await;
+    assert_eq!(fixture.members().len(), 3);
+    assert_eq!(*reads.lock().unwrap(), ["backup"]);
 }
 
 async fn is_synced(lists: StatusCode) -> bool {
@@ -132,14 +126,13 @@ async fn is_synced(lists: StatusCode) -> bool {
     );
     let client = server.client_with(Arc::new(move |_, path, _| {
         if lists != StatusCode::OK && path.ends_with("v1alpha1/snapshotschedules") {
-            Fate::Refused(lists)
+            Handling::Rejected(lists)
         } else {
-            Fate::Answered
+            Handling::Normal
         }
     }));
-    let cache = Cache::new();
-    let sink: watch::Sink = Arc::new(|_| {});
-    let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
+    let (ctx, _watches) = crate::fixture::watching(client);
+    let cache = &ctx.cache;
     for _ in 0..20 {
         if cache.is_synced() {
             return true;
@@ -150,147 +143,146 @@ async fn is_synced(lists: StatusCode) -> bool {
 }
 
 #[tokio::test]
-async fn case_59_an_empty_list_of_schedules_is_knowledge_and_a_failed_one_is_not() {
+async fn case_59_empty_list_syncs_cache_and_failed_list_does_not() {
     assert!(is_synced(StatusCode::OK).await);
     assert!(!is_synced(StatusCode::INTERNAL_SERVER_ERROR).await);
     assert!(!is_synced(StatusCode::FORBIDDEN).await);
 }
 
 #[tokio::test]
-async fn case_66_design_a_job_of_that_name_is_never_overwritten_and_looked_at_again_within_15_seconds() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.server.on_write(|write, objects| {
+async fn case_66_design_existing_job_is_not_overwritten_and_requeues() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.server.on_write(|write, objects| {
         if write.method == Method::POST && write.path.contains("/jobs") {
-            // Somebody else was faster.
+            // Another client creates the Job first.
             let name = write.body["metadata"]["name"].as_str().unwrap();
             objects.put(&format!("{JOBS}/{name}"), write.body.clone());
         }
         None
     });
-    let Next::After(delay) = story.reconcile().await else {
-        panic!("looked at again");
+    let Next::After(delay) = fixture.reconcile().await else {
+        panic!("expected a requeue");
     };
     assert!(delay <= Duration::from_secs(15), "{delay:?}");
-    assert!(story.server.writes(&Method::PUT, JOBS).is_empty());
-    assert!(story.server.writes(&Method::PATCH, JOBS).is_empty());
-    assert_eq!(story.server.under(JOBS).len(), 1);
+    assert!(fixture.server.writes(&Method::PUT, JOBS).is_empty());
+    assert!(fixture.server.writes(&Method::PATCH, JOBS).is_empty());
+    assert_eq!(fixture.server.under(JOBS).len(), 1);
 }
 
-/// The recorded outcome decides, whatever Jobs there were.
 #[tokio::test]
-async fn case_68_design_a_recorded_success_is_released_whatever_failed_before() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.server.edit(&snapshot_path("a"), |s| {
+async fn case_68_design_recorded_success_removes_finalizer() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.server.edit(&snapshot_path("a"), |s| {
         s["status"]["deletion"] = json!({
             "job": "snapdel-nas-2", "outcome": "Deleted", "attempts": 1, "lastError": "disk full",
         });
     });
-    story.reconcile().await;
-    assert!(story.server.get(&snapshot_path("a")).is_none());
-    assert!(story.server.writes(&Method::POST, JOBS).is_empty());
+    fixture.reconcile().await;
+    assert!(fixture.server.get(&snapshot_path("a")).is_none());
+    assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
 }
 
 #[tokio::test]
-async fn case_69_design_one_that_failed_and_rides_again_is_in_flight() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.server.edit(&snapshot_path("a"), |s| {
+async fn case_69_design_retried_deletion_is_in_flight() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.server.edit(&snapshot_path("a"), |s| {
         s["status"]["deletion"] =
             json!({ "outcome": "Failed", "attempts": 1, "nextAttemptAt": "2026-01-01T00:00:00Z" });
     });
-    story.reconcile().await;
-    let (path, _) = story.job().unwrap();
-    story
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().unwrap();
+    fixture
         .server
         .edit(&path, |job| job["status"] = json!({ "active": 1 }));
-    // The skip annotation comes too late: what rides is not judged by what failed before.
-    story.server.edit(&snapshot_path("a"), |s| {
+    // The skip annotation is too late, regardless of the earlier failure.
+    fixture.server.edit(&snapshot_path("a"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
-    story.reconcile().await;
-    assert!(story.server.get(&snapshot_path("a")).is_some());
-    assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1);
+    fixture.reconcile().await;
+    assert!(fixture.server.get(&snapshot_path("a")).is_some());
+    assert_eq!(fixture.server.writes(&Method::POST, JOBS).len(), 1);
 }
 
 #[tokio::test]
-async fn case_70_one_that_no_job_includes_waits_for_the_live_one_and_rides_without() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    let (path, _) = story.job().unwrap();
-    story
+async fn case_70_new_deletion_waits_for_active_job() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().unwrap();
+    fixture
         .server
         .edit(&path, |job| job["status"] = json!({ "active": 1 }));
-    story.snapshot("b", json!({}));
-    story.reconcile().await;
-    assert_eq!(story.members(), ["u-a"]);
-    let b = story.server.get(&snapshot_path("b")).unwrap();
-    assert_eq!(story.condition(&b, "DeletionBlocked").1, "BatchLive");
-    story.finish(&path, Some("D"), None);
-    story.reconcile().await;
-    story.reconcile().await;
-    assert_eq!(story.members(), ["u-b"]);
+    fixture.snapshot("b", json!({}));
+    fixture.reconcile().await;
+    assert_eq!(fixture.members(), ["u-a"]);
+    let b = fixture.server.get(&snapshot_path("b")).unwrap();
+    assert_eq!(fixture.condition(&b, "DeletionBlocked").1, "BatchLive");
+    fixture.finish(&path, Some("D"), None);
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    assert_eq!(fixture.members(), ["u-b"]);
 }
 
-/// What counts is that the outcome is recorded, not that the finalizer is gone.
+/// Job cleanup does not wait for finalizer removal.
 #[tokio::test]
-async fn case_72_design_a_job_is_kept_until_every_outcome_is_recorded_and_no_longer() {
+async fn case_72_design_job_is_kept_until_all_outcomes_are_recorded() {
     let trouble = StatusCode::INTERNAL_SERVER_ERROR;
-    for (refused, with, kept) in [
+    for (rejected, with, kept) in [
         ("snapshots/a/status", trouble, true),
         // A webhook keeps the finalizer.
         ("snapshots/a", StatusCode::FORBIDDEN, false),
     ] {
-        let story = Story::new(10);
+        let fixture = Fixture::new(10);
         for name in ["a", "b"] {
-            story.snapshot(name, json!({}));
+            fixture.snapshot(name, json!({}));
         }
-        story.reconcile().await;
-        let (path, _) = story.job().unwrap();
-        story.finish(&path, Some("DD"), None);
-        story
+        fixture.reconcile().await;
+        let (path, _) = fixture.job().unwrap();
+        fixture.finish(&path, Some("DD"), None);
+        fixture
             .server
-            .on_write(move |write, _| write.path.ends_with(refused).then_some(with));
-        let _ = story.try_pass().await;
-        let _ = story.try_pass().await;
-        assert_eq!(story.job().is_some(), kept, "{refused}");
-        assert!(story.server.get(&snapshot_path("a")).is_some(), "{refused}");
-        story.server.on_write(|_, _| None);
-        story.reconcile().await;
-        story.reconcile().await;
-        assert!(story.job().is_none(), "{refused}");
-        assert!(story.server.get(&snapshot_path("a")).is_none(), "{refused}");
-        assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1, "{refused}");
+            .on_write(move |write, _| write.path.ends_with(rejected).then_some(with));
+        let _ = fixture.try_reconcile().await;
+        let _ = fixture.try_reconcile().await;
+        assert_eq!(fixture.job().is_some(), kept, "{rejected}");
+        assert!(fixture.server.get(&snapshot_path("a")).is_some(), "{rejected}");
+        fixture.server.on_write(|_, _| None);
+        fixture.reconcile().await;
+        fixture.reconcile().await;
+        assert!(fixture.job().is_none(), "{rejected}");
+        assert!(fixture.server.get(&snapshot_path("a")).is_none(), "{rejected}");
+        assert_eq!(fixture.server.writes(&Method::POST, JOBS).len(), 1, "{rejected}");
     }
 }
 
 #[tokio::test]
-async fn case_73_design_a_failed_job_is_reaped_as_soon_as_it_is_recorded_without_a_delay() {
-    let story = Story::new(10);
+async fn case_73_design_failed_job_is_deleted_once_recorded() {
+    let fixture = Fixture::new(10);
     for name in ["a", "b"] {
-        story.snapshot(name, json!({}));
+        fixture.snapshot(name, json!({}));
     }
-    story.reconcile().await;
-    let (path, _) = story.job().unwrap();
-    story.finish(&path, Some("FF"), Some("OperationFailed"));
-    story.reconcile().await;
-    assert!(story.job().is_none());
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().unwrap();
+    fixture.finish(&path, Some("FF"), Some("OperationFailed"));
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
     for name in ["a", "b"] {
-        assert_eq!(story.deletion(name)["attempts"], 1);
-        assert_eq!(story.deletion(name)["outcome"], "DeleteFailed");
+        assert_eq!(fixture.deletion(name)["attempts"], 1);
+        assert_eq!(fixture.deletion(name)["outcome"], "DeleteFailed");
     }
-    let figures = story.ctx.metrics.text();
+    let metrics = fixture.ctx.metrics.runtime.text();
     assert!(
-        figures.contains(r#"kopiur_snapshot_delete_batch_jobs_total{outcome="failed"} 1"#),
-        "{figures}"
+        metrics.contains(r#"kopiur_snapshot_delete_batch_jobs_total{outcome="failed"} 1"#),
+        "{metrics}"
     );
-    assert!(figures.contains(r#"kopiur_snapshot_delete_batch_members_total{outcome="failed"} 2"#));
+    assert!(metrics.contains(r#"kopiur_snapshot_delete_batch_members_total{outcome="failed"} 2"#));
 }
 
 #[tokio::test]
-async fn case_74_a_live_job_and_one_that_does_not_say_that_it_ended_are_kept() {
+async fn case_74_job_without_terminal_condition_is_kept() {
     for status in [
         json!({ "active": 1 }),
         json!({ "succeeded": 1 }),
@@ -298,16 +290,16 @@ async fn case_74_a_live_job_and_one_that_does_not_say_that_it_ended_are_kept() {
         json!({ "conditions": [{ "type": "Complete", "status": "Unknown" }] }),
         json!({ "conditions": [{ "type": "Suspended", "status": "True" }] }),
     ] {
-        let story = Story::new(10);
-        story.snapshot("a", json!({}));
-        story.reconcile().await;
-        let (path, _) = story.job().unwrap();
-        story.server.edit(&path, |job| job["status"] = status.clone());
-        story.reconcile().await;
-        story.reconcile().await;
-        assert!(story.server.get(&path).is_some(), "{status}");
-        assert!(story.server.get(&snapshot_path("a")).is_some(), "{status}");
-        let repository = story.server.get(&repository_path()).unwrap();
+        let fixture = Fixture::new(10);
+        fixture.snapshot("a", json!({}));
+        fixture.reconcile().await;
+        let (path, _) = fixture.job().unwrap();
+        fixture.server.edit(&path, |job| job["status"] = status.clone());
+        fixture.reconcile().await;
+        fixture.reconcile().await;
+        assert!(fixture.server.get(&path).is_some(), "{status}");
+        assert!(fixture.server.get(&snapshot_path("a")).is_some(), "{status}");
+        let repository = fixture.server.get(&repository_path()).unwrap();
         assert!(repository["status"]["deletionProtection"]["jobs"].is_null());
     }
 }

@@ -1,22 +1,22 @@
-//! The breaker on a stored ClusterRepository: one tenant's wave holds the deletions of all.
+//! Tests mass-deletion protection on a ClusterRepository, where all namespaces share one threshold.
 
+use crate::fixture::{Fixture, snapshot_path};
 use crate::reappeared::listed;
-use crate::story::{Story, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::catalog::arrived;
-use holdfast_operator::controllers::catalog::due::Request;
+use holdfast_operator::controllers::repository::catalog::apply_listing;
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 pub const SHARED: &str = "/apis/kopiur.home-operations.com/v1alpha1/clusterrepositories/shared";
-const OURS: &str = "/apis/batch/v1/namespaces/holdfast-system/jobs";
+const OPERATOR_JOBS: &str = "/apis/batch/v1/namespaces/holdfast-system/jobs";
 const ACK: &str = "kopiur.home-operations.com/allow-mass-deletion";
 
-impl Story {
-    /// As [`Story::snapshot`], elsewhere.
+impl Fixture {
+    /// Like [`Fixture::snapshot`] in another namespace.
     pub fn snapshot_in(&self, namespace: &str, name: &str) {
         self.snapshot(name, json!({}));
         let mut snapshot = self.server.get(&snapshot_path(name)).unwrap();
@@ -52,8 +52,8 @@ impl Story {
         self.condition(&snapshot, "DeletionHeld").0 == "True"
     }
 
-    fn jobs_of_ours(&self) -> usize {
-        self.server.writes(&Method::POST, OURS).len()
+    fn operator_jobs_created(&self) -> usize {
+        self.server.writes(&Method::POST, OPERATOR_JOBS).len()
     }
 }
 
@@ -61,41 +61,41 @@ fn path_in(namespace: &str, name: &str) -> String {
     snapshot_path(name).replace("/namespaces/backup/", &format!("/namespaces/{namespace}/"))
 }
 
-/// A story whose only repository is the ClusterRepository `shared`.
-pub fn shared(threshold: u32) -> Story {
-    let story = Story::new(threshold);
-    let mut object = story.server.get(&crate::story::repository_path()).unwrap();
-    story.server.remove(&crate::story::repository_path());
+/// A fixture whose only repository is the ClusterRepository `shared`.
+pub fn shared(threshold: u32) -> Fixture {
+    let fixture = Fixture::new(threshold);
+    let mut object = fixture.server.get(&crate::fixture::repository_path()).unwrap();
+    fixture.server.remove(&crate::fixture::repository_path());
     object["kind"] = json!("ClusterRepository");
     object["metadata"] = json!({ "name": "shared", "annotations": {} });
     object["spec"]["allowedNamespaces"] = json!({ "all": true });
     object["spec"]["encryption"]["passwordSecretRef"]["namespace"] = json!("holdfast-system");
-    story.server.put(SHARED, object);
+    fixture.server.put(SHARED, object);
     for (plural, name) in [
         ("secrets", "key"),
         ("persistentvolumeclaims", "store"),
         ("serviceaccounts", "holdfast-mover"),
     ] {
-        let from = story
+        let from = fixture
             .server
             .get(&format!("/api/v1/namespaces/backup/{plural}/{name}"))
             .unwrap();
-        story.server.put(
+        fixture.server.put(
             &format!("/api/v1/namespaces/holdfast-system/{plural}/{name}"),
             from,
         );
     }
-    story
+    fixture
 }
 
 #[tokio::test]
-async fn one_tenants_wave_holds_the_deletions_of_all_and_the_condition_says_where() {
-    let story = shared(4);
-    story.tenants(&[("one", 3), ("two", 1)]);
-    story.reconcile().await;
-    assert_eq!(story.jobs_of_ours(), 0);
-    assert!(story.held_in("one", "s0") && story.held_in("two", "s0"));
-    let (status, reason, message) = story.condition(&story.shared(), "MassDeletionHeld");
+async fn hold_spans_namespaces_and_lists_them() {
+    let fixture = shared(4);
+    fixture.tenants(&[("one", 3), ("two", 1)]);
+    fixture.reconcile().await;
+    assert_eq!(fixture.operator_jobs_created(), 0);
+    assert!(fixture.held_in("one", "s0") && fixture.held_in("two", "s0"));
+    let (status, reason, message) = fixture.condition(&fixture.shared(), "MassDeletionHeld");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
     for part in [
         "one (3), two (1)",
@@ -104,76 +104,75 @@ async fn one_tenants_wave_holds_the_deletions_of_all_and_the_condition_says_wher
     ] {
         assert!(message.contains(part), "{part}: {message}");
     }
-    assert!(!story.shared()["status"]["deletionProtection"]["heldThrough"].is_null());
+    assert!(!fixture.shared()["status"]["deletionProtection"]["heldThrough"].is_null());
 }
 
 #[tokio::test]
-async fn a_hold_on_it_outlasts_rescues_raised_thresholds_and_what_is_no_time_and_ends_by_an_acknowledgement()
-{
-    let story = shared(3);
-    story.tenants(&[("one", 2), ("two", 1)]);
-    story.reconcile().await;
-    // Rescued, and more allowed: the two that are left stay held.
-    story.server.edit(&path_in("two", "s0"), |s| {
+async fn cluster_repository_hold_ends_only_with_valid_acknowledgement() {
+    let fixture = shared(3);
+    fixture.tenants(&[("one", 2), ("two", 1)]);
+    fixture.reconcile().await;
+    // Skipping one Snapshot and raising the threshold does not end the hold.
+    fixture.server.edit(&path_in("two", "s0"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
     for threshold in [json!(10), Value::Null] {
-        story.server.edit(SHARED, |r| {
+        fixture.server.edit(SHARED, |r| {
             r["spec"]["deletionProtection"]["threshold"] = threshold
         });
-        story.reconcile().await;
+        fixture.reconcile().await;
     }
-    assert!(story.server.get(&path_in("two", "s0")).is_none());
-    assert!(story.held_in("one", "s0") && story.held_in("one", "s1"));
-    // No time: said once, and still armed.
-    story
+    assert!(fixture.server.get(&path_in("two", "s0")).is_none());
+    assert!(fixture.held_in("one", "s0") && fixture.held_in("one", "s1"));
+    // A malformed value is reported once and ignored.
+    fixture
         .server
         .edit(SHARED, |r| r["metadata"]["annotations"][ACK] = json!("yes, all"));
-    story.reconcile().await;
-    story.reconcile().await;
-    let events = story.server.writes(&Method::POST, "/events");
-    let told = events
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    let events = fixture.server.writes(&Method::POST, "/events");
+    let reported = events
         .iter()
         .filter(|e| e.body["reason"] == "InvalidMassDeletionAck");
-    assert_eq!(told.count(), 1);
-    assert_eq!(story.jobs_of_ours(), 0);
+    assert_eq!(reported.count(), 1);
+    assert_eq!(fixture.operator_jobs_created(), 0);
     assert_eq!(
-        story.shared()["status"]["deletionProtection"]["invalidAcknowledgement"],
+        fixture.shared()["status"]["deletionProtection"]["invalidAcknowledgement"],
         "yes, all"
     );
-    // A person says so: recorded first, in force afterwards.
+    // A valid acknowledgement is recorded before it takes effect.
     let now = (Timestamp::now() - SignedDuration::from_secs(1))
         .strftime("%Y-%m-%dT%H:%M:%SZ")
         .to_string();
-    story
+    fixture
         .server
         .edit(SHARED, |r| r["metadata"]["annotations"][ACK] = json!(now));
-    story.reconcile().await;
-    assert_eq!(story.jobs_of_ours(), 0);
+    fixture.reconcile().await;
+    assert_eq!(fixture.operator_jobs_created(), 0);
     assert_eq!(
-        story.shared()["status"]["deletionProtection"]["acknowledgement"]["value"],
+        fixture.shared()["status"]["deletionProtection"]["acknowledgement"]["value"],
         now
     );
-    story.reconcile().await;
-    assert_eq!(story.jobs_of_ours(), 1);
+    fixture.reconcile().await;
+    assert_eq!(fixture.operator_jobs_created(), 1);
 }
 
 #[tokio::test]
-async fn a_threshold_of_0_on_it_lets_a_held_wave_go() {
-    let story = shared(2);
-    story.tenants(&[("one", 2)]);
-    story.reconcile().await;
-    assert!(story.held_in("one", "s0"));
-    story.server.edit(SHARED, |r| {
+async fn threshold_zero_ends_cluster_repository_hold() {
+    let fixture = shared(2);
+    fixture.tenants(&[("one", 2)]);
+    fixture.reconcile().await;
+    assert!(fixture.held_in("one", "s0"));
+    fixture.server.edit(SHARED, |r| {
         r["spec"]["deletionProtection"]["threshold"] = json!(0)
     });
-    story.reconcile().await;
-    assert_eq!(story.jobs_of_ours(), 1);
+    fixture.reconcile().await;
+    assert_eq!(fixture.operator_jobs_created(), 1);
 }
 
 #[tokio::test]
-async fn what_has_no_place_here_is_told_when_it_changes_and_not_after_every_scan() {
-    let story = shared(4);
+async fn unplaced_snapshots_are_reported_only_on_change() {
+    let fixture = shared(4);
     let listed = |n: usize| ListedSnapshot {
         source: Source {
             username: "p".into(),
@@ -182,13 +181,17 @@ async fn what_has_no_place_here_is_told_when_it_changes_and_not_after_every_scan
         },
         ..listed(&format!("s{n}"))
     };
-    for (count, told) in [(3, 1), (3, 1), (4, 2), (0, 2)] {
+    for (count, reported) in [(3, 1), (3, 1), (4, 2), (0, 2)] {
         let listing: Vec<ListedSnapshot> = (0..count).map(listed).collect();
-        let view = RepositoryView::cluster(serde_json::from_value(story.shared()).unwrap());
+        let view = RepositoryView::cluster(serde_json::from_value(fixture.shared()).unwrap());
         let began = Timestamp::now() + SignedDuration::from_secs(1);
-        arrived(&story.ctx, &view, began, &Request::default(), &listing)
+        apply_listing(&fixture.ctx, &view, began, &ScanRequest::default(), &listing)
             .await
             .unwrap();
-        assert_eq!(story.told("DiscoveredSnapshotUnplaced").len(), told, "{count}");
+        assert_eq!(
+            fixture.events_with_reason("DiscoveredSnapshotUnplaced").len(),
+            reported,
+            "{count}"
+        );
     }
 }

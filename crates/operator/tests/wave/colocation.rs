@@ -1,15 +1,15 @@
-//! The mover of a backup goes to the node that has its volume.
+//! Tests that a backup pod is scheduled on the node where its source PVC is mounted.
 
 use crate::cluster_repository::SHARED;
-use crate::projection::{consenting, policy_path};
-use crate::story::{JOBS, Story, repository_path};
+use crate::fixture::{Fixture, JOBS, repository_path};
+use crate::projection::{policy_path, projection_fixture};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
-const CLAIM: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
+const PVC: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
 const PODS: &str = "/api/v1/namespaces/backup/pods";
 
-fn pod(story: &Story, node: &str, phase: &str, claim: &str) {
+fn pod(fixture: &Fixture, node: &str, phase: &str, claim: &str) {
     let pod = json!({
         "metadata": { "name": node, "namespace": "backup" },
         "spec": {
@@ -18,91 +18,96 @@ fn pod(story: &Story, node: &str, phase: &str, claim: &str) {
         },
         "status": { "phase": phase },
     });
-    story.server.put(&format!("{PODS}/{node}"), pod);
+    fixture.server.put(&format!("{PODS}/{node}"), pod);
 }
 
-/// The claim has this mode, and is in use on the node `there`.
-fn in_use(story: &Story, mode: &str) {
-    story
+/// Sets the PVC's access mode and mounts it on the node `there`.
+fn in_use(fixture: &Fixture, mode: &str) {
+    fixture
         .server
-        .edit(CLAIM, |c| c["spec"]["accessModes"] = json!([mode]));
-    pod(story, "there", "Running", "data");
+        .edit(PVC, |c| c["spec"]["accessModes"] = json!([mode]));
+    pod(fixture, "there", "Running", "data");
 }
 
-fn wanted(mode: &str) -> Story {
-    let story = Story::new(10);
-    story.run("a");
-    in_use(&story, mode);
-    story
+fn with_access_mode(mode: &str) -> Fixture {
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    in_use(&fixture, mode);
+    fixture
 }
 
-async fn mover(story: &Story) -> Value {
-    story.runs("a").await;
-    story.job_of("a").expect("a Job")["spec"]["template"]["spec"].take()
+async fn mover(fixture: &Fixture) -> Value {
+    fixture.runs("a").await;
+    fixture.job_of("a").expect("a Job")["spec"]["template"]["spec"].take()
 }
 
 fn affinity(terms: Value) -> Value {
     json!({ "nodeAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": terms } } })
 }
 
-fn is(node: &str) -> Value {
+fn node_field(node: &str) -> Value {
     json!([{ "key": "metadata.name", "operator": "In", "values": [node] }])
 }
 
-fn on(node: &str) -> Value {
-    affinity(json!([{ "matchFields": is(node) }]))
+fn node_affinity(node: &str) -> Value {
+    affinity(json!([{ "matchFields": node_field(node) }]))
 }
 
 #[tokio::test]
-async fn it_joins_the_pod_that_runs_with_the_claim_and_what_the_policy_says_counts_too() {
-    let story = wanted("ReadWriteOnce");
-    pod(&story, "ended", "Succeeded", "data");
-    pod(&story, "next", "Pending", "data");
-    pod(&story, "other", "Running", "other");
+async fn node_affinity_and_tolerations_merge_with_policy() {
+    let fixture = with_access_mode("ReadWriteOnce");
+    pod(&fixture, "ended", "Succeeded", "data");
+    pod(&fixture, "next", "Pending", "data");
+    pod(&fixture, "other", "Running", "other");
     let has = |key: &str| json!({ "key": key, "operator": "Exists" });
-    story.server.edit(&policy_path(), |p| {
+    fixture.server.edit(&policy_path(), |p| {
         p["spec"]["mover"] = json!({
             "tolerations": [has("own")],
             "affinity": affinity(json!([{ "matchExpressions": [has("x")] }, { "matchExpressions": [has("y")] }])),
         });
     });
-    let mover = mover(&story).await;
-    let terms = ["x", "y"].map(|key| json!({ "matchExpressions": [has(key)], "matchFields": is("there") }));
+    let mover = mover(&fixture).await;
+    let terms =
+        ["x", "y"].map(|key| json!({ "matchExpressions": [has(key)], "matchFields": node_field("there") }));
     assert_eq!(mover["affinity"], affinity(json!(terms)));
     assert_eq!(mover["tolerations"], json!([has("own"), has("there")]));
 }
 
 #[tokio::test]
-async fn a_volume_of_many_nodes_and_one_that_nobody_uses_are_read_anywhere() {
-    assert!(mover(&wanted("ReadWriteMany")).await["affinity"].is_null());
-    let story = wanted("ReadWriteOnce");
-    pod(&story, "there", "Failed", "data");
-    assert!(mover(&story).await["affinity"].is_null());
+async fn rwx_or_unused_pvc_needs_no_affinity() {
+    assert!(mover(&with_access_mode("ReadWriteMany")).await["affinity"].is_null());
+    let fixture = with_access_mode("ReadWriteOnce");
+    pod(&fixture, "there", "Failed", "data");
+    assert!(mover(&fixture).await["affinity"].is_null());
 }
 
 #[tokio::test]
-async fn repositories_and_policies_may_leave_it_to_the_scheduler() {
-    for (mode, expected) in [("Auto", on("there")), ("Disabled", Value::Null)] {
-        let shared = consenting();
+async fn source_colocation_can_be_disabled() {
+    for (mode, expected) in [("Auto", node_affinity("there")), ("Disabled", Value::Null)] {
+        let shared = projection_fixture();
         shared.projecting("a");
         in_use(&shared, "ReadWriteOnce");
-        for (story, path, field) in [
-            (wanted("ReadWriteOnce"), repository_path(), "moverDefaults"),
-            (wanted("ReadWriteOnce"), policy_path(), "mover"),
+        for (fixture, path, field) in [
+            (
+                with_access_mode("ReadWriteOnce"),
+                repository_path(),
+                "moverDefaults",
+            ),
+            (with_access_mode("ReadWriteOnce"), policy_path(), "mover"),
             (shared, SHARED.to_owned(), "moverDefaults"),
         ] {
-            story.server.edit(&path, |o| {
+            fixture.server.edit(&path, |o| {
                 o["spec"][field]["sourceColocation"]["mode"] = json!(mode)
             });
-            assert_eq!(mover(&story).await["affinity"], expected, "{path}: {mode}");
+            assert_eq!(mover(&fixture).await["affinity"], expected, "{path}: {mode}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_job_follows_its_volume_until_it_has_begun() {
+async fn pending_job_follows_its_volume() {
     let (there, moved) = (Some("there"), Some("moved"));
-    // Where the volume was, the mover's phase and node, where the volume is, and where the Job is sent in the end.
+    // Initial volume node, mover phase, mover node, new volume node, expected Job node.
     for case @ (was, phase, node, volume, job) in [
         (there, "Pending", None, there, there),
         (there, "Pending", None, moved, moved),
@@ -115,16 +120,16 @@ async fn a_job_follows_its_volume_until_it_has_begun() {
         (there, "Running", there, moved, there),
         (there, "Succeeded", there, moved, there),
     ] {
-        let story = wanted("ReadWriteOnce");
-        let goes_to = |node: Option<&str>| {
-            pod(&story, "there", "Succeeded", "data");
+        let fixture = with_access_mode("ReadWriteOnce");
+        let move_to = |node: Option<&str>| {
+            pod(&fixture, "there", "Succeeded", "data");
             if let Some(node) = node {
-                pod(&story, node, "Running", "data");
+                pod(&fixture, node, "Running", "data");
             }
         };
-        goes_to(was);
-        story.runs("a").await;
-        let uid = || story.job_of("a").expect("a Job")["metadata"]["uid"].take();
+        move_to(was);
+        fixture.runs("a").await;
+        let uid = || fixture.job_of("a").expect("a Job")["metadata"]["uid"].take();
         let first = uid();
         let own = json!({
             "metadata": {
@@ -134,13 +139,13 @@ async fn a_job_follows_its_volume_until_it_has_begun() {
             "spec": { "nodeName": node, "containers": [] },
             "status": { "phase": phase },
         });
-        story.server.put(&format!("{PODS}/a-x"), own);
+        fixture.server.put(&format!("{PODS}/a-x"), own);
         let a_while_ago = Timestamp::now() - SignedDuration::from_secs(30);
-        story.server.set_created(&format!("{JOBS}/a"), a_while_ago);
-        goes_to(volume);
+        fixture.server.set_created(&format!("{JOBS}/a"), a_while_ago);
+        move_to(volume);
         assert_eq!(
-            mover(&story).await["affinity"],
-            job.map_or(Value::Null, on),
+            mover(&fixture).await["affinity"],
+            job.map_or(Value::Null, node_affinity),
             "{case:?}"
         );
         assert_eq!(uid() == first, job == was, "{case:?}");
@@ -148,12 +153,15 @@ async fn a_job_follows_its_volume_until_it_has_begun() {
 }
 
 #[tokio::test]
-async fn what_the_bound_volume_can_do_counts() {
-    for (more, expected) in [("ReadOnlyMany", on("there")), ("ReadWriteMany", Value::Null)] {
-        let story = wanted("ReadWriteOnce");
-        story.server.edit(CLAIM, |c| {
+async fn bound_access_modes_take_precedence() {
+    for (more, expected) in [
+        ("ReadOnlyMany", node_affinity("there")),
+        ("ReadWriteMany", Value::Null),
+    ] {
+        let fixture = with_access_mode("ReadWriteOnce");
+        fixture.server.edit(PVC, |c| {
             c["status"]["accessModes"] = json!(["ReadWriteOnce", more])
         });
-        assert_eq!(mover(&story).await["affinity"], expected, "{more}");
+        assert_eq!(mover(&fixture).await["affinity"], expected, "{more}");
     }
 }

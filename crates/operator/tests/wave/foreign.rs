@@ -1,19 +1,19 @@
-//! Another manager of the API group beside us: nothing is decided, and it is said once.
+//! Tests that Holdfast pauses while another operator manages the same API group.
 
-use crate::story::{JOBS, Story, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::tenant_faults::set_manager;
 use axum::http::Method;
 use holdfast_operator::controllers;
-use holdfast_operator::controllers::deletion::tidy::tidy;
+use holdfast_operator::controllers::deletion::gc::collect_garbage;
 use holdfast_operator::runtime::foreign::Foreign;
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-impl Story {
-    pub fn somebody_writes(&self, at: Timestamp) {
+impl Fixture {
+    pub fn foreign_lease_renewed(&self, at: Timestamp) {
         seen(&self.ctx.foreign, at);
     }
 }
@@ -23,59 +23,67 @@ fn appears(foreign: &Foreign) {
 }
 
 fn seen(foreign: &Foreign, at: Timestamp) {
-    let fields: Vec<ManagedFieldsEntry> = serde_json::from_value(
-        json!([{ "manager": "kopiur", "operation": "Update", "time": at.to_string() }]),
-    )
-    .unwrap();
-    foreign.look(Some(&fields), Timestamp::now());
+    let lease = serde_json::from_value(lease("kopiur-system", at)).unwrap();
+    foreign.observe_leases(&[lease], Timestamp::now(), std::time::Instant::now());
+}
+
+pub fn lease(namespace: &str, renewed: Timestamp) -> serde_json::Value {
+    json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": { "name": "kopiur-leader", "namespace": namespace },
+        "spec": { "holderIdentity": "x", "leaseDurationSeconds": 2_000_000_000, "renewTime": renewed },
+    })
 }
 
 #[tokio::test]
-async fn beside_another_manager_nothing_is_deleted_held_or_let_go_and_each_is_told_once() {
-    let story = Story::new(2);
+async fn other_operator_blocks_deletions_and_is_reported_once() {
+    let fixture = Fixture::new(2);
     for name in ["a", "b", "c"] {
-        story.snapshot(name, json!({}));
+        fixture.snapshot(name, json!({}));
     }
-    story.server.edit(&snapshot_path("c"), |s| {
+    fixture.server.edit(&snapshot_path("c"), |s| {
         s["metadata"]["annotations"]["kopiur.home-operations.com/skip-snapshot-cleanup"] = json!("");
     });
-    story.somebody_writes(Timestamp::now());
+    fixture.foreign_lease_renewed(Timestamp::now());
     for _ in 0..3 {
-        story.reconcile().await;
+        fixture.reconcile().await;
     }
-    assert!(story.server.writes(&Method::POST, JOBS).is_empty());
+    assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
     assert!(
-        story.server.writes(&Method::POST, "/leases").is_empty(),
+        fixture.server.writes(&Method::POST, "/leases").is_empty(),
         "no lock either"
     );
-    assert!(story.server.get(&snapshot_path("c")).is_some(), "not even let go");
-    let repository = story.server.get(&repository_path()).unwrap();
+    assert!(
+        fixture.server.get(&snapshot_path("c")).is_some(),
+        "even a skipped Snapshot keeps its finalizer"
+    );
+    let repository = fixture.server.get(&repository_path()).unwrap();
     assert!(repository["status"]["deletionProtection"].is_null());
     for name in ["a", "b", "c"] {
-        let snapshot = story.server.get(&snapshot_path(name)).unwrap();
-        let (status, reason, message) = story.condition(&snapshot, "DeletionBlocked");
+        let snapshot = fixture.server.get(&snapshot_path(name)).unwrap();
+        let (status, reason, message) = fixture.condition(&snapshot, "DeletionBlocked");
         assert_eq!((status.as_str(), reason.as_str()), ("True", "ForeignManager"));
         assert!(message.contains("kopiur"), "{message}");
         let path = format!("snapshots/{name}/status");
         assert_eq!(
-            story.server.writes(&Method::PATCH, &path).len(),
+            fixture.server.writes(&Method::PATCH, &path).len(),
             1,
-            "not in turns with it"
+            "no write loop with the other operator"
         );
     }
 }
 
 #[tokio::test]
-async fn when_the_other_manager_is_gone_the_lane_decides() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.somebody_writes(Timestamp::now() - SignedDuration::from_mins(3));
-    story.reconcile().await;
-    assert!(story.job().is_some(), "an old write stops nobody");
+async fn deletions_resume_after_other_lease_expires() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.foreign_lease_renewed(Timestamp::now() - SignedDuration::from_mins(11));
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some(), "an expired Lease is ignored");
 }
 
-impl Story {
-    /// Work for every controller but the lane's: a slot that is due, a run that waits, a prune, a repository to look at.
+impl Fixture {
+    /// Creates work for every controller except deletion.
     fn work_for_all(&self) {
         self.run("waits");
         let policy = snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/");
@@ -100,14 +108,20 @@ impl Story {
     }
 }
 
-/// How many writes the workers make in a second.
-async fn written(beside: bool) -> Vec<String> {
-    let story = Story::new(10);
-    story.work_for_all();
-    if beside {
-        story.somebody_writes(Timestamp::now());
+/// Runs the workers briefly and returns the paths that they wrote.
+async fn written(other_operator: bool, contested: Option<(&str, &str)>) -> Vec<String> {
+    let fixture = Fixture::new(10);
+    fixture.work_for_all();
+    if let Some((plural, name)) = contested {
+        let path = snapshot_path(name).replace("snapshots", plural);
+        fixture.server.edit(&path, |object| {
+            set_manager(object, "kopiur-x", &Timestamp::now().to_string())
+        });
     }
-    let (server, ctx, end) = (story.server, Arc::new(story.ctx), CancellationToken::new());
+    if other_operator {
+        fixture.foreign_lease_renewed(Timestamp::now());
+    }
+    let (server, ctx, end) = (fixture.server, Arc::new(fixture.ctx), CancellationToken::new());
     ctx.queues.add(ctx.cache.everything());
     let mut workers = controllers::start(&ctx, &end);
     // Long enough for each kind to have its turn.
@@ -116,10 +130,18 @@ async fn written(beside: bool) -> Vec<String> {
         let all = methods.iter().flat_map(|method| server.writes(method, ""));
         all.map(|w| w.path).collect::<Vec<_>>()
     };
-    for _ in 0..if beside { 15 } else { 100 } {
+    for _ in 0..if other_operator || contested.is_some() {
+        15
+    } else {
+        100
+    } {
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let told = paths();
-        let had_a_turn = |kind: &str| told.iter().any(|path| path.contains(&format!("/{kind}/")));
+        let written_paths = paths();
+        let had_a_turn = |kind: &str| {
+            written_paths
+                .iter()
+                .any(|path| path.contains(&format!("/{kind}/")))
+        };
         if KINDS.iter().all(|kind| had_a_turn(kind)) {
             break;
         }
@@ -137,27 +159,45 @@ const KINDS: [&str; 5] = [
     "restores",
 ];
 
-#[tokio::test]
-async fn beside_another_manager_no_controller_writes_anything() {
-    let alone = written(false).await;
+#[tokio::test(start_paused = true)]
+async fn foreign_lease_pauses_every_controller_except_restore() {
+    let alone = written(false, None).await;
     for kind in KINDS {
         assert!(
             alone.iter().any(|path| path.contains(&format!("/{kind}/"))),
             "{kind} has work: {alone:?}"
         );
     }
-    assert_eq!(written(true).await, Vec::<String>::new());
+    let paused = written(true, None).await;
+    let is_restore = |path: &String| path.contains("/restores/");
+    assert!(paused.iter().any(is_restore), "{paused:?}");
+    assert!(
+        paused
+            .iter()
+            .all(|path| is_restore(path) || path.contains("/events")),
+        "{paused:?}"
+    );
+    assert_eq!(written(true, Some(("restores", "r"))).await, Vec::<String>::new());
 }
 
-/// What a crash left may be the other one's to settle.
+#[tokio::test(start_paused = true)]
+async fn foreign_field_manager_pauses_only_that_object() {
+    let paths = written(false, Some(("snapshotschedules", "nightly"))).await;
+    for kind in KINDS {
+        let wrote = paths.iter().any(|path| path.contains(&format!("/{kind}/")));
+        assert_eq!(wrote, kind != "snapshotschedules", "{kind}: {paths:?}");
+    }
+}
+
+/// The other operator may still need the leftovers.
 #[tokio::test]
-async fn beside_another_manager_nothing_is_tidied_up() {
-    let memory = "/api/v1/namespaces/holdfast-system/configmaps/old";
-    for beside in [true, false] {
-        let story = Story::new(10);
+async fn other_operator_pauses_garbage_collection() {
+    let journal = "/api/v1/namespaces/holdfast-system/configmaps/old";
+    for other_operator in [true, false] {
+        let fixture = Fixture::new(10);
         let written = (Timestamp::now() - SignedDuration::from_hours(30)).to_string();
-        story.server.put(
-            memory,
+        fixture.server.put(
+            journal,
             json!({
                 "apiVersion": "v1", "kind": "ConfigMap",
                 "metadata": {
@@ -168,37 +208,36 @@ async fn beside_another_manager_nothing_is_tidied_up() {
                 "data": { "writtenAt": written },
             }),
         );
-        if beside {
-            story.somebody_writes(Timestamp::now());
+        if other_operator {
+            fixture.foreign_lease_renewed(Timestamp::now());
         }
-        tidy(&story.ctx, Timestamp::now()).await.unwrap();
-        assert_eq!(story.server.get(memory).is_some(), beside);
+        collect_garbage(&fixture.ctx, Timestamp::now()).await.unwrap();
+        assert_eq!(fixture.server.get(journal).is_some(), other_operator);
     }
 }
 
-/// It appears in the middle of a long pass: the rest is left alone.
 #[tokio::test]
-async fn another_manager_that_appears_while_many_are_pruned_stops_the_rest() {
-    let story = Story::new(10_000);
-    story.run("any");
-    story.server.remove(&snapshot_path("any"));
+async fn other_operator_stops_running_prune() {
+    let fixture = Fixture::new(10_000);
+    fixture.run("any");
+    fixture.server.remove(&snapshot_path("any"));
     let policy = snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/");
-    story.server.edit(&policy, |p| {
+    fixture.server.edit(&policy, |p| {
         p["metadata"]["finalizers"] = json!(["kopiur.home-operations.com/policy-cleanup"]);
         p["spec"]["retention"] = json!({ "keepLatest": 1 });
     });
     for n in 0..120 {
         let name = format!("s{n:03}");
-        story.snapshot(&name, json!({}));
-        story.server.edit(&snapshot_path(&name), |s| {
+        fixture.snapshot(&name, json!({}));
+        fixture.server.edit(&snapshot_path(&name), |s| {
             s["metadata"].as_object_mut().unwrap().remove("deletionTimestamp");
             s["status"]["timing"] =
                 json!({ "endTime": (Timestamp::now() - SignedDuration::from_hours(200 - n)).to_string() });
         });
     }
-    let foreign = story.ctx.foreign.clone();
+    let foreign = fixture.ctx.foreign.clone();
     let mut stamps = 0;
-    story.server.on_write(move |write, _| {
+    fixture.server.on_write(move |write, _| {
         stamps += usize::from(write.method == Method::PATCH && write.path.contains("/snapshots/"));
         if stamps == 10 {
             appears(&foreign);
@@ -206,7 +245,7 @@ async fn another_manager_that_appears_while_many_are_pruned_stops_the_rest() {
         None
     });
     let key = holdfast_operator::cache::keys::ObjectKey::new("backup", "p");
-    let _ = controllers::policy::reconcile(&story.ctx, &key).await;
-    let stamped = story.server.writes(&Method::PATCH, "/snapshots/").len();
-    assert_eq!(stamped, 50, "asked again after so many");
+    let _ = controllers::policy::reconcile(&fixture.ctx, &key).await;
+    let stamped = fixture.server.writes(&Method::PATCH, "/snapshots/").len();
+    assert_eq!(stamped, 50, "presence is rechecked every 50 prunes");
 }

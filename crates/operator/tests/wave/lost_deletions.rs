@@ -1,12 +1,12 @@
-//! Lost deletions: an engine that does what kopia was seen to do (it exits with 0 and some deletions are undone at once,
-//! some come back a minute later), under the mover's own code and the lane's.
+//! Runs the real deletion controller and mover against a fake engine that silently loses deletions, as kopia
+//! can.
 //!
-//! **Promises.** No finalizer goes while the snapshot of its object is listed, and nothing is left behind at the end:
-//! what is undone at once is tried again by its own object, what comes back later by the second look.
+//! A finalizer must never be removed while its snapshot is listed, and every snapshot must be deleted in the
+//! end, including those that reappear later.
 
-use crate::reappeared::look_at;
+use crate::fixture::{Fixture, snapshot_path};
+use crate::reappeared::scan_after;
 use crate::server::objects::Objects;
-use crate::story::{Story, snapshot_path};
 use holdfast_engine::{
     BackupRequest, Depth, Effort, EngineError, ErrorClass, Listing, Maintainer, ProgressCounter, Reclaimed,
     Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
@@ -19,14 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// Repository and engine: deletions are lost by a fixed rule, so that a failure can be repeated.
+/// A fake engine that loses deletions deterministically.
 #[derive(Clone, Default)]
 struct Kopia(Arc<Mutex<Inner>>);
 
 #[derive(Default)]
 struct Inner {
-    there: BTreeSet<String>,
-    /// Deletions of an id that are undone at once, and such that come back after the batch.
+    present: BTreeSet<String>,
+    /// How often each ID's deletion is lost immediately, or (`comes_back`) after the Job.
     undone: BTreeMap<String, u32>,
     comes_back: BTreeMap<String, u32>,
     back_later: BTreeSet<String>,
@@ -36,18 +36,18 @@ struct Inner {
 
 impl Kopia {
     fn ids(&self) -> Vec<String> {
-        self.0.lock().unwrap().there.iter().cloned().collect()
+        self.0.lock().unwrap().present.iter().cloned().collect()
     }
 
     fn has(&self, id: &str) -> bool {
-        self.0.lock().unwrap().there.contains(id)
+        self.0.lock().unwrap().present.contains(id)
     }
 
-    /// A minute later: a writer with an older view has brought entries back.
+    /// Simulates a concurrent client with a stale index restoring deleted entries.
     fn a_minute_later(&self) {
         let mut inner = self.0.lock().unwrap();
         let back = std::mem::take(&mut inner.back_later);
-        inner.there.extend(back);
+        inner.present.extend(back);
     }
 }
 
@@ -95,7 +95,7 @@ impl Repository for Kopia {
     }
 
     fn pin(&self, id: &str, on: bool) -> Result<(), EngineError> {
-        panic!("asked to pin {id}: {on}");
+        panic!("unexpected call: pin {id}: {on}");
     }
 
     fn restore(
@@ -105,28 +105,28 @@ impl Repository for Kopia {
         _: &RestoreOptions,
         _: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
-        panic!("asked to restore {id}");
+        panic!("unexpected call: restore {id}");
     }
 
     fn check(&self, depth: Depth) -> Result<(), EngineError> {
-        panic!("asked to check {depth:?}");
+        panic!("unexpected call: check {depth:?}");
     }
 
     fn reclaim(&mut self, _: Effort, _: Option<&str>) -> Result<Reclaimed, EngineError> {
-        panic!("asked to reclaim");
+        panic!("unexpected call: reclaim");
     }
     fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
-        panic!("asked who maintains");
+        panic!("unexpected call: maintainer");
     }
     fn set_maintainer(&mut self, _: &str) -> Result<(), EngineError> {
-        panic!("told who maintains");
+        panic!("unexpected call: set the maintainer");
     }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {
-        panic!("asked for the size");
+        panic!("unexpected call: size");
     }
 
-    /// Never an error, whatever is lost.
+    /// Succeeds even if deletions are lost.
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
         let mut inner = self.0.lock().unwrap();
         for id in ids {
@@ -136,7 +136,7 @@ impl Repository for Kopia {
                 inner.lost += 1;
                 continue;
             }
-            inner.there.remove(id);
+            inner.present.remove(id);
             if let Some(times) = inner.comes_back.get_mut(id).filter(|times| **times > 0) {
                 *times -= 1;
                 inner.lost += 1;
@@ -165,9 +165,9 @@ fn listed(id: &str) -> ListedSnapshot {
     }
 }
 
-/// The mover of a Job: its own code, on the work document that the Job carries.
-fn work(story: &Story, kopia: &Kopia) -> bool {
-    let Some((path, job)) = story.job() else {
+/// Runs the real mover code on the active Job's spec.
+fn work(fixture: &Fixture, kopia: &Kopia) -> bool {
+    let Some((path, job)) = fixture.job() else {
         return false;
     };
     if !job["status"]["conditions"].is_null() {
@@ -175,14 +175,14 @@ fn work(story: &Story, kopia: &Kopia) -> bool {
     }
     let document = &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION];
     let outcome = holdfast_mover::run_with_repository(&mut kopia.clone(), document.as_str().unwrap());
-    let letters = serde_json::to_value(&outcome).unwrap()["result"]["batch"]["letters"].clone();
-    let well = letters.as_str().unwrap().chars().all(|l| matches!(l, 'D' | 'A'));
-    story.end(&path, &outcome.encode(), well);
+    let codes = serde_json::to_value(&outcome).unwrap()["result"]["batch"]["letters"].clone();
+    let succeeded = codes.as_str().unwrap().chars().all(|l| matches!(l, 'D' | 'A'));
+    fixture.end(&path, &outcome.encode(), succeeded);
     true
 }
 
-/// Whatever waits for its time has waited.
-fn hurry(story: &Story) {
+/// Expires every backoff.
+fn expire_backoffs(fixture: &Fixture) {
     let edit = |path: &str, object: &mut Value| {
         let status = &mut object["status"];
         if path.contains("/snapshots/") && !status["deletion"].is_null() {
@@ -196,27 +196,27 @@ fn hurry(story: &Story) {
             }
         }
     };
-    let paths: Vec<String> = story.server.objects().by_path.keys().cloned().collect();
+    let paths: Vec<String> = fixture.server.objects().by_path.keys().cloned().collect();
     for path in paths
         .iter()
         .filter(|p| p.contains("home-operations.com/v1alpha1/namespaces/backup/"))
     {
-        story.server.edit(path, |object| edit(path, object));
+        fixture.server.edit(path, |object| edit(path, object));
     }
 }
 
-/// 40 deletions; every third is undone at once once or twice, every fifth comes back a minute later, one of them twice.
+/// Of 40 deletions, every third is lost once or twice, and every fifth reappears later (one of them twice).
 #[tokio::test]
-async fn lost_deletions_never_release_a_finalizer_over_a_snapshot_that_is_listed() {
-    let story = Story::new(100);
+async fn lost_deletion_never_removes_finalizer() {
+    let fixture = Fixture::new(100);
     let kopia = Kopia::default();
     let names: Vec<String> = (0..40).map(|n| format!("s{n:02}")).collect();
     {
         let mut inner = kopia.0.lock().unwrap();
         for (n, name) in names.iter().enumerate() {
             let id = format!("id-{name}");
-            story.snapshot(name, json!({}));
-            inner.there.insert(id.clone());
+            fixture.snapshot(name, json!({}));
+            inner.present.insert(id.clone());
             if n % 3 == 0 {
                 inner.undone.insert(id.clone(), 1 + u32::from(n % 2 == 0));
             }
@@ -224,9 +224,9 @@ async fn lost_deletions_never_release_a_finalizer_over_a_snapshot_that_is_listed
                 inner.comes_back.insert(id, 1 + u32::from(n == 20));
             }
         }
-        inner.there.insert("id-of-somebody-else".to_owned());
+        inner.present.insert("id-of-somebody-else".to_owned());
     }
-    // The moment a finalizer goes, its snapshot is not listed.
+    // Check at each finalizer removal that the snapshot is not listed.
     let watched = kopia.clone();
     let broken: Arc<Mutex<Vec<String>>> = Arc::default();
     let found = Arc::clone(&broken);
@@ -236,60 +236,60 @@ async fn lost_deletions_never_release_a_finalizer_over_a_snapshot_that_is_listed
             .map(|n| snapshot_path(n))
             .collect::<BTreeSet<String>>(),
     );
-    story.server.after_write(move |_, objects: &mut Objects| {
+    fixture.server.after_write(move |_, objects: &mut Objects| {
         let mut known = known.lock().unwrap();
         known.retain(|path| {
-            let there = objects.by_path.contains_key(path);
+            let present = objects.by_path.contains_key(path);
             let id = format!("id-{}", path.rsplit('/').next().unwrap());
-            if !there && watched.has(&id) {
+            if !present && watched.has(&id) {
                 found.lock().unwrap().push(id);
             }
-            there
+            present
         });
     });
     let mut batches = 0;
     for _ in 0..60 {
-        hurry(&story);
-        story.reconcile().await;
-        batches += usize::from(work(&story, &kopia));
+        expire_backoffs(&fixture);
+        fixture.reconcile().await;
+        batches += usize::from(work(&fixture, &kopia));
         let left = names
             .iter()
-            .filter(|n| story.server.get(&snapshot_path(n)).is_some())
+            .filter(|n| fixture.server.get(&snapshot_path(n)).is_some())
             .count();
-        if left == 0 && story.job().is_none() {
+        if left == 0 && fixture.job().is_none() {
             break;
         }
     }
     assert!(
         names
             .iter()
-            .all(|n| story.server.get(&snapshot_path(n)).is_none())
+            .all(|n| fixture.server.get(&snapshot_path(n)).is_none())
     );
     assert!(batches >= 3, "{batches} batches");
     assert!(
         broken.lock().unwrap().is_empty(),
-        "released over what is listed: {broken:?}"
+        "finalizer removed while listed: {broken:?}"
     );
     assert_eq!(kopia.ids(), ["id-of-somebody-else"], "read back");
 
-    // A minute later some are back, without an object that could say so.
+    // Some snapshots reappear after their objects are gone.
     for round in 0..3 {
         kopia.a_minute_later();
         let back = kopia.ids().len() - 1;
         assert_eq!(back, [8, 1, 0][round]);
         let listing: Vec<ListedSnapshot> = kopia.ids().iter().map(|id| listed(id)).collect();
-        look_at(
-            &story,
+        scan_after(
+            &fixture,
             &listing,
             SignedDuration::from_hours(1 + i64::try_from(round).unwrap()),
         )
         .await;
         for _ in 0..8 {
-            hurry(&story);
-            story.reconcile().await;
-            work(&story, &kopia);
+            expire_backoffs(&fixture);
+            fixture.reconcile().await;
+            work(&fixture, &kopia);
         }
-        assert!(story.job().is_none());
+        assert!(fixture.job().is_none());
     }
     assert_eq!(
         kopia.ids(),
@@ -303,7 +303,7 @@ async fn lost_deletions_never_release_a_finalizer_over_a_snapshot_that_is_listed
     );
     assert!(inner.lost > 20);
     assert!(
-        story.ctx.metrics.text().contains(
+        fixture.ctx.metrics.runtime.text().contains(
             "kopiur_deleted_snapshots_reappeared_total{repo_kind=\"Repository\",repo_name=\"nas\"} 9"
         )
     );

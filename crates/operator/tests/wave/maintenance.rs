@@ -1,7 +1,8 @@
-//! Maintenance of the repository beside delete batches: never at the same time, and neither waits for ever.
+//! Tests the Maintenance controller, including that maintenance and delete Jobs neither overlap nor starve
+//! each other.
 
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::server::Server;
-use crate::story::{JOBS, Story, repository_path, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::maintenance;
@@ -10,8 +11,8 @@ use serde_json::{Value, json};
 const PATH: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/maintenances/care";
 const REQUESTED: &str = "kopiur.home-operations.com/run-requested";
 
-/// A Maintenance of the repository that a person asks to run in full, now.
-fn asked(story: &Story, edit: impl FnOnce(&mut Value)) {
+/// Creates a Maintenance with a manual request for a full run.
+fn request_run(fixture: &Fixture, edit: impl FnOnce(&mut Value)) {
     let mut object = json!({
         "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
         "metadata": {
@@ -22,15 +23,15 @@ fn asked(story: &Story, edit: impl FnOnce(&mut Value)) {
         "spec": { "repository": { "name": "nas" } },
     });
     edit(&mut object);
-    story.server.put(PATH, object);
+    fixture.server.put(PATH, object);
 }
 
-async fn reconcile(story: &Story) {
-    // Pins are recorded first, and that write brings the object back.
+async fn reconcile(fixture: &Fixture) {
+    // The first reconcile only records the next scheduled times.
     for _ in 0..3 {
-        maintenance::reconcile(&story.ctx, &ObjectKey::new("backup", "care"))
+        maintenance::reconcile(&fixture.ctx, &ObjectKey::new("backup", "care"))
             .await
-            .expect("a pass");
+            .expect("reconcile");
     }
 }
 
@@ -42,18 +43,18 @@ fn run(server: &Server) -> Option<(String, Value)> {
     jobs.into_iter().next()
 }
 
-fn ready(story: &Story) -> (String, String) {
-    let object = story.server.get(PATH).unwrap();
-    let (status, reason, _) = story.condition(&object, "Ready");
+fn ready(fixture: &Fixture) -> (String, String) {
+    let object = fixture.server.get(PATH).unwrap();
+    let (status, reason, _) = fixture.condition(&object, "Ready");
     (status, reason)
 }
 
-fn blocked(story: &Story) -> String {
-    let object = story.server.get(&snapshot_path("a")).unwrap();
-    story.condition(&object, "DeletionBlocked").1
+fn blocked(fixture: &Fixture) -> String {
+    let object = fixture.server.get(&snapshot_path("a")).unwrap();
+    fixture.condition(&object, "DeletionBlocked").1
 }
 
-fn made(owner: Value) -> String {
+fn success_message(owner: Value) -> String {
     let mut answer = json!({ "freedBytes": 7, "markedBytes": 9, "storedBytes": 100 });
     if owner.is_string() {
         answer["owner"] = owner;
@@ -61,15 +62,14 @@ fn made(owner: Value) -> String {
     json!({ "version": 1, "uniqueId": "id", "result": { "maintained": answer } }).to_string()
 }
 
-/// A change of an object.
 type Edit = fn(&mut Value);
 
 #[tokio::test]
-async fn a_delete_job_waits_for_maintenance_and_fires_when_it_has_ended() {
-    let story = Story::new(10);
-    asked(&story, |_| {});
-    reconcile(&story).await;
-    let (path, job) = run(&story.server).expect("it runs");
+async fn delete_job_waits_for_maintenance() {
+    let fixture = Fixture::new(10);
+    request_run(&fixture, |_| {});
+    reconcile(&fixture).await;
+    let (path, job) = run(&fixture.server).expect("it runs");
     assert_eq!(job["metadata"]["name"], "care-f-20260131120000");
     assert_eq!(
         job["metadata"]["annotations"]["kopiur.home-operations.com/maintains"],
@@ -78,215 +78,237 @@ async fn a_delete_job_waits_for_maintenance_and_fires_when_it_has_ended() {
     assert_eq!(
         job["spec"]["activeDeadlineSeconds"],
         6 * 3600,
-        "it has an end of its own"
+        "the Job has a deadline"
     );
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    assert!(story.job().is_none());
-    assert_eq!(blocked(&story), "MaintenanceRunning");
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
+    assert_eq!(blocked(&fixture), "MaintenanceRunning");
 
-    // A world that has not heard of it is no excuse.
-    story.forget_job(&path);
-    story.reconcile().await;
-    assert!(story.job().is_none(), "asked live");
+    // The maintenance Job also blocks while it is not cached.
+    fixture.forget_job(&path);
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "found by the uncached read");
 
-    story.end(&path, &made(Value::Null), true);
-    reconcile(&story).await;
-    assert!(run(&story.server).is_none(), "its Job went");
-    story.reconcile().await;
-    assert!(story.job().is_some());
-    let object = story.server.get(PATH).unwrap();
+    fixture.end(&path, &success_message(Value::Null), true);
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_none(), "the Job is deleted");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some());
+    let object = fixture.server.get(PATH).unwrap();
     let full = &object["status"]["full"];
     assert_eq!(full["lastContentReclaimedBytes"], 7);
     assert_eq!(full["lastContentMarkedBytes"], 9);
     assert_eq!(object["status"]["manualRun"]["succeeded"], true);
-    assert_eq!(ready(&story), ("True".into(), "Scheduled".into()));
-    let text = story.ctx.metrics.text();
+    assert_eq!(ready(&fixture), ("True".into(), "Scheduled".into()));
+    let text = fixture.ctx.metrics.runtime.text();
     let line = r#"kopiur_maintenance_last_reclaimed_bytes{repo_kind="Repository",repo_name="nas"} 7"#;
     assert!(text.contains(line), "{text}");
-    reconcile(&story).await;
-    assert!(run(&story.server).is_none(), "asked once, run once");
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_none(), "one run per request");
 }
 
 #[tokio::test]
-async fn maintenance_waits_for_a_delete_job_and_for_one_that_waits() {
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    let (path, _) = story.job().expect("a batch");
-    asked(&story, |_| {});
-    reconcile(&story).await;
-    assert!(run(&story.server).is_none());
-    assert_eq!(ready(&story), ("True".into(), "DeletionsRunning".into()));
-    story.finish(&path, Some("D"), None);
-    story.reconcile().await;
-    reconcile(&story).await;
-    // What was deleted is looked for again first.
-    assert_eq!(ready(&story), ("True".into(), "SecondLookDue".into()));
-    story.server.edit(&repository_path(), |repository| {
+async fn maintenance_waits_for_active_or_pending_delete_job() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().expect("a batch");
+    request_run(&fixture, |_| {});
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_none());
+    assert_eq!(ready(&fixture), ("True".into(), "DeletionsRunning".into()));
+    fixture.finish(&path, Some("D"), None);
+    fixture.reconcile().await;
+    reconcile(&fixture).await;
+    // The verification scan comes first.
+    assert_eq!(ready(&fixture), ("True".into(), "SecondLookDue".into()));
+    fixture.server.edit(&repository_path(), |repository| {
         repository["status"]["catalog"]["secondLookAt"] = Value::Null;
     });
-    reconcile(&story).await;
-    assert!(run(&story.server).is_some());
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_some());
 
     // A batch that waits has its turn before the next run.
-    let story = Story::new(10);
-    story.snapshot("a", json!({}));
-    asked(&story, |_| {});
-    reconcile(&story).await;
-    let (path, _) = run(&story.server).expect("a run");
-    story.reconcile().await;
-    assert_eq!(blocked(&story), "MaintenanceRunning");
-    story.end(&path, &made(Value::Null), true);
-    reconcile(&story).await;
-    story.server.edit(PATH, |care| {
-        care["metadata"]["annotations"][REQUESTED] = json!("2026-02-01T12:00:00Z")
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    request_run(&fixture, |_| {});
+    reconcile(&fixture).await;
+    let (path, _) = run(&fixture.server).expect("a run");
+    fixture.reconcile().await;
+    assert_eq!(blocked(&fixture), "MaintenanceRunning");
+    fixture.end(&path, &success_message(Value::Null), true);
+    reconcile(&fixture).await;
+    fixture.server.edit(PATH, |maintenance_object| {
+        maintenance_object["metadata"]["annotations"][REQUESTED] = json!("2026-02-01T12:00:00Z")
     });
-    reconcile(&story).await;
-    assert!(run(&story.server).is_none());
-    assert_eq!(ready(&story).1, "DeletionsRunning");
-    story.reconcile().await;
-    assert!(story.job().is_some());
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_none());
+    assert_eq!(ready(&fixture).1, "DeletionsRunning");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some());
 }
 
 #[tokio::test]
-async fn nothing_is_freed_while_a_wave_is_held() {
-    let story = Story::new(1);
-    story.snapshot("a", json!({}));
-    story.reconcile().await;
-    assert!(story.job().is_none(), "held");
-    asked(&story, |_| {});
-    reconcile(&story).await;
-    assert!(run(&story.server).is_none());
-    assert_eq!(ready(&story), ("False".into(), "MassDeletionHeld".into()));
+async fn maintenance_waits_while_wave_is_held() {
+    let fixture = Fixture::new(1);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "held");
+    request_run(&fixture, |_| {});
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_none());
+    assert_eq!(ready(&fixture), ("False".into(), "MassDeletionHeld".into()));
 }
 
 #[tokio::test]
-async fn one_per_repository_in_its_place_and_only_with_fields_that_have_an_effect() {
-    let refused: [(Edit, &str); 3] = [
+async fn invalid_or_duplicate_maintenance_does_not_run() {
+    let rejected: [(Edit, &str); 3] = [
         (
-            |care| care["spec"]["ownership"] = json!({ "owner": "backup/nas" }),
+            |maintenance_object| maintenance_object["spec"]["ownership"] = json!({ "owner": "backup/nas" }),
             "InvalidSpec",
         ),
         (
-            |care| care["spec"]["schedule"] = json!({ "timezone": "Nowhere/Else" }),
+            |maintenance_object| {
+                maintenance_object["spec"]["schedule"] = json!({ "timezone": "Nowhere/Else" })
+            },
             "InvalidSchedule",
         ),
         (
-            |care| care["spec"]["repository"]["name"] = json!("none"),
+            |maintenance_object| maintenance_object["spec"]["repository"]["name"] = json!("none"),
             "RepositoryNotFound",
         ),
     ];
-    for (edit, reason) in refused {
-        let story = Story::new(10);
-        asked(&story, edit);
-        reconcile(&story).await;
-        assert!(run(&story.server).is_none());
-        assert_eq!(ready(&story), ("False".into(), reason.into()));
+    for (edit, reason) in rejected {
+        let fixture = Fixture::new(10);
+        request_run(&fixture, edit);
+        reconcile(&fixture).await;
+        assert!(run(&fixture.server).is_none());
+        assert_eq!(ready(&fixture), ("False".into(), reason.into()));
     }
-    let story = Story::new(10);
-    asked(&story, |_| {});
-    let mut older = story.server.get(PATH).unwrap();
+    let fixture = Fixture::new(10);
+    request_run(&fixture, |_| {});
+    let mut older = fixture.server.get(PATH).unwrap();
     older["metadata"] = json!({
         "name": "older", "namespace": "backup", "uid": "u-older", "creationTimestamp": "2025-01-01T00:00:00Z",
     });
-    story.server.put(&PATH.replace("care", "older"), older);
-    reconcile(&story).await;
-    assert!(run(&story.server).is_none());
-    assert_eq!(ready(&story).1, "AnotherMaintenance");
+    fixture.server.put(&PATH.replace("care", "older"), older);
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_none());
+    assert_eq!(ready(&fixture).1, "AnotherMaintenance");
 }
 
 #[tokio::test]
-async fn it_runs_on_a_degraded_repository_and_waits_for_one_that_is_away() {
+async fn maintenance_runs_on_slow_but_not_unreachable_repository() {
     for (reason, runs) in [("ProbeDeadlineExceeded", true), ("BackendUnreachable", false)] {
-        let story = Story::new(10);
-        story.server.edit(&repository_path(), |repository| {
+        let fixture = Fixture::new(10);
+        fixture.server.edit(&repository_path(), |repository| {
             repository["status"]["phase"] = json!("Degraded");
             repository["status"]["conditions"] = json!([{
                 "type": "BackendReachable", "status": "False", "reason": reason, "message": "m",
                 "lastTransitionTime": "2026-01-01T00:00:00Z",
             }]);
         });
-        asked(&story, |_| {});
-        reconcile(&story).await;
-        assert_eq!(run(&story.server).is_some(), runs, "{reason}");
+        request_run(&fixture, |_| {});
+        reconcile(&fixture).await;
+        assert_eq!(run(&fixture.server).is_some(), runs, "{reason}");
     }
 }
 
 #[tokio::test]
-async fn a_kopia_repository_is_claimed_left_to_its_owner_or_taken_over() {
+async fn kopia_ownership_follows_takeover_policy() {
     for (policy, owned, reason) in [
         ("Never", "True", "LeftToOwner"),
         ("PromptCondition", "False", "TakeoverNeeded"),
     ] {
-        let story = Story::new(10);
-        story.server.edit(&repository_path(), |repository| {
+        let fixture = Fixture::new(10);
+        fixture.server.edit(&repository_path(), |repository| {
             repository["spec"]["engine"] = json!("Kopia")
         });
-        asked(&story, |care| {
-            care["spec"]["ownership"] = json!({ "owner": "backup/nas", "takeoverPolicy": policy });
+        request_run(&fixture, |maintenance_object| {
+            maintenance_object["spec"]["ownership"] =
+                json!({ "owner": "backup/nas", "takeoverPolicy": policy });
         });
-        reconcile(&story).await;
-        let (path, job) = run(&story.server).expect("a run asks who maintains it");
+        reconcile(&fixture).await;
+        let (path, job) = run(&fixture.server).expect("a Job that checks the owner");
         let document = job["spec"]["template"]["metadata"]["annotations"].to_string();
         assert!(
             document.contains("backup/nas") && document.contains(r#"takeOver\":false"#),
             "{document}"
         );
         let answer = json!({ "version": 1, "uniqueId": "id", "result": { "notOwner": { "owner": "they" } } });
-        story.end(&path, &answer.to_string(), true);
-        reconcile(&story).await;
-        assert_eq!(ready(&story), (owned.into(), reason.into()));
-        let object = story.server.get(PATH).unwrap();
-        assert_eq!(story.condition(&object, "LeaseOwned").0, "False");
+        fixture.end(&path, &answer.to_string(), true);
+        reconcile(&fixture).await;
+        assert_eq!(ready(&fixture), (owned.into(), reason.into()));
+        let object = fixture.server.get(PATH).unwrap();
+        assert_eq!(fixture.condition(&object, "LeaseOwned").0, "False");
         assert_eq!(object["status"]["ownership"], json!({ "owner": "they" }));
-        let events = story.server.writes(&Method::POST, "/events").len();
+        let events = fixture.server.writes(&Method::POST, "/events").len();
         assert_eq!(
             events,
             usize::from(policy == "PromptCondition"),
-            "a person is asked once"
+            "only PromptCondition emits an event"
         );
 
-        story.server.edit(PATH, |care| {
-            care["spec"]["ownership"]["takeoverPolicy"] = json!("Force");
-            care["metadata"]["annotations"][REQUESTED] = json!("2026-02-01T12:00:00Z");
+        fixture.server.edit(PATH, |maintenance_object| {
+            maintenance_object["spec"]["ownership"]["takeoverPolicy"] = json!("Force");
+            maintenance_object["metadata"]["annotations"][REQUESTED] = json!("2026-02-01T12:00:00Z");
         });
-        reconcile(&story).await;
-        let (path, job) = run(&story.server).expect("a run that takes it over");
+        reconcile(&fixture).await;
+        let (path, job) = run(&fixture.server).expect("a run that takes it over");
         let document = job["spec"]["template"]["metadata"]["annotations"].to_string();
         assert!(document.contains(r#"takeOver\":true"#), "{document}");
-        story.end(&path, &made(json!("backup/nas")), true);
-        reconcile(&story).await;
-        let object = story.server.get(PATH).unwrap();
-        assert_eq!(story.condition(&object, "LeaseOwned").0, "True");
+        fixture.end(&path, &success_message(json!("backup/nas")), true);
+        reconcile(&fixture).await;
+        let object = fixture.server.get(PATH).unwrap();
+        assert_eq!(fixture.condition(&object, "LeaseOwned").0, "True");
         assert_eq!(object["status"]["ownership"]["owner"], "backup/nas");
-        assert_eq!(ready(&story).1, "Scheduled");
+        assert_eq!(ready(&fixture).1, "Scheduled");
     }
 }
 
 #[tokio::test]
-async fn a_request_that_cannot_be_read_is_told_once_and_a_failure_says_why() {
-    let story = Story::new(10);
-    asked(&story, |care| {
-        care["metadata"]["annotations"][REQUESTED] = json!("soon")
+async fn invalid_request_and_failed_manual_run_are_reported() {
+    let fixture = Fixture::new(10);
+    request_run(&fixture, |maintenance_object| {
+        maintenance_object["metadata"]["annotations"][REQUESTED] = json!("soon")
     });
-    reconcile(&story).await;
-    assert!(run(&story.server).is_none());
-    assert_eq!(story.server.writes(&Method::POST, "/events").len(), 1);
-    let object = story.server.get(PATH).unwrap();
+    reconcile(&fixture).await;
+    assert!(run(&fixture.server).is_none());
+    assert_eq!(fixture.server.writes(&Method::POST, "/events").len(), 1);
+    let object = fixture.server.get(PATH).unwrap();
     assert_eq!(object["status"]["manualRun"]["succeeded"], false);
 
-    asked(&story, |_| {});
-    reconcile(&story).await;
-    let (path, _) = run(&story.server).expect("a run");
+    request_run(&fixture, |_| {});
+    reconcile(&fixture).await;
+    let (path, _) = run(&fixture.server).expect("a run");
     let failure = json!({ "class": "OperationFailed", "message": "the disk is full" });
     let answer = json!({ "version": 1, "uniqueId": "id", "error": failure, "result": "none" });
-    story.end(&path, &answer.to_string(), false);
-    reconcile(&story).await;
-    let object = story.server.get(PATH).unwrap();
+    fixture.end(&path, &answer.to_string(), false);
+    reconcile(&fixture).await;
+    let object = fixture.server.get(PATH).unwrap();
     assert_eq!(object["status"]["manualRun"]["message"], "the disk is full");
-    assert!(
-        run(&story.server).is_none(),
-        "what a person asked for is not tried again"
-    );
+    assert!(run(&fixture.server).is_none(), "manual runs are not retried");
+}
+
+#[tokio::test]
+async fn rejected_pod_is_reported_with_the_admission_error() {
+    let fixture = Fixture::new(10);
+    request_run(&fixture, |_| {});
+    reconcile(&fixture).await;
+    let (path, job) = run(&fixture.server).unwrap();
+    fixture.server.edit(&path, |job| {
+        job["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+    });
+    let event = json!({
+        "metadata": { "name": "e", "namespace": "backup" },
+        "involvedObject": { "uid": job["metadata"]["uid"] },
+        "reason": "FailedCreate",
+        "message": "Error creating: exceeded quota",
+    });
+    fixture.server.put("/api/v1/namespaces/backup/events/e", event);
+    reconcile(&fixture).await;
+    let (_, reason, message) = fixture.condition(&fixture.server.get(PATH).unwrap(), "Ready");
+    assert_eq!(reason, "JobRefused");
+    assert!(message.contains("exceeded quota"), "{message}");
 }

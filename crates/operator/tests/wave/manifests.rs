@@ -1,18 +1,19 @@
-//! Manifests as people write them, whose storage a test machine has not: the Jobs that they lead to, as they are.
+//! Golden-file tests of the Jobs created for real-world manifests whose storage (NFS, S3, CSI) is unavailable
+//! in tests.
 //!
-//! What this release refuses of a file is put right, as its refusal says (`docs/reference/manifests.md`), and nothing else.
+//! Manifests are changed only where validation requires it (`docs/reference/manifests.md`).
 
 use crate::cluster_repository::{SHARED, shared};
-use crate::fields::merge;
-use crate::story::{JOBS, Story, snapshot_path};
+use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::pod_fields::merge;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
-use holdfast_operator::controllers::{repository as repositories, restore, snapshot};
+use holdfast_operator::controllers::{reconcile_snapshot, repository as repositories, restore};
 use serde_json::{Value, json};
 
 const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1";
 
 /// The documents of a file.
-fn written(file: &str) -> Vec<Value> {
+fn load(file: &str) -> Vec<Value> {
     let path = format!(
         "{}/../api/tests/fixtures/kopia/{file}.yaml",
         env!("CARGO_MANIFEST_DIR")
@@ -24,28 +25,27 @@ fn written(file: &str) -> Vec<Value> {
         .collect()
 }
 
-/// The ClusterRepository of a file, which is accepted with this.
+/// Loads a file's ClusterRepository, applies `with` and asserts that it is valid.
 fn repository(file: &str, with: &Value) -> Value {
-    let mut object = written(file).remove(0);
+    let mut object = load(file).remove(0);
     merge(&mut object["spec"], with);
-    let refusals = holdfast_api::manifest::violations(&object).unwrap();
-    assert!(refusals.is_empty(), "{refusals:?}");
+    let violations = holdfast_api::manifest::violations(&object).unwrap();
+    assert!(violations.is_empty(), "{violations:?}");
     object
 }
 
-/// As [`described`], and it is connected.
-fn connected(mut object: Value) -> Story {
+/// Like [`with_repository`], with the repository connected.
+fn connected(mut object: Value) -> Fixture {
     object["status"] = json!({ "phase": "Ready", "uniqueId": "id" });
-    described(object)
+    with_repository(object)
 }
 
-/// A cluster whose operator is in `backup-system`, where the files have their Secrets, and in which this
-/// ClusterRepository is.
-fn described(mut object: Value) -> Story {
-    let mut story = shared(10);
-    story.ctx.settings.namespace = "backup-system".to_owned();
-    story.ctx.settings.credential_projection = true;
-    story.server.remove(SHARED);
+/// A cluster with this ClusterRepository, and the operator and Secrets in `backup-system`.
+fn with_repository(mut object: Value) -> Fixture {
+    let mut fixture = shared(10);
+    fixture.ctx.settings.namespace = "backup-system".to_owned();
+    fixture.ctx.settings.credential_projection = true;
+    fixture.server.remove(SHARED);
     let name = object["metadata"]["name"].as_str().unwrap().to_owned();
     object["metadata"]["uid"] = json!("repository-uid");
     let keys =
@@ -53,7 +53,7 @@ fn described(mut object: Value) -> Story {
     let secret = object["spec"]["encryption"]["passwordSecretRef"]["name"].clone();
     for namespace in ["backup", "apps", "backup-system"] {
         let below = format!("/api/v1/namespaces/{namespace}");
-        story.server.put(
+        fixture.server.put(
             &below,
             json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": {
                 "name": namespace,
@@ -61,30 +61,30 @@ fn described(mut object: Value) -> Story {
                 "annotations": { "kopiur.home-operations.com/privileged-movers": "true" },
             } }),
         );
-        story.server.put(
+        fixture.server.put(
             &format!("{below}/serviceaccounts/holdfast-mover"),
             json!({ "metadata": { "name": "holdfast-mover" } }),
         );
-        story.server.put(
+        fixture.server.put(
             &format!("{below}/configmaps/internal-ca"),
             json!({ "metadata": { "name": "internal-ca" }, "data": { "ca.crt": "-" } }),
         );
         let copied = object["spec"]["credentialProjection"]["allowed"] == true;
         if namespace == "backup-system" || !copied {
-            story.server.put(
+            fixture.server.put(
                 &format!("{below}/secrets/{}", secret.as_str().unwrap()),
                 json!({ "metadata": { "name": secret }, "data": keys }),
             );
         }
     }
-    story
+    fixture
         .server
         .put(&format!("{GROUP}/clusterrepositories/{name}"), object);
-    story
+    fixture
 }
 
-/// An object without what the API server gives it, and with what its mover is told as it reads.
-fn reviewed(mut object: Value) -> String {
+/// Formats an object without server-assigned fields and with its job spec expanded.
+fn normalize(mut object: Value) -> String {
     object.as_object_mut().unwrap().remove("status");
     for field in [
         "uid",
@@ -108,24 +108,28 @@ fn reviewed(mut object: Value) -> String {
     serde_json::to_string_pretty(&object).unwrap()
 }
 
-/// The Job that connects to this ClusterRepository, and may create what is in it.
+/// The bootstrap Job of this ClusterRepository.
 async fn bootstrap_of(object: Value) -> String {
     let name = object["metadata"]["name"].as_str().unwrap().to_owned();
-    let story = described(object);
+    let fixture = with_repository(object);
     let key = RepositoryKey::ClusterRepository { name };
-    repositories::reconcile(&story.ctx, &key).await.expect("a pass");
-    let mut jobs = story.server.under("/apis/batch/v1/namespaces/backup-system/jobs");
+    repositories::reconcile(&fixture.ctx, &key)
+        .await
+        .expect("reconcile");
+    let mut jobs = fixture
+        .server
+        .under("/apis/batch/v1/namespaces/backup-system/jobs");
     assert_eq!(jobs.len(), 1, "{jobs:?}");
-    reviewed(jobs.remove(0).1)
+    normalize(jobs.remove(0).1)
 }
 
-/// The Job of a backup of the claim `data` to this ClusterRepository.
+/// The Job that backs up the PVC `data` to this ClusterRepository.
 async fn backup_to(object: Value) -> String {
     let name = object["metadata"]["name"].clone();
     let copies = object["spec"]["credentialProjection"]["allowed"] == true;
-    let story = connected(object);
-    story.run("a");
-    story.server.edit(
+    let fixture = connected(object);
+    fixture.run("a");
+    fixture.server.edit(
         &snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/"),
         |p| {
             p["spec"]["repository"] = json!({ "kind": "ClusterRepository", "name": name });
@@ -136,61 +140,61 @@ async fn backup_to(object: Value) -> String {
     );
     for _ in 0..2 {
         let key = ObjectKey::new("backup", "a");
-        snapshot::reconcile(&story.ctx, &key).await.expect("a pass");
+        reconcile_snapshot(&fixture.ctx, &key).await.expect("reconcile");
     }
-    let job = story.server.get(&format!("{JOBS}/a"));
-    reviewed(job.unwrap_or_else(|| panic!("no Job: {:?}", story.server.get(&snapshot_path("a")))))
+    let job = fixture.server.get(&format!("{JOBS}/a"));
+    normalize(job.unwrap_or_else(|| panic!("no Job: {:?}", fixture.server.get(&snapshot_path("a")))))
 }
 
 #[tokio::test]
-async fn a_backup_to_an_export_that_is_there() {
-    // The slip of the file, a Secret without its namespace, is put right.
+async fn backup_to_existing_nfs_export() {
+    // The manifest omits the Secret's required namespace.
     let namespace = json!({ "encryption": { "passwordSecretRef": { "namespace": "backup-system" } } });
     let job = backup_to(repository("01-clusterrepo-nfs-adopt", &namespace)).await;
     insta::assert_snapshot!("01-clusterrepo-nfs-adopt", job);
 }
 
 #[tokio::test]
-async fn a_backup_to_an_export_with_users_of_its_own() {
+async fn backup_to_nfs_with_mover_defaults() {
     let file = "02-clusterrepo-nfs-create-moverdefaults";
     let job = backup_to(repository(file, &json!({}))).await;
     insta::assert_snapshot!("02-clusterrepo-nfs-create-moverdefaults", job);
 }
 
 #[tokio::test]
-async fn an_export_is_connected_as_its_users_may() {
+async fn nfs_bootstrap_with_mover_defaults() {
     let file = "02-clusterrepo-nfs-create-moverdefaults";
     let job = bootstrap_of(repository(file, &json!({}))).await;
     insta::assert_snapshot!("02-clusterrepo-nfs-create-moverdefaults.bootstrap", job);
 }
 
 #[tokio::test]
-async fn a_backup_to_an_export_with_defaults_of_schedules() {
+async fn backup_to_nfs_with_schedule_defaults() {
     let file = "03-clusterrepo-schedule-defaults-maintenance";
     let job = backup_to(repository(file, &json!({}))).await;
     insta::assert_snapshot!("03-clusterrepo-schedule-defaults-maintenance", job);
 }
 
 #[tokio::test]
-async fn a_backup_to_a_bucket_behind_a_private_authority() {
+async fn backup_to_s3_with_private_ca() {
     let file = "05-clusterrepo-s3-ca-deletion-guards";
     let job = backup_to(repository(file, &json!({}))).await;
     insta::assert_snapshot!("05-clusterrepo-s3-ca-deletion-guards", job);
 }
 
 #[tokio::test]
-async fn a_bucket_behind_a_private_authority_is_connected_with_its_parameters() {
+async fn s3_bootstrap_with_private_ca_and_parameters() {
     let file = "05-clusterrepo-s3-ca-deletion-guards";
     let job = bootstrap_of(repository(file, &json!({}))).await;
     insta::assert_snapshot!("05-clusterrepo-s3-ca-deletion-guards.bootstrap", job);
 }
 
 #[tokio::test]
-async fn a_claim_of_a_storage_class_is_filled_as_root_with_a_copy_of_the_credentials() {
+async fn populator_restores_as_root_with_projected_credentials() {
     let file = "05-clusterrepo-s3-ca-deletion-guards";
-    let story = connected(repository(file, &json!({})));
+    let fixture = connected(repository(file, &json!({})));
     let apps = format!("{GROUP}/namespaces/apps");
-    story.server.put(
+    fixture.server.put(
         &format!("{apps}/snapshotpolicies/wiki"),
         json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
@@ -201,28 +205,28 @@ async fn a_claim_of_a_storage_class_is_filled_as_root_with_a_copy_of_the_credent
             },
         }),
     );
-    story.server.put(
+    fixture.server.put(
         "/apis/storage.k8s.io/v1/storageclasses/csi-block",
         json!({
             "metadata": { "name": "csi-block" }, "provisioner": "csi.example.org",
             "volumeBindingMode": "WaitForFirstConsumer",
         }),
     );
-    let mut documents = written("14-restore-populator-and-pvc");
-    let (mut claim, mut object) = (documents.remove(1), documents.remove(0));
-    for (object, uid) in [(&mut claim, "claim-uid"), (&mut object, "restore-uid")] {
+    let mut documents = load("14-restore-populator-and-pvc");
+    let (mut pvc, mut object) = (documents.remove(1), documents.remove(0));
+    for (object, uid) in [(&mut pvc, "claim-uid"), (&mut object, "restore-uid")] {
         merge(
             &mut object["metadata"],
             &json!({ "uid": uid, "generation": 1, "creationTimestamp": "2026-01-01T00:00:00Z" }),
         );
     }
-    // The scheduler chose a node for the pod that waits for it.
-    claim["metadata"]["annotations"] = json!({ "volume.kubernetes.io/selected-node": "node-1" });
-    let claims = "/api/v1/namespaces/apps/persistentvolumeclaims";
-    story.server.put(&format!("{claims}/wiki"), claim);
+    // The scheduler selected a node for the consuming pod.
+    pvc["metadata"]["annotations"] = json!({ "volume.kubernetes.io/selected-node": "node-1" });
+    let pvcs = "/api/v1/namespaces/apps/persistentvolumeclaims";
+    fixture.server.put(&format!("{pvcs}/wiki"), pvc);
     let tolerations = json!([{ "key": "dedicated", "operator": "Exists" }]);
     let volumes = json!([{ "name": "v", "persistentVolumeClaim": { "claimName": "wiki" } }]);
-    story.server.put(
+    fixture.server.put(
         "/api/v1/namespaces/apps/pods/wiki",
         json!({
             "metadata": { "name": "wiki", "namespace": "apps" },
@@ -230,17 +234,17 @@ async fn a_claim_of_a_storage_class_is_filled_as_root_with_a_copy_of_the_credent
         }),
     );
     let path = format!("{apps}/restores/wiki");
-    story.server.put(&path, object);
-    let passes = async || {
+    fixture.server.put(&path, object);
+    let reconcile_restore = async || {
         for _ in 0..6 {
             let key = ObjectKey::new("apps", "wiki");
-            restore::reconcile(&story.ctx, &key).await.expect("a pass");
+            restore::reconcile(&fixture.ctx, &key).await.expect("reconcile");
         }
     };
-    passes().await;
+    reconcile_restore().await;
     let jobs = "/apis/batch/v1/namespaces/apps/jobs";
-    let asks = story.server.under(jobs);
-    assert_eq!(asks.len(), 1, "{:?}", story.server.get(&path));
+    let resolve_jobs = fixture.server.under(jobs);
+    assert_eq!(resolve_jobs.len(), 1, "{:?}", fixture.server.get(&path));
     let found = json!({
         "version": 1, "uniqueId": "id",
         "result": { "restore": { "resolved": { "of_identity": 1, "paths": [], "found": {
@@ -248,22 +252,22 @@ async fn a_claim_of_a_storage_class_is_filled_as_root_with_a_copy_of_the_credent
             "source": { "username": "wiki", "hostname": "apps", "path": "/pvc/wiki" },
         } } } },
     });
-    story.end(&asks[0].0, &found.to_string(), true);
-    passes().await;
-    let writes = story
+    fixture.end(&resolve_jobs[0].0, &found.to_string(), true);
+    reconcile_restore().await;
+    let writes = fixture
         .server
         .under(jobs)
         .into_iter()
-        .find(|(of, _)| of != &asks[0].0);
+        .find(|(object_path, _)| object_path != &resolve_jobs[0].0);
     let Some((_, job)) = writes else {
-        panic!("no Job writes: {:?}", story.server.get(&path));
+        panic!("no Job writes: {:?}", fixture.server.get(&path));
     };
     assert_eq!(job["spec"]["template"]["spec"]["tolerations"], tolerations);
-    insta::assert_snapshot!("14-restore-populator-and-pvc.job", reviewed(job));
-    let filled = story
+    insta::assert_snapshot!("14-restore-populator-and-pvc.job", normalize(job));
+    let filled = fixture
         .server
-        .under(claims)
+        .under(pvcs)
         .into_iter()
-        .find(|(of, _)| !of.ends_with("/wiki"));
-    insta::assert_snapshot!("14-restore-populator-and-pvc.claim", reviewed(filled.unwrap().1));
+        .find(|(object_path, _)| !object_path.ends_with("/wiki"));
+    insta::assert_snapshot!("14-restore-populator-and-pvc.claim", normalize(filled.unwrap().1));
 }

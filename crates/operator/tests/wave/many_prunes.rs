@@ -1,17 +1,15 @@
-//! Four thousand pending prunes in one lane, against the API server in memory, with a stand-in for the mover that takes
-//! two seconds to connect. (The real mover does the same on a cluster: `four_thousand_prunes` of the end-to-end tests.)
+//! Scale test: 4,000 pending prunes on one repository, with a fake API server and a fake mover.
 //!
-//! **Promises.** Never more than one live delete Job on the lane, 20 of them, each member written as often as it has to
-//! be and no more; listings for second looks are no connections of the lane's batches; another lane's single deletion
-//! is done within 30 seconds meanwhile.
+//! They must take 20 sequential delete Jobs and a bounded number of writes, while a deletion on another
+//! repository completes within 30 seconds.
 
 use crate::server::Server;
 use crate::server::objects::Objects;
-use crate::server::path::Place;
+use crate::server::path::ApiPath;
 use crate::sweep::model::Model;
 use crate::sweep::process::{Fault, Process, Trace};
-use crate::sweep::scene::{Scene, delete, repository_path, snapshot_path, stamped};
-use crate::sweep::shapes;
+use crate::sweep::scenarios;
+use crate::sweep::setup::{Setup, delete, mark_pruned, repository_path, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::runtime::clock::Clock;
 use jiff::{SignedDuration, Timestamp};
@@ -24,7 +22,7 @@ use tokio::time::Instant;
 const PRUNES: usize = 4_000;
 const CONNECT: Duration = Duration::from_secs(2);
 
-/// What kubelet and mover do: a container starts after a second, connects for two, and answers.
+/// A fake kubelet and mover: each Job takes one second to start and two to connect.
 #[derive(Default)]
 struct Cluster {
     model: Model,
@@ -38,14 +36,14 @@ struct Cluster {
 
 fn batches(objects: &Objects) -> Vec<(String, Value)> {
     let jobs = objects.by_path.iter().filter(|(path, job)| {
-        Place::parse(path).is_some_and(|p| p.plural == "jobs")
+        ApiPath::parse(path).is_some_and(|p| p.plural == "jobs")
             && job["metadata"]["labels"]["kopiur.home-operations.com/op"] == "snapshot-delete-batch"
     });
     jobs.map(|(path, job)| (path.clone(), job.clone())).collect()
 }
 
 impl Cluster {
-    /// Once for each new Job, and once for each that has had its time.
+    /// Registers new Jobs and completes those that are due.
     fn act(&mut self, objects: &mut Objects) {
         let now = Instant::now();
         let jobs = batches(objects);
@@ -67,14 +65,14 @@ impl Cluster {
                 continue;
             }
             let left = self.model.work(job, None);
-            let place = Place::parse(path).unwrap();
-            let pod = format!("/api/v1/namespaces/{}/pods/{uid}", place.namespace.unwrap());
+            let api_path = ApiPath::parse(path).unwrap();
+            let pod = format!("/api/v1/namespaces/{}/pods/{uid}", api_path.namespace.unwrap());
             objects.put(
                 &pod,
                 json!({
                     "apiVersion": "v1", "kind": "Pod",
                     "metadata": {
-                        "name": uid, "namespace": place.namespace,
+                        "name": uid, "namespace": api_path.namespace,
                         "labels": { "batch.kubernetes.io/controller-uid": uid },
                         "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "", "uid": uid, "controller": true }],
                     },
@@ -99,7 +97,7 @@ impl Cluster {
 }
 
 #[test]
-fn four_thousand_prunes_go_in_twenty_batches_and_hold_up_nobody() {
+fn four_thousand_prunes_take_twenty_jobs_and_block_nothing() {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)
@@ -110,34 +108,34 @@ fn four_thousand_prunes_go_in_twenty_batches_and_hold_up_nobody() {
 
 async fn play() {
     let begin = Instant::now();
-    let start = Timestamp::from_second(crate::sweep::scene::BEGIN + 60).unwrap();
+    let start = Timestamp::from_second(crate::sweep::setup::BEGIN + 60).unwrap();
     let clock = Clock::new(move || start + SignedDuration::try_from(begin.elapsed()).unwrap());
     let server = Server::watched(clock.clone(), 0);
     let cluster = Arc::new(Mutex::new(Cluster::default()));
     {
         let mut objects = server.objects();
         let mut cluster = cluster.lock().unwrap();
-        let mut scene = Scene {
+        let mut setup = Setup {
             objects: &mut objects,
             model: &mut cluster.model,
         };
-        scene.ground();
-        scene.repository("nas", "id", 10);
-        scene.repository("other", "id2", 10);
-        scene.kept();
+        setup.base_objects();
+        setup.repository("nas", "id", 10);
+        setup.repository("other", "id2", 10);
+        setup.kept();
         for n in 0..PRUNES {
-            scene.snapshot(&format!("p{n:04}"), |o| {
-                stamped(o, i64::try_from(n % 50).unwrap())
+            setup.snapshot(&format!("p{n:04}"), |o| {
+                mark_pruned(o, i64::try_from(n % 50).unwrap())
             });
         }
-        // Not deleted yet: a person does that while the prunes go on.
-        scene.snapshot("single", |o| {
+        // Deleted later, while the prunes are running.
+        setup.snapshot("single", |o| {
             o["status"]["resolved"]["repository"]["name"] = json!("other")
         });
     }
     let trace = Arc::new(Trace::default());
-    let shape = shapes::shape("four thousand prunes", |_| {});
-    let process = Process::start(&server, &trace, Fault::Nothing, &clock, 0, &shape);
+    let scenario = scenarios::scenario("four thousand prunes", |_| {});
+    let process = Process::start(&server, &trace, Fault::Nothing, &clock, 0, &scenario);
     let mut deleted_at = None;
     let mut last = Instant::now();
     let finished = loop {
@@ -151,7 +149,7 @@ async fn play() {
                 deleted_at = Some(Instant::now());
                 let second = clock
                     .now()
-                    .duration_since(Timestamp::from_second(crate::sweep::scene::BEGIN).unwrap());
+                    .duration_since(Timestamp::from_second(crate::sweep::setup::BEGIN).unwrap());
                 objects.edit(&snapshot_path("single"), |o| delete(o, second.as_secs()));
             }
             if last.elapsed() >= Duration::from_secs(10) {
@@ -176,7 +174,8 @@ async fn play() {
     let cluster = cluster.lock().unwrap();
     let single = cluster.single_done.unwrap() - deleted_at.unwrap();
     println!(
-        "{PRUNES} prunes in {:.0} s of the cluster's time: {} batches, most at once {:?}; left every 10 s: {:?}; the other lane's single deletion took {:.0} s",
+        "{PRUNES} prunes in {:.0} simulated seconds: {} batches, peak concurrency {:?}; remaining \
+         every 10 s: {:?}; the other repository's deletion took {:.0} s",
         finished.as_secs_f64(),
         cluster.connects["id"],
         cluster.most,
@@ -192,20 +191,20 @@ async fn play() {
     );
     assert!(
         cluster.left.windows(6).all(|w| w[5] < w[0]),
-        "it never stands still for a minute"
+        "progress never stalls for a minute"
     );
-    // Connections of second looks are those of listing Jobs; none is due before ten minutes have passed.
+    // The first verification scan is due only after ten minutes.
     let lists = server.writes(&Method::POST, "/jobs");
     let lists = lists
         .iter()
         .filter(|w| w.body["metadata"]["labels"]["kopiur.home-operations.com/op"] == "repository-list");
-    assert_eq!(lists.count(), 0, "counted apart");
+    assert_eq!(lists.count(), 0, "no scan has run");
     let nas = server.get(&repository_path("nas")).unwrap();
     assert!(
         !nas["status"]["catalog"]["secondLookAt"].is_null(),
-        "and scheduled"
+        "a scan is scheduled"
     );
-    // Claim, outcome, finalizer: three writes for a member, and one more for those that were told to wait.
+    // Three writes per Snapshot (assignment, outcome, finalizer), plus one if it had to wait.
     let writes = server.writes(&Method::PATCH, "/snapshots/p").len();
     assert!(writes <= PRUNES * 4 + 500, "{writes} writes");
 }

@@ -1,16 +1,17 @@
-//! Pins in the repository: written and taken back by a Job beside no delete Job, and read from listings.
+//! Tests for pinning snapshots in the repository: pin Jobs, their mutual exclusion with delete Jobs, and pins
+//! found by catalog scans.
 
 use crate::cluster_repository::SHARED;
-use crate::projection::consenting;
-use crate::story::{JOBS, Story, repository_path, snapshot_path};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::projection::projection_fixture;
 use axum::http::{Method, StatusCode};
 use holdfast_api::Repository;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::cache::views::RepositoryView;
-use holdfast_operator::controllers::catalog::arrived;
-use holdfast_operator::controllers::catalog::due::Request;
-use holdfast_operator::controllers::deletion::is_deleting;
-use holdfast_operator::controllers::snapshot;
+use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::controllers::repository::catalog::apply_listing;
+use holdfast_operator::repository::lock::is_deleting;
+use holdfast_operator::repository::scan::ScanRequest;
 use holdfast_protocol::chunks::ListedSnapshot;
 use holdfast_protocol::work::Source;
 use jiff::{SignedDuration, Timestamp};
@@ -18,8 +19,8 @@ use serde_json::{Value, json};
 
 const START: &str = "2026-01-01T00:00:00.000000007Z";
 
-/// A live Snapshot that has succeeded.
-fn live(story: &Story, name: &str, edit: impl FnOnce(&mut Value)) {
+/// Creates a succeeded Snapshot that is not being deleted.
+fn add_snapshot(fixture: &Fixture, name: &str, edit: impl FnOnce(&mut Value)) {
     let mut object = json!({
         "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Snapshot",
         "metadata": {
@@ -40,67 +41,70 @@ fn live(story: &Story, name: &str, edit: impl FnOnce(&mut Value)) {
         },
     });
     edit(&mut object);
-    story.server.put(&snapshot_path(name), object);
+    fixture.server.put(&snapshot_path(name), object);
 }
 
-fn wanted(object: &mut Value) {
+fn request_pin(object: &mut Value) {
     object["spec"]["pin"] = json!(true);
 }
 
-fn jobs(story: &Story) -> Vec<(String, Value)> {
-    let mut jobs = story.server.under(JOBS);
+fn jobs(fixture: &Fixture) -> Vec<(String, Value)> {
+    let mut jobs = fixture.server.under(JOBS);
     jobs.retain(|(_, j)| j["metadata"]["labels"]["kopiur.home-operations.com/op"] == "snapshot-pin");
     jobs
 }
 
-fn job(story: &Story) -> Option<(String, Value)> {
-    let jobs = jobs(story);
-    assert!(jobs.len() <= 1, "one at a time");
+fn job(fixture: &Fixture) -> Option<(String, Value)> {
+    let jobs = jobs(fixture);
+    assert!(jobs.len() <= 1, "at most one pin Job should exist");
     jobs.into_iter().next()
 }
 
-fn status(story: &Story, name: &str) -> Value {
-    story.server.get(&snapshot_path(name)).unwrap()["status"].clone()
+fn status(fixture: &Fixture, name: &str) -> Value {
+    fixture.server.get(&snapshot_path(name)).unwrap()["status"].clone()
 }
 
-fn said(story: &Story, name: &str) -> (String, String) {
-    let object = story.server.get(&snapshot_path(name)).unwrap();
-    let (status, reason, _) = story.condition(&object, "Pinned");
+fn pinned_condition(fixture: &Fixture, name: &str) -> (String, String) {
+    let object = fixture.server.get(&snapshot_path(name)).unwrap();
+    let (status, reason, _) = fixture.condition(&object, "Pinned");
     (status, reason)
 }
 
-fn is(status: &str, reason: &str) -> (String, String) {
+fn pair(status: &str, reason: &str) -> (String, String) {
     (status.to_owned(), reason.to_owned())
 }
 
-fn answer(name: &str, id: &str, pinned: bool, ours: bool) -> String {
-    let answer = json!({ "uid": format!("u-{name}"), "snapshotId": id, "pinned": pinned, "ours": ours });
-    json!({ "version": 1, "uniqueId": "id", "result": { "pinned": answer } }).to_string()
+fn pin_result(name: &str, id: &str, pinned: bool, ours: bool) -> String {
+    let pin_result = json!({ "uid": format!("u-{name}"), "snapshotId": id, "pinned": pinned, "ours": ours });
+    json!({ "version": 1, "uniqueId": "id", "result": { "pinned": pin_result } }).to_string()
 }
 
-/// Until its Job is there: what is to come is recorded first.
-async fn started(story: &Story, name: &str) -> String {
-    story.run_pass(name).await;
-    assert!(job(story).is_none(), "recorded before it is created");
-    assert_eq!(status(story, name)["pin"]["job"], format!("{name}-pin"));
-    story.run_pass(name).await;
-    job(story).expect("a Job").0
+/// Reconciles until the pin Job exists and returns its path.
+async fn start_pin_job(fixture: &Fixture, name: &str) -> String {
+    fixture.reconcile_snapshot(name).await;
+    assert!(
+        job(fixture).is_none(),
+        "the Job name is recorded before the Job is created"
+    );
+    assert_eq!(status(fixture, name)["pin"]["job"], format!("{name}-pin"));
+    fixture.reconcile_snapshot(name).await;
+    job(fixture).expect("pin Job").0
 }
 
 #[tokio::test]
-async fn a_pin_reaches_the_repository_and_is_taken_back_and_its_new_ids_are_recorded_with_it() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    let path = started(&story, "a").await;
-    let made = job(&story).unwrap().1;
-    let meta = &made["metadata"];
+async fn pin_and_unpin_record_new_snapshot_id() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    let created = job(&fixture).unwrap().1;
+    let meta = &created["metadata"];
     assert_eq!(meta["name"], "a-pin");
     assert_eq!(
         meta["annotations"]["kopiur.home-operations.com/pin-target"],
         "true"
     );
-    assert_eq!(made["spec"]["activeDeadlineSeconds"], 600);
-    let text = &made["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
+    assert_eq!(created["spec"]["activeDeadlineSeconds"], 600);
+    let text = &created["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
     let document: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
     assert_eq!(
         document["operation"]["pin"]["item"],
@@ -109,128 +113,137 @@ async fn a_pin_reaches_the_repository_and_is_taken_back_and_its_new_ids_are_reco
             "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
         })
     );
-    story.run_pass("a").await;
-    assert_eq!(said(&story, "a"), is("Unknown", "PinJobRunning"));
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(pinned_condition(&fixture, "a"), pair("Unknown", "PinJobRunning"));
 
-    story.end(&path, &answer("a", "id-new", true, true), true);
-    story.run_pass("a").await;
-    let write = story
+    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    fixture.reconcile_snapshot("a").await;
+    let write = fixture
         .server
         .writes(&Method::PATCH, "snapshots/a/status")
         .pop()
         .unwrap();
     assert_eq!(write.body["status"]["snapshot"]["kopiaSnapshotID"], "id-new");
-    assert_eq!(write.body["status"]["pinned"], true, "in one write");
-    assert_eq!(status(&story, "a")["pin"]["ours"], true);
-    assert!(status(&story, "a")["pin"]["job"].is_null());
-    assert_eq!(said(&story, "a"), is("True", "Pinned"));
-    assert!(job(&story).is_none(), "reaped");
-    let writes = story.server.writes(&Method::PATCH, "snapshots/a").len();
-    story.run_pass("a").await;
-    assert_eq!(story.server.writes(&Method::PATCH, "snapshots/a").len(), writes);
+    assert_eq!(
+        write.body["status"]["pinned"], true,
+        "ID and pin state are written together"
+    );
+    assert_eq!(status(&fixture, "a")["pin"]["ours"], true);
+    assert!(status(&fixture, "a")["pin"]["job"].is_null());
+    assert_eq!(pinned_condition(&fixture, "a"), pair("True", "Pinned"));
+    assert!(job(&fixture).is_none(), "the Job should be deleted");
+    let writes = fixture.server.writes(&Method::PATCH, "snapshots/a").len();
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(fixture.server.writes(&Method::PATCH, "snapshots/a").len(), writes);
 
-    story
+    fixture
         .server
         .edit(&snapshot_path("a"), |s| s["spec"]["pin"] = json!(false));
-    let path = started(&story, "a").await;
-    let made = job(&story).unwrap().1;
+    let path = start_pin_job(&fixture, "a").await;
+    let created = job(&fixture).unwrap().1;
     assert_eq!(
-        made["metadata"]["annotations"]["kopiur.home-operations.com/pin-target"],
+        created["metadata"]["annotations"]["kopiur.home-operations.com/pin-target"],
         "false"
     );
-    story.end(&path, &answer("a", "id-newer", false, false), true);
-    story.run_pass("a").await;
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-newer");
-    assert_eq!(status(&story, "a")["pinned"], false);
-    assert_eq!(said(&story, "a"), is("False", "NotPinned"));
-    story.run_pass("a").await;
-    assert!(job(&story).is_none());
+    fixture.end(&path, &pin_result("a", "id-newer", false, false), true);
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-newer");
+    assert_eq!(status(&fixture, "a")["pinned"], false);
+    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "NotPinned"));
+    fixture.reconcile_snapshot("a").await;
+    assert!(job(&fixture).is_none());
 }
 
 #[tokio::test]
-async fn what_another_program_pinned_gets_no_job_of_ours_whatever_is_asked() {
-    let story = Story::new(10);
+async fn external_pin_never_starts_pin_job() {
+    let fixture = Fixture::new(10);
     for (name, pin) in [("a", false), ("b", true)] {
-        live(&story, name, |s| {
+        add_snapshot(&fixture, name, |s| {
             s["spec"]["pin"] = json!(pin);
             s["status"]["pinned"] = json!(true);
             s["status"]["pin"] = json!({ "ours": false });
         });
         for _ in 0..3 {
-            story.run_pass(name).await;
+            fixture.reconcile_snapshot(name).await;
         }
-        assert!(job(&story).is_none(), "{name}");
-        assert_eq!(said(&story, name), is("True", "PinnedInRepository"));
+        assert!(job(&fixture).is_none(), "{name}");
+        assert_eq!(
+            pinned_condition(&fixture, name),
+            pair("True", "PinnedInRepository")
+        );
     }
-    // What nobody asked about is not written to.
-    live(&story, "c", |_| {});
-    story.run_pass("c").await;
-    assert!(story.server.writes(&Method::PATCH, "snapshots/c").is_empty());
+    // A Snapshot without `spec.pin` is not patched.
+    add_snapshot(&fixture, "c", |_| {});
+    fixture.reconcile_snapshot("c").await;
+    assert!(fixture.server.writes(&Method::PATCH, "snapshots/c").is_empty());
 }
 
 #[tokio::test]
-async fn what_another_snapshot_records_too_is_not_given_another_id() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    live(&story, "b", |s| {
+async fn shared_snapshot_is_not_pinned() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    add_snapshot(&fixture, "b", |s| {
         s["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-a")
     });
     for _ in 0..3 {
-        story.run_pass("a").await;
+        fixture.reconcile_snapshot("a").await;
     }
-    assert!(job(&story).is_none());
-    assert_eq!(said(&story, "a"), is("False", "SharedSnapshot"));
-    story.server.remove(&snapshot_path("b"));
-    started(&story, "a").await;
+    assert!(job(&fixture).is_none());
+    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "SharedSnapshot"));
+    fixture.server.remove(&snapshot_path("b"));
+    start_pin_job(&fixture, "a").await;
 }
 
 #[tokio::test]
-async fn a_failure_is_counted_once_and_waited_after_and_a_result_outlives_a_crash() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    let path = started(&story, "a").await;
+async fn failure_backs_off_and_result_survives_crash() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
     let failure = json!({
         "version": 1, "uniqueId": "id", "error": { "class": "BackendUnreachable", "message": "disk full" },
         "result": "none",
     });
-    story.end(&path, &failure.to_string(), false);
-    story.run_pass("a").await;
-    let pin = status(&story, "a")["pin"].clone();
+    fixture.end(&path, &failure.to_string(), false);
+    fixture.reconcile_snapshot("a").await;
+    let pin = status(&fixture, "a")["pin"].clone();
     assert_eq!(
         (&pin["attempts"], &pin["lastError"]),
         (&json!(1), &json!("disk full."))
     );
-    assert_eq!(said(&story, "a"), is("False", "PinJobFailed"));
+    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "PinJobFailed"));
     for _ in 0..3 {
-        story.run_pass("a").await;
+        fixture.reconcile_snapshot("a").await;
     }
-    assert!(job(&story).is_none(), "not before its time");
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
-    story.server.edit(&snapshot_path("a"), |s| {
+    assert!(job(&fixture).is_none(), "no retry during backoff");
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
+    fixture.server.edit(&snapshot_path("a"), |s| {
         s["status"]["pin"]["nextAttemptAt"] = Value::Null
     });
-    let path = started(&story, "a").await;
+    let path = start_pin_job(&fixture, "a").await;
 
-    // The process ends while it records the new id: its Job stays, and is read again.
-    story.end(&path, &answer("a", "id-new", true, true), true);
-    let mut died = false;
-    story.server.on_write(move |write, _| {
-        let hit = !died && write.path.contains("snapshots/a/status");
-        died |= hit;
+    // Crash while recording the new ID. The Job remains, so the result can be read again.
+    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    let mut crashed = false;
+    fixture.server.on_write(move |write, _| {
+        let hit = !crashed && write.path.contains("snapshots/a/status");
+        crashed |= hit;
         hit.then_some(StatusCode::INTERNAL_SERVER_ERROR)
     });
     let key = ObjectKey::new("backup", "a");
-    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
-    assert!(job(&story).is_some(), "the only copy of the result stays");
-    let story = story.restarted();
-    story.run_pass("a").await;
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
-    assert_eq!(status(&story, "a")["pin"]["attempts"], 0);
-    assert!(job(&story).is_none());
+    assert!(reconcile_snapshot(&fixture.ctx, &key).await.is_err());
+    assert!(
+        job(&fixture).is_some(),
+        "the Job holds the only copy of the result"
+    );
+    let fixture = fixture.restarted();
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
+    assert_eq!(status(&fixture, "a")["pin"]["attempts"], 0);
+    assert!(job(&fixture).is_none());
 }
 
-/// The mover fails, connected to this repository or to none.
-fn fails(connected_to: Option<&str>) -> String {
+/// Returns a failed mover result. `connected_to` is the unique ID of the repository, if the mover connected.
+fn failure_result(connected_to: Option<&str>) -> String {
     json!({
         "version": 1, "uniqueId": connected_to, "result": "none",
         "error": { "class": "BackendUnreachable", "message": "no route" },
@@ -238,271 +251,285 @@ fn fails(connected_to: Option<&str>) -> String {
     .to_string()
 }
 
-fn is_scan_due(story: &Story) -> bool {
-    let repository = story.server.get(&repository_path()).unwrap();
+fn is_scan_due(fixture: &Fixture) -> bool {
+    let repository = fixture.server.get(&repository_path()).unwrap();
     !repository["status"]["catalog"]["scanDue"].is_null()
 }
 
-async fn again(story: &Story, name: &str) -> String {
-    story.server.edit(&snapshot_path(name), |s| {
+async fn retry_pin_job(fixture: &Fixture, name: &str) -> String {
+    fixture.server.edit(&snapshot_path(name), |s| {
         s["status"]["pin"]["nextAttemptAt"] = Value::Null
     });
-    started(story, name).await
+    start_pin_job(fixture, name).await
 }
 
 #[tokio::test]
-async fn what_stands_on_a_snapshot_whose_new_id_was_lost_waits_for_a_listing() {
-    // The second wrote, and could not read back what it wrote.
-    for message in [String::new(), fails(Some("id"))] {
-        let story = Story::new(10);
-        live(&story, "a", wanted);
-        let path = started(&story, "a").await;
+async fn prune_waits_for_scan_when_pin_result_is_lost() {
+    // In the second case the mover wrote the pin but could not read it back.
+    for message in [String::new(), failure_result(Some("id"))] {
+        let fixture = Fixture::new(10);
+        add_snapshot(&fixture, "a", request_pin);
+        let path = start_pin_job(&fixture, "a").await;
         let before = Timestamp::now();
-        story.end(&path, &message, false);
-        story.run_pass("a").await;
-        assert_eq!(said(&story, "a"), is("False", "PinJobFailed"));
-        assert!(is_scan_due(&story), "a listing is asked for: {message}");
-        story.pruned("b", "id-a");
-        story.reconcile().await;
-        assert!(story.job().is_none(), "id-a may not be there any more");
+        fixture.end(&path, &message, false);
+        fixture.reconcile_snapshot("a").await;
+        assert_eq!(pinned_condition(&fixture, "a"), pair("False", "PinJobFailed"));
+        assert!(is_scan_due(&fixture), "a scan should be requested: {message}");
+        fixture.pruned("b", "id-a");
+        fixture.reconcile().await;
+        assert!(fixture.job().is_none(), "id-a may no longer exist");
         assert!(
-            story.server.get(&snapshot_path("b")).is_some(),
-            "and it is not void either"
+            fixture.server.get(&snapshot_path("b")).is_some(),
+            "the prune should stay pending"
         );
-        scan(&story, before, &[listed("id-a", false, false)]).await;
-        story.reconcile().await;
+        scan(&fixture, before, &[listed("id-a", false, false)]).await;
+        fixture.reconcile().await;
         assert!(
-            story.job().is_none(),
-            "it ended since, and may have read before the mover wrote"
+            fixture.job().is_none(),
+            "the scan may have started before the mover wrote the pin"
         );
 
-        scan(&story, soon(), &[listed("id-new", true, true)]).await;
-        assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
-        assert!(status(&story, "a")["pin"]["resultLostAt"].is_null());
+        scan(&fixture, soon(), &[listed("id-new", true, true)]).await;
+        assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
+        assert!(status(&fixture, "a")["pin"]["resultLostAt"].is_null());
     }
 }
 
 #[tokio::test]
-async fn a_listing_that_came_while_a_pin_job_was_at_work_ends_no_doubt() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    let path = started(&story, "a").await;
-    story.end(&path, "", false);
-    story.run_pass("a").await;
-    let path = again(&story, "a").await;
-    scan(&story, Timestamp::now(), &[listed("id-new", true, true)]).await;
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
-    story.end(&path, &fails(None), false);
-    story.run_pass("a").await;
-    story.pruned("b", "id-a");
-    story.reconcile().await;
-    assert!(story.job().is_none(), "nobody was told of id-new");
-    assert!(is_scan_due(&story), "the next one tells");
+async fn scan_during_pin_job_does_not_resolve_lost_result() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    fixture.end(&path, "", false);
+    fixture.reconcile_snapshot("a").await;
+    let path = retry_pin_job(&fixture, "a").await;
+    scan(&fixture, Timestamp::now(), &[listed("id-new", true, true)]).await;
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
+    fixture.end(&path, &failure_result(None), false);
+    fixture.reconcile_snapshot("a").await;
+    fixture.pruned("b", "id-a");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "id-new has not been recorded");
+    assert!(is_scan_due(&fixture), "another scan should be due");
 }
 
 #[tokio::test]
-async fn a_prune_that_waits_for_what_a_pin_left_does_not_keep_that_pin_waiting() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    let path = started(&story, "a").await;
-    story.pruned("b", "id-a");
-    // The lane learns of the pin Job as it is about to fire, and records that it waits.
-    story.reconcile().await;
-    assert!(story.job().is_none());
-    assert!(is_deleting(&story.ctx, "id").await.unwrap());
-    story.end(&path, "", false);
-    story.run_pass("a").await;
-    story.reconcile().await;
-    assert!(story.job().is_none(), "id-a is in doubt");
-    assert!(!is_deleting(&story.ctx, "id").await.unwrap());
-    let path = again(&story, "a").await;
-    story.end(&path, &answer("a", "id-a", true, true), true);
-    story.run_pass("a").await;
-    story.reconcile().await;
-    assert!(story.job().is_some(), "the doubt has ended");
+async fn prune_waiting_on_lost_pin_result_does_not_block_pin_retry() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    fixture.pruned("b", "id-a");
+    // The deletion queue finds the pin Job just before submitting, and records that it is waiting.
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
+    assert!(is_deleting(&fixture.ctx, "id").await.unwrap());
+    fixture.end(&path, "", false);
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "id-a may be stale");
+    assert!(!is_deleting(&fixture.ctx, "id").await.unwrap());
+    let path = retry_pin_job(&fixture, "a").await;
+    fixture.end(&path, &pin_result("a", "id-a", true, true), true);
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some(), "id-a is confirmed");
 }
 
 #[tokio::test]
-async fn a_pin_job_that_never_connected_asks_for_no_listing() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    let path = started(&story, "a").await;
-    story.end(&path, &fails(None), false);
-    story.run_pass("a").await;
-    assert_eq!(said(&story, "a"), is("False", "PinJobFailed"));
-    assert!(status(&story, "a")["pin"]["resultLostAt"].is_null());
-    assert!(!is_scan_due(&story));
+async fn pin_job_that_never_connected_requests_no_scan() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    fixture.end(&path, &failure_result(None), false);
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "PinJobFailed"));
+    assert!(status(&fixture, "a")["pin"]["resultLostAt"].is_null());
+    assert!(!is_scan_due(&fixture));
 }
 
 #[tokio::test]
-async fn what_a_pin_job_failed_at_stays_said_after_a_listing() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    let path = started(&story, "a").await;
-    story.end(&path, &fails(Some("id")), false);
-    story.run_pass("a").await;
-    scan(&story, soon(), &[listed("id-a", false, false)]).await;
-    assert!(status(&story, "a")["pin"]["resultLostAt"].is_null());
-    assert_eq!(said(&story, "a"), is("False", "PinJobFailed"));
-    scan(&story, soon(), &[listed("id-new", true, true)]).await;
-    story.run_pass("a").await;
-    assert_eq!(said(&story, "a"), is("True", "Pinned"));
+async fn pin_failure_condition_survives_scan() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    fixture.end(&path, &failure_result(Some("id")), false);
+    fixture.reconcile_snapshot("a").await;
+    scan(&fixture, soon(), &[listed("id-a", false, false)]).await;
+    assert!(status(&fixture, "a")["pin"]["resultLostAt"].is_null());
+    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "PinJobFailed"));
+    scan(&fixture, soon(), &[listed("id-new", true, true)]).await;
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(pinned_condition(&fixture, "a"), pair("True", "Pinned"));
 }
 
 #[tokio::test]
-async fn a_pin_job_leaves_the_name_of_another_snapshots_backup_job_alone() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    live(&story, "a-pin", |_| {});
-    story.run_pass("a").await;
-    story.run_pass("a").await;
-    let (path, made) = job(&story).expect("a Job");
-    let name = made["metadata"]["name"].as_str().unwrap();
+async fn pin_job_name_avoids_backup_job_of_other_snapshot() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    add_snapshot(&fixture, "a-pin", |_| {});
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile_snapshot("a").await;
+    let (path, created) = job(&fixture).expect("pin Job");
+    let name = created["metadata"]["name"].as_str().unwrap();
     assert!(name.starts_with("a-pin-"), "{name}");
-    story.end(&path, &answer("a", "id-new", true, true), true);
-    story.run_pass("a").await;
-    assert_eq!(said(&story, "a"), is("True", "Pinned"));
+    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(pinned_condition(&fixture, "a"), pair("True", "Pinned"));
 }
 
 #[tokio::test]
-async fn a_pin_job_reads_a_copy_of_the_credentials_where_its_policy_asks_for_one() {
-    let story = consenting();
-    story.projecting("a");
-    story.runs("a").await;
-    story.ends_well("a").await;
-    assert!(story.copies().is_empty());
-    story.server.edit(&snapshot_path("a"), wanted);
-    story.run_pass("a").await;
-    story.run_pass("a").await;
-    let (path, made) = job(&story).expect("a Job");
-    let copies = story.copies();
-    assert_eq!(copies.len(), 1, "{:?}", said(&story, "a"));
-    let volumes = made["spec"]["template"]["spec"]["volumes"].to_string();
+async fn pin_job_uses_projected_credentials() {
+    let fixture = projection_fixture();
+    fixture.projecting("a");
+    fixture.runs("a").await;
+    fixture.complete_backup("a").await;
+    assert!(fixture.projected_secrets().is_empty());
+    fixture.server.edit(&snapshot_path("a"), request_pin);
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile_snapshot("a").await;
+    let (path, created) = job(&fixture).expect("pin Job");
+    let copies = fixture.projected_secrets();
+    assert_eq!(copies.len(), 1, "{:?}", pinned_condition(&fixture, "a"));
+    let volumes = created["spec"]["template"]["spec"]["volumes"].to_string();
     let name = copies[0]["metadata"]["name"].as_str().unwrap();
     assert!(volumes.contains(name), "{volumes}");
     assert_eq!(copies[0]["metadata"]["ownerReferences"][0]["kind"], "Job");
-    story.run_pass("a").await;
-    assert_eq!(story.copies().len(), 1, "there while it runs");
-    story.end(&path, &answer("a", "id-new", true, true), true);
-    story.run_pass("a").await;
-    assert!(story.copies().is_empty(), "gone with the result");
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(
+        fixture.projected_secrets().len(),
+        1,
+        "the Secret exists while the Job runs"
+    );
+    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    fixture.reconcile_snapshot("a").await;
+    assert!(
+        fixture.projected_secrets().is_empty(),
+        "the Secret is deleted once the result is recorded"
+    );
 
-    // Without a consent there is neither.
-    story
+    // If projection is not allowed, neither the Secret nor the Job is created.
+    fixture
         .server
         .edit(&snapshot_path("a"), |s| s["spec"]["pin"] = json!(false));
-    story.server.edit(SHARED, |r| {
+    fixture.server.edit(SHARED, |r| {
         r["spec"]["credentialProjection"]["allowed"] = json!(false)
     });
-    story.run_pass("a").await;
-    story.run_pass("a").await;
-    assert!(job(&story).is_none());
-    assert_eq!(said(&story, "a"), is("False", "CredentialProjectionNotAllowed"));
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile_snapshot("a").await;
+    assert!(job(&fixture).is_none());
+    assert_eq!(
+        pinned_condition(&fixture, "a"),
+        pair("False", "CredentialProjectionNotAllowed")
+    );
 }
 
 #[tokio::test]
-async fn an_answer_for_another_object_or_repository_is_none() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
+async fn result_for_other_snapshot_or_repository_is_rejected() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
     for message in [
-        answer("b", "id-new", true, true),
-        answer("a", "id-new", true, true).replace("\"uniqueId\":\"id\"", "\"uniqueId\":\"other\""),
+        pin_result("b", "id-new", true, true),
+        pin_result("a", "id-new", true, true).replace("\"uniqueId\":\"id\"", "\"uniqueId\":\"other\""),
         json!({ "version": 1, "uniqueId": "id", "result": "none" }).to_string(),
         String::new(),
     ] {
-        story.server.edit(&snapshot_path("a"), |s| {
+        fixture.server.edit(&snapshot_path("a"), |s| {
             s["status"]["pin"]["nextAttemptAt"] = Value::Null
         });
-        let path = started(&story, "a").await;
-        story.end(&path, &message, true);
-        story.run_pass("a").await;
-        assert_eq!(said(&story, "a"), is("False", "PinJobFailed"), "{message}");
-        assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
+        let path = start_pin_job(&fixture, "a").await;
+        fixture.end(&path, &message, true);
+        fixture.reconcile_snapshot("a").await;
+        assert_eq!(
+            pinned_condition(&fixture, "a"),
+            pair("False", "PinJobFailed"),
+            "{message}"
+        );
+        assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
     }
 }
 
-fn delete(story: &Story, name: &str) {
+fn delete(fixture: &Fixture, name: &str) {
     let deleted = Timestamp::now() - SignedDuration::from_secs(60);
-    story.server.edit(&snapshot_path(name), |s| {
+    fixture.server.edit(&snapshot_path(name), |s| {
         s["metadata"]["deletionTimestamp"] = json!(deleted.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
     });
 }
 
 #[tokio::test]
-async fn a_delete_job_waits_for_a_pin_job_and_finds_the_snapshot_whatever_its_result_was() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
-    let path = started(&story, "a").await;
-    delete(&story, "a");
-    story.reconcile().await;
-    assert!(story.job().is_none());
-    let a = story.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(story.condition(&a, "DeletionBlocked").1, "MaintenanceRunning");
-    // A world that has not heard of it is no excuse.
-    story.forget_job(&path);
-    story.reconcile().await;
-    assert!(story.job().is_none(), "asked live");
+async fn delete_job_waits_for_pin_job_and_handles_changed_id() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
+    let path = start_pin_job(&fixture, "a").await;
+    delete(&fixture, "a");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
+    assert_eq!(fixture.condition(&a, "DeletionBlocked").1, "MaintenanceRunning");
+    // The pin Job blocks deletion even if it is missing from the cache.
+    fixture.forget_job(&path);
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "a live read should find the pin Job");
 
-    // It wrote a new id, which nobody records any more.
-    story.end(&path, &answer("a", "id-new", true, true), true);
-    story.run_pass("a").await;
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
-    story.reconcile().await;
-    let (path, batch) = story.job().expect("it is no backup that would be read first");
+    // The pin changed the snapshot ID, but the new ID is not recorded.
+    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
+    fixture.reconcile().await;
+    let (path, batch) = fixture.job().expect("deletion does not wait for the pin result");
     let text = &batch["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
     let document: Value = serde_json::from_str(text.as_str().unwrap()).unwrap();
     let member = &document["operation"]["deleteBatch"]["members"][0];
-    // What the mover heals by.
+    // The mover uses the start time to find the snapshot under its new ID.
     assert_eq!(
         (&member["snapshotId"], &member["startTime"]),
         (&json!("id-a"), &json!(START))
     );
-    story.finish(&path, Some("S"), None);
-    story.reconcile().await;
+    fixture.finish(&path, Some("S"), None);
+    fixture.reconcile().await;
     assert!(
-        story.server.get(&snapshot_path("a")).is_some(),
-        "still listed under the other id: not released"
+        fixture.server.get(&snapshot_path("a")).is_some(),
+        "the snapshot still exists under its new ID"
     );
 }
 
 #[tokio::test]
-async fn a_pin_waits_for_a_delete_job_and_for_another_pin_and_is_not_begun_on_what_is_deleted() {
-    let story = Story::new(10);
-    story.snapshot("gone", json!({}));
-    story.reconcile().await;
-    let (batch, _) = story.job().expect("a batch");
-    live(&story, "a", wanted);
-    story.run_pass("a").await;
-    story.run_pass("a").await;
-    assert!(job(&story).is_none());
-    assert_eq!(said(&story, "a"), is("False", "DeletionsRunning"));
-    story.finish(&batch, Some("D"), None);
-    story.reconcile().await;
+async fn pin_waits_for_other_jobs_and_skips_deleted_snapshot() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("gone", json!({}));
+    fixture.reconcile().await;
+    let (batch, _) = fixture.job().expect("delete Job");
+    add_snapshot(&fixture, "a", request_pin);
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile_snapshot("a").await;
+    assert!(job(&fixture).is_none());
+    assert_eq!(pinned_condition(&fixture, "a"), pair("False", "DeletionsRunning"));
+    fixture.finish(&batch, Some("D"), None);
+    fixture.reconcile().await;
 
-    // Deleted a moment ago, and the watch has not told.
-    story.server.edit_unseen(&snapshot_path("a"), |s| {
+    // The deletion has not reached the cache yet.
+    fixture.server.edit_uncached(&snapshot_path("a"), |s| {
         s["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
     });
     let key = ObjectKey::new("backup", "a");
-    assert!(snapshot::reconcile(&story.ctx, &key).await.is_err());
-    assert!(job(&story).is_none());
+    assert!(reconcile_snapshot(&fixture.ctx, &key).await.is_err());
+    assert!(job(&fixture).is_none());
 
-    live(&story, "b", wanted);
-    let path = started(&story, "b").await;
-    live(&story, "c", wanted);
-    story.run_pass("c").await;
-    story.run_pass("c").await;
-    assert_eq!(said(&story, "c"), is("False", "WaitingForPinJob"));
-    story.end(&path, &answer("b", "id-new", true, true), true);
-    story.run_pass("b").await;
-    story.run_pass("c").await;
-    assert_eq!(job(&story).unwrap().1["metadata"]["name"], "c-pin");
+    add_snapshot(&fixture, "b", request_pin);
+    let path = start_pin_job(&fixture, "b").await;
+    add_snapshot(&fixture, "c", request_pin);
+    fixture.reconcile_snapshot("c").await;
+    fixture.reconcile_snapshot("c").await;
+    assert_eq!(pinned_condition(&fixture, "c"), pair("False", "WaitingForPinJob"));
+    fixture.end(&path, &pin_result("b", "id-new", true, true), true);
+    fixture.reconcile_snapshot("b").await;
+    fixture.reconcile_snapshot("c").await;
+    assert_eq!(job(&fixture).unwrap().1["metadata"]["name"], "c-pin");
 }
 
 #[tokio::test]
-async fn a_pin_waits_until_everything_it_needs_is_there() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
+async fn pin_waits_for_prerequisites() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
     type Edit = fn(&mut Value);
     let obstacles: [(Edit, Edit, &str); 3] = [
         (
@@ -522,14 +549,14 @@ async fn a_pin_waits_until_everything_it_needs_is_there() {
         ),
     ];
     for (on, off, reason) in obstacles {
-        story.server.edit(&repository_path(), on);
-        story.run_pass("a").await;
-        story.run_pass("a").await;
-        assert_eq!(said(&story, "a"), is("False", reason));
-        assert!(job(&story).is_none());
-        story.server.edit(&repository_path(), off);
+        fixture.server.edit(&repository_path(), on);
+        fixture.reconcile_snapshot("a").await;
+        fixture.reconcile_snapshot("a").await;
+        assert_eq!(pinned_condition(&fixture, "a"), pair("False", reason));
+        assert!(job(&fixture).is_none());
+        fixture.server.edit(&repository_path(), off);
     }
-    started(&story, "a").await;
+    start_pin_job(&fixture, "a").await;
 }
 
 fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
@@ -550,18 +577,20 @@ fn listed(id: &str, pinned: bool, ours: bool) -> ListedSnapshot {
     }
 }
 
-async fn scan(story: &Story, began: Timestamp, listing: &[ListedSnapshot]) {
-    let object: Repository = serde_json::from_value(story.server.get(&repository_path()).unwrap()).unwrap();
+async fn scan(fixture: &Fixture, began: Timestamp, listing: &[ListedSnapshot]) {
+    let object: Repository = serde_json::from_value(fixture.server.get(&repository_path()).unwrap()).unwrap();
     let view = RepositoryView::namespaced(object);
-    let asked = Request {
-        asked: Some("t".into()),
+    let request = ScanRequest {
+        requested: Some("t".into()),
         due: None,
     };
-    arrived(&story.ctx, &view, began, &asked, listing).await.unwrap();
+    apply_listing(&fixture.ctx, &view, began, &request, listing)
+        .await
+        .unwrap();
 }
 
-fn snapshots(story: &Story) -> usize {
-    let all = story.server.under(snapshot_path("").trim_end_matches('/'));
+fn snapshots(fixture: &Fixture) -> usize {
+    let all = fixture.server.under(snapshot_path("").trim_end_matches('/'));
     all.len()
 }
 
@@ -570,102 +599,125 @@ fn soon() -> Timestamp {
 }
 
 #[tokio::test]
-async fn what_was_pinned_with_the_repositorys_own_program_is_known_under_its_new_id_and_kept() {
-    let story = Story::new(10);
-    live(&story, "a", |s| {
+async fn scan_records_external_pin_and_new_id() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", |s| {
         s["status"]["conditions"] = json!([{
             "type": "Vanished", "status": "True", "reason": "NotListed", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         }]);
     });
-    scan(&story, soon(), &[listed("id-by-hand", true, false)]).await;
-    let a = story.server.get(&snapshot_path("a")).unwrap();
+    scan(&fixture, soon(), &[listed("id-by-hand", true, false)]).await;
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["snapshot"]["kopiaSnapshotID"], "id-by-hand");
     assert_eq!(
         (&a["status"]["pinned"], &a["status"]["pin"]["ours"]),
         (&json!(true), &json!(false))
     );
-    assert_eq!(said(&story, "a"), is("True", "PinnedInRepository"));
-    assert_eq!(story.condition(&a, "Vanished").0, "False", "it is there");
-    assert!(a["spec"]["pin"].is_null(), "what a person wants is theirs to say");
-    story.run_pass("a").await;
-    assert!(job(&story).is_none(), "and nobody takes it back");
-    let seen = story.ctx.cache.snapshot(&ObjectKey::new("backup", "a")).unwrap();
+    assert_eq!(
+        pinned_condition(&fixture, "a"),
+        pair("True", "PinnedInRepository")
+    );
+    assert_eq!(
+        fixture.condition(&a, "Vanished").0,
+        "False",
+        "the snapshot exists"
+    );
+    assert!(
+        a["spec"]["pin"].is_null(),
+        "the operator must not change the spec"
+    );
+    fixture.reconcile_snapshot("a").await;
+    assert!(job(&fixture).is_none(), "an external pin must not be removed");
+    let seen = fixture
+        .ctx
+        .cache
+        .snapshot(&ObjectKey::new("backup", "a"))
+        .unwrap();
     assert!(seen.is_kept_by_pin());
-    assert_eq!(snapshots(&story), 1, "no row of it");
+    assert_eq!(snapshots(&fixture), 1, "no discovered Snapshot should be created");
 
-    let writes = story.server.writes(&Method::PATCH, "snapshots/a").len();
-    scan(&story, soon(), &[listed("id-by-hand", true, false)]).await;
-    assert_eq!(story.server.writes(&Method::PATCH, "snapshots/a").len(), writes);
-    scan(&story, soon(), &[listed("id-once-more", false, false)]).await;
-    assert_eq!(status(&story, "a")["pinned"], false, "unpinned by hand");
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-once-more");
+    let writes = fixture.server.writes(&Method::PATCH, "snapshots/a").len();
+    scan(&fixture, soon(), &[listed("id-by-hand", true, false)]).await;
+    assert_eq!(fixture.server.writes(&Method::PATCH, "snapshots/a").len(), writes);
+    scan(&fixture, soon(), &[listed("id-once-more", false, false)]).await;
+    assert_eq!(status(&fixture, "a")["pinned"], false, "unpinned externally");
+    assert_eq!(
+        status(&fixture, "a")["snapshot"]["kopiaSnapshotID"],
+        "id-once-more"
+    );
 }
 
 #[tokio::test]
-async fn two_that_could_be_it_are_neither() {
-    let story = Story::new(10);
-    live(&story, "a", |_| {});
+async fn ambiguous_scan_match_is_ignored() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", |_| {});
     scan(
-        &story,
+        &fixture,
         soon(),
         &[listed("one", true, false), listed("two", true, false)],
     )
     .await;
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
-    assert!(status(&story, "a")["pinned"].is_null());
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-a");
+    assert!(status(&fixture, "a")["pinned"].is_null());
 }
 
 #[tokio::test]
-async fn a_listing_that_is_older_than_a_pin_says_nothing_about_it_and_a_second_record_is_no_row() {
-    let story = Story::new(10);
-    live(&story, "a", wanted);
+async fn scan_ignores_stale_listing_and_duplicate_manifest() {
+    let fixture = Fixture::new(10);
+    add_snapshot(&fixture, "a", request_pin);
     let before = Timestamp::now() - SignedDuration::from_secs(5);
-    let path = started(&story, "a").await;
-    scan(&story, soon(), &[listed("id-new", true, true)]).await;
+    let path = start_pin_job(&fixture, "a").await;
+    scan(&fixture, soon(), &[listed("id-new", true, true)]).await;
     assert_eq!(
-        status(&story, "a")["snapshot"]["kopiaSnapshotID"],
+        status(&fixture, "a")["snapshot"]["kopiaSnapshotID"],
         "id-a",
-        "its Job tells"
+        "only the Job result updates the ID"
     );
-    story.end(&path, &answer("a", "id-new", true, true), true);
-    story.run_pass("a").await;
-    scan(&story, before, &[listed("id-a", false, false)]).await;
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
-    assert_eq!(status(&story, "a")["pinned"], true);
-    // A deletion of its old record was lost.
+    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
+    fixture.reconcile_snapshot("a").await;
+    scan(&fixture, before, &[listed("id-a", false, false)]).await;
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
+    assert_eq!(status(&fixture, "a")["pinned"], true);
+    // The deletion of the old manifest was lost.
     let both = [listed("id-a", false, false), listed("id-new", true, true)];
-    scan(&story, soon(), &both).await;
-    assert_eq!(status(&story, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
-    assert_eq!(snapshots(&story), 1);
-    // Somebody else took our pin away: it is put back.
-    scan(&story, soon(), &[listed("id-new", false, false)]).await;
-    assert_eq!(status(&story, "a")["pinned"], false);
-    started(&story, "a").await;
+    scan(&fixture, soon(), &both).await;
+    assert_eq!(status(&fixture, "a")["snapshot"]["kopiaSnapshotID"], "id-new");
+    assert_eq!(snapshots(&fixture), 1);
+    // A pin that was removed externally is restored.
+    scan(&fixture, soon(), &[listed("id-new", false, false)]).await;
+    assert_eq!(status(&fixture, "a")["pinned"], false);
+    start_pin_job(&fixture, "a").await;
 }
 
 #[tokio::test]
-async fn a_prune_of_what_is_pinned_in_the_repository_is_void_and_its_data_stays() {
-    let story = Story::new(10);
-    story.kept("k1");
-    story.pruned("a", "id-k1");
-    story.reconcile().await;
-    let (path, _) = story.job().expect("nobody has heard of the pin");
-    story.finish(&path, Some("P"), None);
-    story.reconcile().await;
-    let a = story.server.get(&snapshot_path("a")).unwrap();
+async fn prune_of_externally_pinned_snapshot_retains_data() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k1");
+    fixture.pruned("a", "id-k1");
+    fixture.reconcile().await;
+    let (path, _) = fixture.job().expect("the operator does not know about the pin");
+    fixture.finish(&path, Some("P"), None);
+    fixture.reconcile().await;
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["deletion"]["outcome"], "PruneUnjustified");
-    let k1 = story.server.get(&snapshot_path("k1")).unwrap();
-    assert!(k1["status"]["conditions"].is_null(), "nothing vanished");
-    story.reconcile().await;
-    assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
-    assert_eq!(
-        story.server.writes(&Method::POST, JOBS).len(),
-        1,
-        "without deleting"
+    let k1 = fixture.server.get(&snapshot_path("k1")).unwrap();
+    assert!(
+        k1["status"]["conditions"].is_null(),
+        "k1 must not be marked Vanished"
     );
-    let void = story.told("SnapshotPruneVoid");
+    fixture.reconcile().await;
+    assert!(
+        fixture.server.get(&snapshot_path("a")).is_none(),
+        "finalizer should be removed"
+    );
+    assert_eq!(
+        fixture.server.writes(&Method::POST, JOBS).len(),
+        1,
+        "no second delete Job"
+    );
+    let void = fixture.events_with_reason("SnapshotPruneVoid");
     assert_eq!(void.len(), 1);
     let note = void[0]["note"].as_str().unwrap();
-    assert!(note.contains("pinned it there"), "{note}");
+    assert!(note.contains("pinned in the repository"), "{note}");
 }

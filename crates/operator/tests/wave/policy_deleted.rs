@@ -1,6 +1,7 @@
-//! A policy that is deleted: its Snapshots go, their data stays unless it said otherwise, and held ones keep nothing.
+//! Tests for SnapshotPolicy deletion. The policy's Snapshots are deleted, and their data is retained unless
+//! `onPolicyDelete` is `Delete`.
 
-use crate::story::{JOBS, Story, snapshot_path};
+use crate::fixture::{Fixture, JOBS, snapshot_path};
 use axum::http::Method;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::policy;
@@ -13,18 +14,18 @@ fn policy_path() -> String {
     snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/")
 }
 
-impl Story {
+impl Fixture {
     fn with_policy(on_policy_delete: Option<&str>) -> Self {
-        let story = Self::new(3);
+        let fixture = Self::new(3);
         let name = "snapshotpolicies.kopiur.home-operations.com";
-        story
+        fixture
             .server
             .put(&format!("{CRD}/{name}"), json!({ "metadata": { "name": name } }));
         let mut spec = json!({ "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] });
-        if let Some(word) = on_policy_delete {
-            spec["deletion"] = json!({ "onPolicyDelete": word });
+        if let Some(mode) = on_policy_delete {
+            spec["deletion"] = json!({ "onPolicyDelete": mode });
         }
-        story.server.put(
+        fixture.server.put(
             &policy_path(),
             json!({
                 "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
@@ -32,7 +33,7 @@ impl Story {
                 "spec": spec,
             }),
         );
-        story
+        fixture
     }
 
     fn child(&self, name: &str, origin: &str) {
@@ -47,10 +48,10 @@ impl Story {
         });
     }
 
-    async fn policy_pass(&self) {
+    async fn reconcile_policy_deletion(&self) {
         policy::reconcile(&self.ctx, &ObjectKey::new("backup", "p"))
             .await
-            .expect("a pass");
+            .expect("reconcile");
     }
 
     fn delete_policy(&self) {
@@ -65,70 +66,71 @@ impl Story {
     }
 }
 
-async fn deleted(on_policy_delete: Option<&str>, children: usize) -> Story {
-    let story = Story::with_policy(on_policy_delete);
-    story.policy_pass().await;
-    let policy = story.server.get(&policy_path()).unwrap();
+async fn deleted(on_policy_delete: Option<&str>, children: usize) -> Fixture {
+    let fixture = Fixture::with_policy(on_policy_delete);
+    fixture.reconcile_policy_deletion().await;
+    let policy = fixture.server.get(&policy_path()).unwrap();
     assert_eq!(
         policy["metadata"]["finalizers"],
         json!(["kopiur.home-operations.com/policy-cleanup"]),
-        "before it has children"
+        "the finalizer is added before any Snapshot exists"
     );
     for n in 0..children {
-        story.child(&format!("c{n}"), "scheduled");
+        fixture.child(&format!("c{n}"), "scheduled");
     }
-    story.delete_policy();
-    story.policy_pass().await;
-    story
+    fixture.delete_policy();
+    fixture.reconcile_policy_deletion().await;
+    fixture
 }
 
 #[tokio::test]
-async fn by_default_the_children_go_and_their_data_stays_with_a_warning_each() {
-    for word in [None, Some("Retain"), Some("AskFirst")] {
-        let story = deleted(word, 4).await;
-        assert!((0..4).all(|n| story.is_deleting(&format!("c{n}"))));
-        let c0 = story.server.get(&snapshot_path("c0")).unwrap();
+async fn default_deletes_snapshots_and_retains_data_with_warning() {
+    for mode in [None, Some("Retain"), Some("AskFirst")] {
+        let fixture = deleted(mode, 4).await;
+        assert!((0..4).all(|n| fixture.is_deleting(&format!("c{n}"))));
+        let c0 = fixture.server.get(&snapshot_path("c0")).unwrap();
         assert_eq!(c0["metadata"]["annotations"][BY], "policy-cascade");
-        story.policy_pass().await;
-        assert!(story.server.get(&policy_path()).is_none(), "{word:?}");
-        story.reconcile().await;
-        assert!(story.server.get(&snapshot_path("c0")).is_none());
-        assert!(story.server.writes(&Method::POST, JOBS).is_empty());
-        let events = story.server.writes(&Method::POST, "/events");
-        let loud = |e: &&crate::server::Write| e.body["reason"] == "SnapshotRetainedOnPolicyDelete";
-        assert_eq!(events.iter().filter(loud).count(), 4);
+        fixture.reconcile_policy_deletion().await;
+        assert!(fixture.server.get(&policy_path()).is_none(), "{mode:?}");
+        fixture.reconcile().await;
+        assert!(fixture.server.get(&snapshot_path("c0")).is_none());
+        assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
+        let events = fixture.server.writes(&Method::POST, "/events");
+        let is_retained_event =
+            |e: &&crate::server::Write| e.body["reason"] == "SnapshotRetainedOnPolicyDelete";
+        assert_eq!(events.iter().filter(is_retained_event).count(), 4);
     }
 }
 
 #[tokio::test]
-async fn with_delete_the_breaker_counts_them_and_a_held_one_keeps_no_policy() {
-    let story = deleted(Some("Delete"), 4).await;
-    story.policy_pass().await;
+async fn delete_mode_counts_toward_breaker_and_hold_does_not_block_policy() {
+    let fixture = deleted(Some("Delete"), 4).await;
+    fixture.reconcile_policy_deletion().await;
     assert!(
-        story.server.get(&policy_path()).is_none(),
-        "not kept by held children"
+        fixture.server.get(&policy_path()).is_none(),
+        "held Snapshots must not block policy deletion"
     );
-    story.reconcile().await;
-    assert!(story.server.writes(&Method::POST, JOBS).is_empty());
-    let c0 = story.server.get(&snapshot_path("c0")).unwrap();
+    fixture.reconcile().await;
+    assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
+    let c0 = fixture.server.get(&snapshot_path("c0")).unwrap();
     assert_eq!(c0["metadata"]["annotations"][BY], Value::Null);
-    assert_eq!(story.condition(&c0, "DeletionHeld").0, "True");
+    assert_eq!(fixture.condition(&c0, "DeletionHeld").0, "True");
 }
 
 #[tokio::test]
-async fn a_stamp_that_was_left_on_a_child_does_not_take_it_past_the_breaker() {
-    let story = deleted(Some("Delete"), 0).await;
+async fn leftover_prune_annotation_does_not_bypass_breaker() {
+    let fixture = deleted(Some("Delete"), 0).await;
     for n in 0..4 {
         let name = format!("s{n}");
-        story.child(&name, "manual");
-        story.server.edit(&snapshot_path(&name), |s| {
+        fixture.child(&name, "manual");
+        fixture.server.edit(&snapshot_path(&name), |s| {
             let now = jiff::Timestamp::now().to_string();
             s["metadata"]["annotations"] =
                 json!({ BY: "retention", "kopiur.home-operations.com/pruned-at": now });
         });
     }
-    // The finalizer went with the first pass: put it back.
-    story.server.put(
+    // The first reconcile removed the finalizer, so recreate the policy.
+    fixture.server.put(
         &policy_path(),
         json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
@@ -143,74 +145,74 @@ async fn a_stamp_that_was_left_on_a_child_does_not_take_it_past_the_breaker() {
             },
         }),
     );
-    story.policy_pass().await;
-    story.reconcile().await;
-    assert!(story.server.writes(&Method::POST, JOBS).is_empty());
-    let s0 = story.server.get(&snapshot_path("s0")).unwrap();
-    assert_eq!(story.condition(&s0, "DeletionHeld").0, "True");
+    fixture.reconcile_policy_deletion().await;
+    fixture.reconcile().await;
+    assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
+    let s0 = fixture.server.get(&snapshot_path("s0")).unwrap();
+    assert_eq!(fixture.condition(&s0, "DeletionHeld").0, "True");
 }
 
 #[tokio::test]
-async fn rows_that_are_nobodys_children_stay() {
-    let story = Story::with_policy(None);
-    story.policy_pass().await;
+async fn unmanaged_snapshots_are_not_deleted() {
+    let fixture = Fixture::with_policy(None);
+    fixture.reconcile_policy_deletion().await;
     for (name, origin) in [
         ("found", "discovered"),
         ("copied", "replicated"),
         ("newer", "from-a-newer-release"),
     ] {
-        story.child(name, origin);
+        fixture.child(name, origin);
     }
-    story.child("adopted", "adopted");
-    story.delete_policy();
-    story.policy_pass().await;
-    story.policy_pass().await;
-    assert!(story.is_deleting("adopted"));
+    fixture.child("adopted", "adopted");
+    fixture.delete_policy();
+    fixture.reconcile_policy_deletion().await;
+    fixture.reconcile_policy_deletion().await;
+    assert!(fixture.is_deleting("adopted"));
     for name in ["found", "copied", "newer"] {
-        assert!(!story.is_deleting(name), "{name}");
+        assert!(!fixture.is_deleting(name), "{name}");
     }
-    assert!(story.server.get(&policy_path()).is_none());
+    assert!(fixture.server.get(&policy_path()).is_none());
 }
 
 #[tokio::test]
-async fn in_a_teardown_and_while_uninstalling_the_policy_decides_nothing() {
+async fn no_cascade_during_namespace_deletion_or_uninstall() {
     for gone in [
         "/api/v1/namespaces/backup".to_owned(),
         format!("{CRD}/snapshotpolicies.kopiur.home-operations.com"),
         format!("{CRD}/snapshots.kopiur.home-operations.com"),
     ] {
-        let story = Story::with_policy(Some("Delete"));
-        story.policy_pass().await;
-        story.child("c", "scheduled");
-        story.server.edit_unseen(&gone, |o| {
+        let fixture = Fixture::with_policy(Some("Delete"));
+        fixture.reconcile_policy_deletion().await;
+        fixture.child("c", "scheduled");
+        fixture.server.edit_uncached(&gone, |o| {
             o["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         });
-        story.delete_policy();
-        story.policy_pass().await;
-        assert!(story.server.get(&policy_path()).is_none(), "{gone}");
-        assert!(!story.is_deleting("c"), "{gone}");
+        fixture.delete_policy();
+        fixture.reconcile_policy_deletion().await;
+        assert!(fixture.server.get(&policy_path()).is_none(), "{gone}");
+        assert!(!fixture.is_deleting("c"), "{gone}");
     }
 }
 
 #[tokio::test]
-async fn a_child_that_changes_meanwhile_is_judged_again_and_keeps_the_policy_until_then() {
-    let story = Story::with_policy(None);
-    story.policy_pass().await;
-    story.child("c", "scheduled");
+async fn snapshot_conflict_is_retried_before_policy_is_released() {
+    let fixture = Fixture::with_policy(None);
+    fixture.reconcile_policy_deletion().await;
+    fixture.child("c", "scheduled");
     let mut changed = false;
-    story.server.on_write(move |write, objects| {
+    fixture.server.on_write(move |write, objects| {
         if !changed && write.path.contains("/snapshots/c") {
             changed = true;
             objects.bump(&snapshot_path("c"));
         }
         None
     });
-    story.delete_policy();
-    story.policy_pass().await;
-    assert!(!story.is_deleting("c"));
-    assert!(story.server.get(&policy_path()).is_some());
-    story.policy_pass().await;
-    assert!(story.is_deleting("c"));
-    story.policy_pass().await;
-    assert!(story.server.get(&policy_path()).is_none());
+    fixture.delete_policy();
+    fixture.reconcile_policy_deletion().await;
+    assert!(!fixture.is_deleting("c"));
+    assert!(fixture.server.get(&policy_path()).is_some());
+    fixture.reconcile_policy_deletion().await;
+    assert!(fixture.is_deleting("c"));
+    fixture.reconcile_policy_deletion().await;
+    assert!(fixture.server.get(&policy_path()).is_none());
 }

@@ -1,42 +1,45 @@
-//! How far a restore is, while it runs.
+//! Tests for restore progress reporting.
 
-use crate::copies::found;
-use crate::projection::{consenting, restores, restoring};
-use crate::story::JOBS;
+use crate::fixture::JOBS;
+use crate::projection::{projection_fixture, restores, restoring};
+use crate::projection_faults::found;
 use holdfast_operator::context::Endpoint;
 use holdfast_protocol::restore::Progress;
 use serde_json::{Value, json};
 
 #[tokio::test]
-async fn what_a_mover_tells_of_its_restore_stands_in_the_status_while_it_runs() {
-    let story = consenting();
-    *story.ctx.endpoint.write().unwrap() = Some(Endpoint {
+async fn mover_progress_appears_in_restore_status() {
+    let fixture = projection_fixture();
+    *fixture.ctx.endpoint.write().unwrap() = Some(Endpoint {
         address: "127.0.0.1:1".to_owned(),
         server_name: "nobody".to_owned(),
         ca: String::new(),
     });
-    restoring(&story);
-    restores(&story).await;
-    story.answers(found(Value::Null));
-    restores(&story).await;
-    let jobs = story.server.under(JOBS);
+    restoring(&fixture);
+    restores(&fixture).await;
+    fixture.finish_restore_job(found(Value::Null));
+    restores(&fixture).await;
+    let jobs = fixture.server.under(JOBS);
     let (_, writer) = jobs
         .iter()
         .find(|(_, job)| job["status"]["conditions"].is_null())
-        .expect("a Job that writes");
+        .expect("restore Job");
     let work = &writer["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION];
     let work: Value = serde_json::from_str(work.as_str().unwrap()).unwrap();
-    let run = work["results"]["scan"].as_str().expect("where to tell it");
+    let run = work["results"]["scan"].as_str().expect("progress report ID");
 
-    let board = story.ctx.results.progress();
+    let board = fixture.ctx.results.progress();
     for done in [0, 40, 90] {
         let progress = Progress {
             bytes_done: done,
             bytes_total: 100,
         };
-        assert!(board.hear(run, "backup", progress), "it is waited for");
-        restores(&story).await;
-        let status = &story.restored()["status"];
+        assert!(
+            board.hear(run, "backup", progress),
+            "the report should be accepted"
+        );
+        restores(&fixture).await;
+        let status = &fixture.restored()["status"];
         assert_eq!(status["progress"]["bytesRestored"], done, "{status}");
         assert_eq!(status["progress"]["bytesTotal"], 100, "{status}");
         assert_eq!(status["phase"], "Restoring");
@@ -49,8 +52,8 @@ async fn what_a_mover_tells_of_its_restore_stands_in_the_status_while_it_runs() 
             bytes_total: 1
         }
     ));
-    story.answers(json!({ "restored": { "snapshot_id": "k", "files": 1, "bytes": 100 } }));
-    restores(&story).await;
-    assert_eq!(story.restored()["status"]["phase"], "Completed");
-    assert_eq!(story.restored()["status"]["progress"]["bytesRestored"], 100);
+    fixture.finish_restore_job(json!({ "restored": { "snapshot_id": "k", "files": 1, "bytes": 100 } }));
+    restores(&fixture).await;
+    assert_eq!(fixture.restored()["status"]["phase"], "Completed");
+    assert_eq!(fixture.restored()["status"]["progress"]["bytesRestored"], 100);
 }

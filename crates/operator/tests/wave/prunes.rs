@@ -1,6 +1,7 @@
-//! Our own prunes: what they stand on, and what becomes of them when that is gone.
+//! Tests for retention prunes. A prune may delete data only while the snapshots that retention kept still
+//! exist.
 
-use crate::story::{JOBS, Story, snapshot_path};
+use crate::fixture::{Fixture, JOBS, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::policy;
@@ -11,8 +12,9 @@ const BY: &str = "kopiur.home-operations.com/pruned-by";
 const AT: &str = "kopiur.home-operations.com/pruned-at";
 const KEPT: &str = "kopiur.home-operations.com/pruned-kept";
 
-impl Story {
-    /// A Snapshot that retention pruned a minute ago, in favour of these.
+impl Fixture {
+    /// Creates a Snapshot that retention pruned a minute ago. `kept` lists the snapshot IDs that justify the
+    /// prune.
     pub fn pruned(&self, name: &str, kept: &str) {
         self.snapshot(name, json!({}));
         self.server.edit(&snapshot_path(name), |s| {
@@ -21,7 +23,7 @@ impl Story {
         });
     }
 
-    /// A Snapshot that is there.
+    /// Creates a succeeded Snapshot that is not being deleted.
     pub fn kept(&self, name: &str) {
         self.snapshot(name, json!({}));
         self.server.edit(&snapshot_path(name), |s| {
@@ -38,16 +40,16 @@ impl Story {
         document["operation"]["deleteBatch"].clone()
     }
 
-    /// The mover ends with these letters, having missed these ids.
-    fn finish_missing(&self, letters: &str, missing: &[&str]) {
+    /// Finishes the delete Job with the given result codes, reporting the `missing` kept IDs.
+    fn finish_missing(&self, codes: &str, missing: &[&str]) {
         let (path, job) = self.job().unwrap();
-        self.finish(&path, Some(letters), Some("OperationFailed"));
+        self.finish(&path, Some(codes), Some("OperationFailed"));
         let name = job["metadata"]["name"].as_str().unwrap();
         let pod = format!("/api/v1/namespaces/backup/pods/{name}-x");
         let message = json!({
             "version": 1, "uniqueId": "id",
             "error": { "class": "OperationFailed", "message": "missing" },
-            "result": { "batch": { "missing": missing, "letters": letters } },
+            "result": { "batch": { "missing": missing, "letters": codes } },
         });
         self.server.edit(&pod, |pod| {
             pod["status"]["containerStatuses"][0]["state"]["terminated"]["message"] =
@@ -55,7 +57,7 @@ impl Story {
         });
     }
 
-    pub fn told(&self, reason: &str) -> Vec<Value> {
+    pub fn events_with_reason(&self, reason: &str) -> Vec<Value> {
         let events = self.server.writes(&Method::POST, "/events");
         let of = events.into_iter().filter(|e| e.body["reason"] == reason);
         of.map(|e| e.body).collect()
@@ -63,15 +65,15 @@ impl Story {
 }
 
 #[tokio::test]
-async fn what_was_kept_travels_once_for_all_and_external_members_need_none() {
-    let story = Story::new(10);
-    story.kept("k1");
-    story.kept("k2");
-    story.pruned("a", "id-k1,id-k2");
-    story.pruned("b", "id-k1,id-k2");
-    story.snapshot("c", json!({}));
-    story.reconcile().await;
-    let batch = story.batch();
+async fn kept_ids_are_deduplicated_and_omitted_for_external_deletions() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k1");
+    fixture.kept("k2");
+    fixture.pruned("a", "id-k1,id-k2");
+    fixture.pruned("b", "id-k1,id-k2");
+    fixture.snapshot("c", json!({}));
+    fixture.reconcile().await;
+    let batch = fixture.batch();
     assert_eq!(batch["kept"], json!([["id-k1", "id-k2"]]));
     let groups: Vec<&Value> = batch["members"]
         .as_array()
@@ -83,34 +85,34 @@ async fn what_was_kept_travels_once_for_all_and_external_members_need_none() {
 }
 
 #[tokio::test]
-async fn the_mover_is_told_what_living_objects_record_of_the_same_run() {
-    let story = Story::new(10);
+async fn job_spec_lists_live_snapshots_with_same_start_time() {
+    let fixture = Fixture::new(10);
     let began = |second: u32| json!({ "startTime": format!("2026-01-01T00:00:{second:02}Z") });
     for (name, second) in [("twin", 1), ("other", 2)] {
-        story.kept(name);
-        story
+        fixture.kept(name);
+        fixture
             .server
             .edit(&snapshot_path(name), |s| s["status"]["timing"] = began(second));
     }
-    story.snapshot("a", json!({}));
-    story
+    fixture.snapshot("a", json!({}));
+    fixture
         .server
         .edit(&snapshot_path("a"), |s| s["status"]["timing"] = began(1));
-    story.reconcile().await;
-    assert_eq!(story.batch()["others"], json!(["id-twin"]));
+    fixture.reconcile().await;
+    assert_eq!(fixture.batch()["others"], json!(["id-twin"]));
 }
 
 #[tokio::test]
-async fn what_was_kept_and_deleted_since_does_not_stop_a_prune() {
-    let story = Story::new(10);
-    story.kept("k2");
-    story.pruned("a", "id-k1,id-k2");
-    // k1 was pruned itself meanwhile, in favour of k2.
-    story.pruned("k1", "id-k2");
-    // An older operator wrote no ids: what is kept now stands in.
-    story.pruned("b", "");
-    story.reconcile().await;
-    let batch = story.batch();
+async fn deleted_kept_snapshot_does_not_block_prune() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k2");
+    fixture.pruned("a", "id-k1,id-k2");
+    // k1 has since been pruned in favor of k2.
+    fixture.pruned("k1", "id-k2");
+    // Older operators recorded no IDs, so the currently kept snapshots are used.
+    fixture.pruned("b", "");
+    fixture.reconcile().await;
+    let batch = fixture.batch();
     assert_eq!(batch["kept"], json!([["id-k2"]]));
     assert!(
         batch["members"]
@@ -122,163 +124,179 @@ async fn what_was_kept_and_deleted_since_does_not_stop_a_prune() {
 }
 
 #[tokio::test]
-async fn a_prune_whose_kept_snapshot_vanished_is_void_and_its_data_stays() {
-    let story = Story::new(10);
-    story.kept("k1");
-    story.kept("k2");
-    story.pruned("a", "id-k1,id-k2");
-    story.pruned("b", "id-k2");
-    story.reconcile().await;
-    story.finish_missing("VD", &["id-k1"]);
-    story.reconcile().await;
-    let k1 = story.server.get(&snapshot_path("k1")).unwrap();
-    assert_eq!(story.condition(&k1, "Vanished").0, "True");
+async fn prune_retains_data_if_kept_snapshot_vanished() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k1");
+    fixture.kept("k2");
+    fixture.pruned("a", "id-k1,id-k2");
+    fixture.pruned("b", "id-k2");
+    fixture.reconcile().await;
+    fixture.finish_missing("VD", &["id-k1"]);
+    fixture.reconcile().await;
+    let k1 = fixture.server.get(&snapshot_path("k1")).unwrap();
+    assert_eq!(fixture.condition(&k1, "Vanished").0, "True");
     assert!(k1["metadata"]["deletionTimestamp"].is_null());
-    let k2 = story.server.get(&snapshot_path("k2")).unwrap();
+    let k2 = fixture.server.get(&snapshot_path("k2")).unwrap();
     assert!(k2["status"]["conditions"].is_null());
-    assert!(story.server.get(&snapshot_path("b")).is_none(), "b went");
-    let a = story.server.get(&snapshot_path("a")).unwrap();
-    assert_eq!(a["status"]["deletion"]["outcome"], "PruneUnjustified");
-    story.reconcile().await;
-    assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
-    assert_eq!(
-        story.server.writes(&Method::POST, JOBS).len(),
-        1,
-        "without deleting"
+    assert!(
+        fixture.server.get(&snapshot_path("b")).is_none(),
+        "b should be deleted"
     );
-    assert_eq!(story.told("SnapshotVanished").len(), 1);
-    let void = story.told("SnapshotPruneVoid");
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
+    assert_eq!(a["status"]["deletion"]["outcome"], "PruneUnjustified");
+    fixture.reconcile().await;
+    assert!(
+        fixture.server.get(&snapshot_path("a")).is_none(),
+        "finalizer should be removed"
+    );
+    assert_eq!(
+        fixture.server.writes(&Method::POST, JOBS).len(),
+        1,
+        "no second delete Job"
+    );
+    assert_eq!(fixture.events_with_reason("SnapshotVanished").len(), 1);
+    let void = fixture.events_with_reason("SnapshotPruneVoid");
     assert_eq!(void.len(), 1);
     let note = void[0]["note"].as_str().unwrap();
     assert!(note.contains("id-k1") && note.contains("kept"), "{note}");
 }
 
 #[tokio::test]
-async fn a_lane_does_not_wait_for_a_vanished_snapshot_whose_status_is_refused() {
-    let story = Story::new(10);
-    story.kept("k1");
-    story.pruned("a", "id-k1");
-    story.reconcile().await;
-    story.finish_missing("V", &["id-k1"]);
-    story.server.on_write(|write, _| {
-        let refused = write.path.ends_with("snapshots/k1/status");
-        refused.then_some(StatusCode::FORBIDDEN)
+async fn rejected_vanished_condition_does_not_block_queue() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k1");
+    fixture.pruned("a", "id-k1");
+    fixture.reconcile().await;
+    fixture.finish_missing("V", &["id-k1"]);
+    fixture.server.on_write(|write, _| {
+        let rejected = write.path.ends_with("snapshots/k1/status");
+        rejected.then_some(StatusCode::FORBIDDEN)
     });
-    story.reconcile().await;
-    assert!(story.job().is_none(), "reaped");
-    assert_eq!(story.told("SnapshotVanished").len(), 1);
-    story.reconcile().await;
-    assert!(story.server.get(&snapshot_path("a")).is_none(), "let go");
-    assert_eq!(story.told("SnapshotPruneVoid").len(), 1, "without deleting");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none(), "the Job should be deleted");
+    assert_eq!(fixture.events_with_reason("SnapshotVanished").len(), 1);
+    fixture.reconcile().await;
+    assert!(
+        fixture.server.get(&snapshot_path("a")).is_none(),
+        "finalizer should be removed"
+    );
+    assert_eq!(
+        fixture.events_with_reason("SnapshotPruneVoid").len(),
+        1,
+        "data should be retained"
+    );
 }
 
 #[tokio::test]
-async fn what_is_known_to_have_vanished_voids_a_prune_before_any_job() {
-    let story = Story::new(10);
-    story.kept("k1");
-    story.kept("k2");
-    story.server.edit(&snapshot_path("k1"), |s| {
+async fn known_vanished_snapshot_cancels_prune_without_job() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k1");
+    fixture.kept("k2");
+    fixture.server.edit(&snapshot_path("k1"), |s| {
         s["status"]["conditions"] = json!([{
             "type": "Vanished", "status": "True", "reason": "NotListed", "message": "",
             "lastTransitionTime": "2026-01-01T00:00:00Z",
         }]);
     });
-    story.pruned("a", "id-k1,id-k2");
-    story.pruned("b", "id-k2");
-    story.reconcile().await;
-    let (_, job) = story.job().unwrap();
-    let riding = &job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"];
-    assert_eq!(riding, "u-b");
-    story.reconcile().await;
-    assert!(story.server.get(&snapshot_path("a")).is_none());
-    assert_eq!(story.told("SnapshotPruneVoid").len(), 1);
+    fixture.pruned("a", "id-k1,id-k2");
+    fixture.pruned("b", "id-k2");
+    fixture.reconcile().await;
+    let (_, job) = fixture.job().unwrap();
+    let members = &job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"];
+    assert_eq!(members, "u-b");
+    fixture.reconcile().await;
+    assert!(fixture.server.get(&snapshot_path("a")).is_none());
+    assert_eq!(fixture.events_with_reason("SnapshotPruneVoid").len(), 1);
 }
 
 #[tokio::test]
-async fn the_last_one_of_a_source_is_never_pruned() {
-    let story = Story::new(10);
-    story.pruned("a", "id-gone");
-    story.reconcile().await;
-    story.reconcile().await;
-    assert!(story.server.writes(&Method::POST, JOBS).is_empty());
-    assert!(story.server.get(&snapshot_path("a")).is_none());
-    assert_eq!(story.told("SnapshotPruneVoid").len(), 1);
+async fn last_snapshot_of_source_is_never_pruned() {
+    let fixture = Fixture::new(10);
+    fixture.pruned("a", "id-gone");
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    assert!(fixture.server.writes(&Method::POST, JOBS).is_empty());
+    assert!(fixture.server.get(&snapshot_path("a")).is_none());
+    assert_eq!(fixture.events_with_reason("SnapshotPruneVoid").len(), 1);
 }
 
 #[tokio::test]
-async fn a_missing_id_that_nobody_records_any_more_is_no_reason_to_give_up() {
-    let story = Story::new(10);
-    story.kept("k1");
-    story.kept("k2");
-    story.pruned("a", "id-k1,id-k2");
-    story.reconcile().await;
-    // A person deletes k1 and its data by hand while the Job runs.
-    story.server.remove(&snapshot_path("k1"));
-    story.finish_missing("V", &["id-k1"]);
-    story.reconcile().await;
-    let a = story.server.get(&snapshot_path("a")).unwrap();
+async fn prune_is_retried_if_missing_id_is_no_longer_referenced() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k1");
+    fixture.kept("k2");
+    fixture.pruned("a", "id-k1,id-k2");
+    fixture.reconcile().await;
+    // A user deletes k1 and its data while the Job runs.
+    fixture.server.remove(&snapshot_path("k1"));
+    fixture.finish_missing("V", &["id-k1"]);
+    fixture.reconcile().await;
+    let a = fixture.server.get(&snapshot_path("a")).unwrap();
     assert_eq!(a["status"]["deletion"]["attempts"], 1);
     assert_eq!(a["status"]["deletion"]["outcome"], "KeptSnapshotMissing");
-    story.server.edit(&snapshot_path("a"), |s| {
+    fixture.server.edit(&snapshot_path("a"), |s| {
         s["status"]["deletion"]["nextAttemptAt"] = Value::Null;
     });
-    story.reconcile().await;
-    assert_eq!(story.batch()["kept"], json!([["id-k2"]]));
+    fixture.reconcile().await;
+    assert_eq!(fixture.batch()["kept"], json!([["id-k2"]]));
 }
 
 #[tokio::test]
-async fn a_crash_after_the_mark_and_before_the_record_comes_to_the_same_end() {
-    let story = Story::new(10);
-    story.kept("k1");
-    story.pruned("a", "id-k1");
-    story.reconcile().await;
-    story.finish_missing("V", &["id-k1"]);
-    let mut died = false;
-    story.server.on_write(move |write, _| {
-        let hit = !died && write.path.contains("snapshots/a/status");
-        died |= hit;
+async fn crash_after_marking_vanished_converges() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k1");
+    fixture.pruned("a", "id-k1");
+    fixture.reconcile().await;
+    fixture.finish_missing("V", &["id-k1"]);
+    let mut crashed = false;
+    fixture.server.on_write(move |write, _| {
+        let hit = !crashed && write.path.contains("snapshots/a/status");
+        crashed |= hit;
         hit.then_some(axum::http::StatusCode::INTERNAL_SERVER_ERROR)
     });
-    assert!(story.try_pass().await.is_err());
-    let k1 = story.server.get(&snapshot_path("k1")).unwrap();
-    assert_eq!(story.condition(&k1, "Vanished").0, "True");
-    assert!(story.job().is_some(), "the only copy of the result stays");
-    story.reconcile().await;
-    story.reconcile().await;
-    assert!(story.server.get(&snapshot_path("a")).is_none());
-    assert_eq!(story.server.writes(&Method::POST, JOBS).len(), 1);
-    assert_eq!(story.told("SnapshotVanished").len(), 1);
+    assert!(fixture.try_reconcile().await.is_err());
+    let k1 = fixture.server.get(&snapshot_path("k1")).unwrap();
+    assert_eq!(fixture.condition(&k1, "Vanished").0, "True");
+    assert!(
+        fixture.job().is_some(),
+        "the Job holds the only copy of the result"
+    );
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    assert!(fixture.server.get(&snapshot_path("a")).is_none());
+    assert_eq!(fixture.server.writes(&Method::POST, JOBS).len(), 1);
+    assert_eq!(fixture.events_with_reason("SnapshotVanished").len(), 1);
 }
 
 #[tokio::test]
-async fn a_batch_is_cut_to_what_fits_with_what_its_prunes_stand_on() {
-    let story = Story::new(10);
+async fn batch_is_truncated_to_fit_kept_ids() {
+    let fixture = Fixture::new(10);
     for n in 0..200 {
-        // Each with a history of its own: 200 ids of 16 characters, different for each.
+        // Each prune has its own 60 kept IDs of 16 characters.
         let kept: Vec<String> = (0..60).map(|k| format!("{n:08}{k:08}")).collect();
         for id in &kept {
-            story.kept(id);
-            story.server.edit(&snapshot_path(id), |s| {
+            fixture.kept(id);
+            fixture.server.edit(&snapshot_path(id), |s| {
                 s["status"]["snapshot"]["kopiaSnapshotID"] = json!(id);
             });
         }
-        story.pruned(&format!("s{n:03}"), &kept.join(","));
+        fixture.pruned(&format!("s{n:03}"), &kept.join(","));
     }
-    story.reconcile().await;
-    let (_, job) = story.job().unwrap();
+    fixture.reconcile().await;
+    let (_, job) = fixture.job().unwrap();
     let text = &job["spec"]["template"]["metadata"]["annotations"]["kopiur.home-operations.com/work"];
     let bytes = text.as_str().unwrap().len();
-    let riding = story.batch()["members"].as_array().unwrap().len();
-    println!("{riding} members, {bytes} bytes");
+    let members = fixture.batch()["members"].as_array().unwrap().len();
+    println!("{members} members, {bytes} bytes");
     assert!(bytes <= holdfast_protocol::WORK_LIMIT && bytes > holdfast_protocol::WORK_LIMIT / 2);
-    assert!(riding > 20 && riding < 200);
+    assert!(members > 20 && members < 200);
 }
 
 fn policy_path() -> String {
     snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/")
 }
 
-impl Story {
+impl Fixture {
     pub fn policy(&self, keep: u32, generation: i64) {
         self.server.put(
             &policy_path(),
@@ -299,10 +317,10 @@ impl Story {
 
     pub async fn retention(&self) {
         let key = ObjectKey::new("backup", "p");
-        policy::reconcile(&self.ctx, &key).await.expect("a pass");
+        policy::reconcile(&self.ctx, &key).await.expect("reconcile");
     }
 
-    pub fn stamped(&self) -> usize {
+    pub fn pruned_count(&self) -> usize {
         let snapshots = self.server.under(snapshot_path("x").trim_end_matches("/x"));
         snapshots
             .iter()
@@ -312,78 +330,78 @@ impl Story {
 }
 
 #[tokio::test]
-async fn an_edit_that_prunes_many_waits_for_its_generation_and_routine_pruning_does_not() {
-    let story = Story::new(10);
+async fn mass_prune_after_edit_needs_approval_but_routine_prune_does_not() {
+    let fixture = Fixture::new(10);
     for n in 0..30 {
-        story.kept(&format!("s{n:02}"));
+        fixture.kept(&format!("s{n:02}"));
     }
-    story.policy(30, 1);
-    story.retention().await;
-    let policy = story.server.get(&policy_path()).unwrap();
+    fixture.policy(30, 1);
+    fixture.retention().await;
+    let policy = fixture.server.get(&policy_path()).unwrap();
     assert_eq!(policy["status"]["retention"]["completedGeneration"], 1);
-    // Edited: 20 would go.
-    story.server.edit(&policy_path(), |p| {
+    // This edit would prune 20 Snapshots.
+    fixture.server.edit(&policy_path(), |p| {
         p["metadata"]["generation"] = json!(2);
         p["spec"]["retention"]["keepLatest"] = json!(10);
     });
-    story.retention().await;
-    story.retention().await;
-    assert_eq!(story.stamped(), 0);
-    let policy = story.server.get(&policy_path()).unwrap();
-    let (status, reason, message) = story.condition(&policy, "MassPruneHeld");
+    fixture.retention().await;
+    fixture.retention().await;
+    assert_eq!(fixture.pruned_count(), 0);
+    let policy = fixture.server.get(&policy_path()).unwrap();
+    let (status, reason, message) = fixture.condition(&policy, "MassPruneHeld");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
     assert!(
         message.contains("20 Snapshots") && message.contains("allow-mass-prune=\"2\""),
         "{message}"
     );
     assert_eq!(policy["status"]["retention"]["completedGeneration"], 1);
-    assert_eq!(story.told("MassPruneHeld").len(), 1);
-    story.server.edit(&policy_path(), |p| {
+    assert_eq!(fixture.events_with_reason("MassPruneHeld").len(), 1);
+    fixture.server.edit(&policy_path(), |p| {
         p["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-prune"] = json!("2");
     });
-    story.retention().await;
-    assert_eq!(story.stamped(), 20);
-    let policy = story.server.get(&policy_path()).unwrap();
-    assert_eq!(story.condition(&policy, "MassPruneHeld").0, "False");
+    fixture.retention().await;
+    assert_eq!(fixture.pruned_count(), 20);
+    let policy = fixture.server.get(&policy_path()).unwrap();
+    assert_eq!(fixture.condition(&policy, "MassPruneHeld").0, "False");
     assert_eq!(policy["status"]["retention"]["completedGeneration"], 2);
-    let one = story.server.writes(&Method::PATCH, "/snapshots/").remove(0);
+    let one = fixture.server.writes(&Method::PATCH, "/snapshots/").remove(0);
     let kept = one.body["metadata"]["annotations"][KEPT].as_str().unwrap();
     assert_eq!(kept.split(',').count(), 10);
-    // Routine from here on, however many.
-    story.server.edit(&policy_path(), |p| {
+    // Later prunes are routine, regardless of their number.
+    fixture.server.edit(&policy_path(), |p| {
         p["metadata"]["annotations"] = json!({});
     });
     for n in 30..60 {
-        story.kept(&format!("s{n:02}"));
+        fixture.kept(&format!("s{n:02}"));
     }
-    story.retention().await;
-    assert_eq!(story.stamped(), 50);
+    fixture.retention().await;
+    assert_eq!(fixture.pruned_count(), 50);
 }
 
 #[tokio::test]
-async fn a_policy_that_was_edited_unseen_prunes_nothing() {
-    let story = Story::new(10);
+async fn stale_cached_policy_prunes_nothing() {
+    let fixture = Fixture::new(10);
     for n in 0..4 {
-        story.kept(&format!("s{n}"));
+        fixture.kept(&format!("s{n}"));
     }
-    story.policy(1, 1);
-    story
+    fixture.policy(1, 1);
+    fixture
         .server
-        .edit_unseen(&policy_path(), |p| p["metadata"]["generation"] = json!(2));
-    story.retention().await;
-    assert_eq!(story.stamped(), 0);
+        .edit_uncached(&policy_path(), |p| p["metadata"]["generation"] = json!(2));
+    fixture.retention().await;
+    assert_eq!(fixture.pruned_count(), 0);
 }
 
 #[tokio::test]
-async fn a_backup_ended_between_the_making_of_its_object_and_its_record_whatever_its_mover_says() {
+async fn end_time_is_clamped_between_creation_and_now() {
     let started = "2020-01-01T00:00:00Z";
-    for (says, early) in [("2020-01-01T00:01:00Z", true), ("2100-01-01T00:00:00Z", false)] {
-        let story = Story::new(10);
-        story.run("nightly");
+    for (reported_end, early) in [("2020-01-01T00:01:00Z", true), ("2100-01-01T00:00:00Z", false)] {
+        let fixture = Fixture::new(10);
+        fixture.run("nightly");
         let created = Timestamp::now() - SignedDuration::from_hours(1);
         let created = Timestamp::from_second(created.as_second()).unwrap();
-        story.server.set_created(&snapshot_path("nightly"), created);
-        story.server.edit(&snapshot_path("nightly"), |run| {
+        fixture.server.set_created(&snapshot_path("nightly"), created);
+        fixture.server.edit(&snapshot_path("nightly"), |run| {
             run["status"]["phase"] = json!("Running");
             run["status"]["resolved"] =
                 json!({ "repository": { "kind": "Repository", "name": "nas", "namespace": "backup" } });
@@ -391,11 +409,11 @@ async fn a_backup_ended_between_the_making_of_its_object_and_its_record_whatever
         let message = json!({
             "version": 1, "uniqueId": "id",
             "result": { "backedUp": { "taken": 1, "first": {
-                "uid": "u-nightly", "snapshotId": "id-nightly", "startTime": started, "endTime": says,
+                "uid": "u-nightly", "snapshotId": "id-nightly", "startTime": started, "endTime": reported_end,
                 "sizeBytes": 1, "filesNew": 1, "filesModified": 0, "filesUnchanged": 0,
             } } },
         });
-        story.server.put(
+        fixture.server.put(
             "/api/v1/namespaces/backup/pods/nightly-x",
             json!({
                 "apiVersion": "v1", "kind": "Pod",
@@ -410,7 +428,7 @@ async fn a_backup_ended_between_the_making_of_its_object_and_its_record_whatever
                 }] },
             }),
         );
-        story.server.put(
+        fixture.server.put(
             "/apis/batch/v1/namespaces/backup/jobs/nightly",
             json!({
                 "apiVersion": "batch/v1", "kind": "Job",
@@ -430,11 +448,14 @@ async fn a_backup_ended_between_the_making_of_its_object_and_its_record_whatever
             }),
         );
         let before = Timestamp::now();
-        story.run_pass("nightly").await;
-        let run = story.server.get(&snapshot_path("nightly")).unwrap();
+        fixture.reconcile_snapshot("nightly").await;
+        let run = fixture.server.get(&snapshot_path("nightly")).unwrap();
         assert_eq!(run["status"]["phase"], "Succeeded", "{run}");
         let timing = &run["status"]["timing"];
-        assert_eq!(timing["startTime"], started, "as the repository has it");
+        assert_eq!(
+            timing["startTime"], started,
+            "the start time must match the repository"
+        );
         let ended: Timestamp = timing["endTime"].as_str().unwrap().parse().unwrap();
         if early {
             assert_eq!(ended, created);
@@ -448,14 +469,14 @@ async fn a_backup_ended_between_the_making_of_its_object_and_its_record_whatever
 }
 
 #[tokio::test]
-async fn an_edit_while_many_are_being_pruned_counts_for_the_rest() {
-    let story = Story::new(1_000);
+async fn policy_edit_interrupts_large_prune() {
+    let fixture = Fixture::new(1_000);
     for n in 0..130 {
-        story.kept(&format!("s{n:03}"));
+        fixture.kept(&format!("s{n:03}"));
     }
-    story.policy(10, 1);
+    fixture.policy(10, 1);
     let mut deleted = 0;
-    story.server.after_write(move |write, objects| {
+    fixture.server.after_write(move |write, objects| {
         if write.method == Method::DELETE && write.path.contains("/snapshots/") {
             deleted += 1;
             if deleted == 20 {
@@ -464,14 +485,14 @@ async fn an_edit_while_many_are_being_pruned_counts_for_the_rest() {
         }
     });
     let key = ObjectKey::new("backup", "p");
-    // Its report conflicts with the edit, or it looks again: the next pass judges anew either way.
-    let _ = policy::reconcile(&story.ctx, &key).await;
-    assert_eq!(story.stamped(), 50, "of 120");
+    // The reconcile either conflicts or requeues. In both cases the next one re-evaluates retention.
+    let _ = policy::reconcile(&fixture.ctx, &key).await;
+    assert_eq!(fixture.pruned_count(), 50, "of 120");
 }
 
-impl Story {
-    /// One that the Kopia operator's retention was deleting when it was replaced: stamped, without a time.
-    fn begun_elsewhere(&self, name: &str, hours_old: i64) {
+impl Fixture {
+    /// Creates a Snapshot that the Kopia operator was pruning: it has `pruned-by` but no `pruned-at`.
+    fn legacy_prune(&self, name: &str, hours_old: i64) {
         self.snapshot(name, json!({}));
         self.server.edit(&snapshot_path(name), |s| {
             let ended = Timestamp::now() - SignedDuration::from_hours(hours_old);
@@ -486,128 +507,132 @@ impl Story {
     }
 }
 
-/// After an upgrade: what another operator's retention had begun goes on as a prune, however long ago it was deleted.
+/// After a migration, the previous operator's prunes continue as prunes, regardless of their age.
 #[tokio::test]
-async fn a_prune_that_another_operator_began_is_stamped_anew_and_is_not_held() {
-    let story = Story::new(3);
-    story.kept("new");
+async fn legacy_prune_is_reannotated_and_not_held() {
+    let fixture = Fixture::new(3);
+    fixture.kept("new");
     for name in ["old1", "old2"] {
-        story.begun_elsewhere(name, 50);
+        fixture.legacy_prune(name, 50);
     }
-    // A person's, and one that is newer than what is kept: retention would not have touched it.
-    story.snapshot("by-hand", json!({}));
-    story.begun_elsewhere("newest", 0);
-    story.policy(1, 1);
-    story.server.edit(&policy_path(), |p| {
+    // Retention would not prune these: one was deleted by a user, and one is newer than the kept snapshot.
+    fixture.snapshot("by-hand", json!({}));
+    fixture.legacy_prune("newest", 0);
+    fixture.policy(1, 1);
+    fixture.server.edit(&policy_path(), |p| {
         p["status"] = json!({ "retention": { "completedGeneration": 1 } });
     });
-    story.server.edit(&snapshot_path("new"), |s| {
+    fixture.server.edit(&snapshot_path("new"), |s| {
         let ended = Timestamp::now() - SignedDuration::from_mins(1);
         s["status"]["timing"]["endTime"] = json!(ended.to_string());
     });
-    story.server.edit(&snapshot_path("newest"), |s| {
+    fixture.server.edit(&snapshot_path("newest"), |s| {
         s["status"]["timing"]["endTime"] = json!(Timestamp::now().to_string());
     });
-    story.retention().await;
-    // What would be kept is the newest, which is being deleted and justifies nothing: so nothing is stamped.
-    assert_eq!(story.annotation("old1", AT), Value::Null);
-    story.server.edit(&policy_path(), |p| {
+    fixture.retention().await;
+    // Retention would keep only the newest, which is being deleted and cannot justify a prune.
+    assert_eq!(fixture.annotation("old1", AT), Value::Null);
+    fixture.server.edit(&policy_path(), |p| {
         p["spec"]["retention"]["keepLatest"] = json!(2)
     });
-    story.retention().await;
+    fixture.retention().await;
     for name in ["old1", "old2"] {
-        assert!(story.annotation(name, AT).is_string());
-        assert_eq!(story.annotation(name, KEPT), "id-new");
-        let snapshot = story.server.get(&snapshot_path(name)).unwrap();
+        assert!(fixture.annotation(name, AT).is_string());
+        assert_eq!(fixture.annotation(name, KEPT), "id-new");
+        let snapshot = fixture.server.get(&snapshot_path(name)).unwrap();
         assert_eq!(
             snapshot["status"]["deletion"]["restampedAt"],
-            story.annotation(name, AT)
+            fixture.annotation(name, AT)
         );
     }
-    assert_eq!(story.annotation("newest", AT), Value::Null);
-    assert_eq!(story.annotation("by-hand", AT), Value::Null);
-    story.reconcile().await;
-    let (_, job) = story.job().unwrap();
+    assert_eq!(fixture.annotation("newest", AT), Value::Null);
+    assert_eq!(fixture.annotation("by-hand", AT), Value::Null);
+    fixture.reconcile().await;
+    let (_, job) = fixture.job().unwrap();
     let members = &job["metadata"]["annotations"]["kopiur.home-operations.com/delete-members"];
-    // Four are pending and the threshold is three: two of them do not count.
+    // Four deletions are pending with a threshold of three, but the two prunes do not count.
     assert_eq!(members, "u-by-hand,u-newest,u-old1,u-old2");
 }
 
 #[tokio::test]
-async fn a_held_one_is_not_stamped_anew_and_a_stamp_that_somebody_else_dated_counts_for_nothing() {
-    let story = Story::new(2);
-    story.kept("new");
+async fn held_or_externally_dated_legacy_prune_is_not_trusted() {
+    let fixture = Fixture::new(2);
+    fixture.kept("new");
     for name in ["old1", "old2"] {
-        story.begun_elsewhere(name, 50);
+        fixture.legacy_prune(name, 50);
     }
-    story.reconcile().await;
-    let held = story.server.get(&snapshot_path("old1")).unwrap();
-    assert_eq!(story.condition(&held, "DeletionHeld").0, "True");
-    story.policy(1, 1);
-    story.server.edit(&policy_path(), |p| {
+    fixture.reconcile().await;
+    let held = fixture.server.get(&snapshot_path("old1")).unwrap();
+    assert_eq!(fixture.condition(&held, "DeletionHeld").0, "True");
+    fixture.policy(1, 1);
+    fixture.server.edit(&policy_path(), |p| {
         p["status"] = json!({ "retention": { "completedGeneration": 1 } });
     });
-    story.retention().await;
-    assert_eq!(story.annotation("old1", AT), Value::Null);
-    // A time beside the stamp without the operator's own note of it.
-    let story = Story::new(2);
+    fixture.retention().await;
+    assert_eq!(fixture.annotation("old1", AT), Value::Null);
+    // `pruned-at` is set, but the matching status field is not.
+    let fixture = Fixture::new(2);
     for name in ["old1", "old2"] {
-        story.begun_elsewhere(name, 50);
-        story.server.edit(&snapshot_path(name), |s| {
+        fixture.legacy_prune(name, 50);
+        fixture.server.edit(&snapshot_path(name), |s| {
             s["metadata"]["annotations"][AT] = json!(Timestamp::now().to_string());
         });
     }
-    story.reconcile().await;
-    assert!(story.job().is_none());
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
 }
 
-/// A webhook of somebody else's, for good: retention goes on for all others, and is not said to be complete.
+/// Simulates a third-party webhook that keeps rejecting one Snapshot.
 #[tokio::test]
-async fn one_that_cannot_be_stamped_keeps_no_other_from_being_pruned() {
-    for refused in ["/snapshots/s00", "/snapshots/s01"] {
-        let story = Story::new(10);
+async fn rejected_annotation_does_not_block_other_prunes() {
+    for rejected in ["/snapshots/s00", "/snapshots/s01"] {
+        let fixture = Fixture::new(10);
         for n in 0..6 {
-            story.kept(&format!("s{n:02}"));
-            story.server.edit(&snapshot_path(&format!("s{n:02}")), |s| {
+            fixture.kept(&format!("s{n:02}"));
+            fixture.server.edit(&snapshot_path(&format!("s{n:02}")), |s| {
                 s["status"]["timing"]["endTime"] = json!(format!("2026-01-0{}T00:00:00Z", n + 1));
             });
         }
-        story.policy(2, 1);
-        story.server.on_write(move |write, _| {
-            let hit = write.method == Method::PATCH && write.path.ends_with(refused);
+        fixture.policy(2, 1);
+        fixture.server.on_write(move |write, _| {
+            let hit = write.method == Method::PATCH && write.path.ends_with(rejected);
             hit.then_some(StatusCode::FORBIDDEN)
         });
         for _ in 0..3 {
-            story.retention().await;
+            fixture.retention().await;
         }
-        assert_eq!(story.stamped(), 3, "{refused}: four go, one is refused");
-        let policy = story.server.get(&policy_path()).unwrap();
+        assert_eq!(
+            fixture.pruned_count(),
+            3,
+            "{rejected}: one of four prunes is rejected"
+        );
+        let policy = fixture.server.get(&policy_path()).unwrap();
         assert!(policy["status"]["retention"]["completedGeneration"].is_null());
-        story.server.on_write(|_, _| None);
-        story.retention().await;
-        assert_eq!(story.stamped(), 4, "{refused}");
+        fixture.server.on_write(|_, _| None);
+        fixture.retention().await;
+        assert_eq!(fixture.pruned_count(), 4, "{rejected}");
     }
 }
 
 #[tokio::test]
-async fn one_begun_elsewhere_that_cannot_be_stamped_anew_keeps_no_other_waiting() {
-    let story = Story::new(10);
-    story.kept("k");
+async fn rejected_reannotation_does_not_block_other_legacy_prunes() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k");
     for name in ["a", "b", "c"] {
-        story.begun_elsewhere(name, 2);
+        fixture.legacy_prune(name, 2);
     }
-    story.policy(1, 1);
-    story.server.edit(&policy_path(), |p| {
+    fixture.policy(1, 1);
+    fixture.server.edit(&policy_path(), |p| {
         p["status"] = json!({ "retention": { "completedGeneration": 1 } });
     });
-    story.server.on_write(|write, _| {
+    fixture.server.on_write(|write, _| {
         let hit = write.method == Method::PATCH && write.path.ends_with("/snapshots/a/status");
         hit.then_some(StatusCode::FORBIDDEN)
     });
-    story.retention().await;
-    let anew = |name: &str| {
-        let s = story.server.get(&snapshot_path(name)).unwrap();
+    fixture.retention().await;
+    let reannotated = |name: &str| {
+        let s = fixture.server.get(&snapshot_path(name)).unwrap();
         !s["status"]["deletion"]["restampedAt"].is_null()
     };
-    assert_eq!(["a", "b", "c"].map(anew), [false, true, true]);
+    assert_eq!(["a", "b", "c"].map(reannotated), [false, true, true]);
 }

@@ -1,7 +1,7 @@
-//! Whose snapshots a Restore gets from a ClusterRepository, by a name that was typed and by one that we recorded.
+//! Tests for which identities a Restore may read from a ClusterRepository.
 
 use crate::cluster_repository::{SHARED, shared};
-use crate::story::{JOBS, Story, snapshot_path};
+use crate::fixture::{Fixture, JOBS, snapshot_path};
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::restore;
 use serde_json::{Value, json};
@@ -14,8 +14,8 @@ fn restore_path() -> String {
     snapshot_path("back").replace("/snapshots/", "/restores/")
 }
 
-impl Story {
-    fn asks_for(&self, repository: Value, source: Value) {
+impl Fixture {
+    fn add_restore(&self, repository: Value, source: Value) {
         let mut spec = json!({ "source": source, "target": { "pvcRef": { "name": "data" } } });
         if !repository.is_null() {
             spec["repository"] = repository;
@@ -30,11 +30,11 @@ impl Story {
         );
     }
 
-    /// Its condition after some passes, and whether a mover was asked for anything.
-    async fn looked_for(&self) -> (String, String, bool) {
+    /// Reconciles the Restore. Returns the reason and message of `Ready`, and whether a Job was created.
+    async fn resolve_restore(&self) -> (String, String, bool) {
         let key = ObjectKey::new("backup", "back");
         for _ in 0..3 {
-            restore::reconcile(&self.ctx, &key).await.expect("a pass");
+            restore::reconcile(&self.ctx, &key).await.expect("reconcile");
         }
         let back = self.server.get(&restore_path()).unwrap();
         let (_, reason, message) = self.condition(&back, "Ready");
@@ -46,71 +46,108 @@ fn vault() -> Value {
     json!({ "kind": "ClusterRepository", "name": "shared" })
 }
 
-/// A story of a ClusterRepository that other clusters write to as well; this one is `lab`.
-fn lab() -> Story {
-    let story = shared(10);
-    story.server.edit(SHARED, |r| {
+/// Returns a fixture for cluster `lab`, with a ClusterRepository that other clusters also use.
+fn lab() -> Fixture {
+    let fixture = shared(10);
+    fixture.server.edit(SHARED, |r| {
         r["spec"]["identityDefaults"] = json!({ "cluster": "lab" })
     });
-    story.run("a");
-    story.server.remove(&snapshot_path("a"));
-    story
+    fixture.run("a");
+    fixture.server.remove(&snapshot_path("a"));
+    fixture
 }
 
 #[tokio::test]
-async fn a_policy_of_another_repository_says_no_name_of_another_cluster() {
-    // Its repository need not be there, and in one of the tenant's own a policy may say any name.
+async fn policy_for_other_repository_cannot_grant_foreign_identity() {
+    // A policy can use any identity if its repository is missing or belongs to the tenant.
     for repository in [json!({ "name": "nothing" }), json!({ "name": "nas" })] {
-        let story = lab();
-        story.server.edit(&policy_path(), |p| {
+        let fixture = lab();
+        fixture.server.edit(&policy_path(), |p| {
             p["spec"]["repository"] = repository.clone();
             p["spec"]["identity"] = json!({ "username": "db", "hostname": "backup.prod" });
         });
-        story.asks_for(vault(), json!({ "fromPolicy": { "name": "p" } }));
-        let (reason, message, asked) = story.looked_for().await;
+        fixture.add_restore(vault(), json!({ "fromPolicy": { "name": "p" } }));
+        let (reason, message, has_job) = fixture.resolve_restore().await;
         assert_eq!(reason, "IdentityNotAllowed", "{message}");
-        assert!(!asked, "{repository}");
-        // Also where it stands recorded already: it is asked again before anything is written.
-        story.asks_for(vault(), json!({ "fromPolicy": { "name": "p" } }));
-        story.server.edit(&restore_path(), |r| {
+        assert!(!has_job, "{repository}");
+        // An already resolved identity is checked again before the restore starts.
+        fixture.add_restore(vault(), json!({ "fromPolicy": { "name": "p" } }));
+        fixture.server.edit(&restore_path(), |r| {
             r["status"] = json!({ "phase": "Restoring", "observedGeneration": 1, "resolved": {
                 "resolution": "Snapshot", "kopiaSnapshotID": "k", "repository": vault(), "uniqueId": "id",
                 "identity": { "username": "db", "hostname": "backup.prod", "sourcePath": "/pvc/data" },
                 "pinnedAt": "2026-01-01T00:00:00Z",
             } });
         });
-        let (reason, message, asked) = story.looked_for().await;
+        let (reason, message, has_job) = fixture.resolve_restore().await;
         assert_eq!(reason, "IdentityNotAllowed", "{message}");
-        assert!(!asked, "{repository}");
-        // Under the name of this cluster it is the tenant's.
-        story.server.edit(&policy_path(), |p| {
+        assert!(!has_job, "{repository}");
+        // The tenant's identity in this cluster is allowed.
+        fixture.server.edit(&policy_path(), |p| {
             p["spec"]["identity"] = json!({ "username": "db", "hostname": "backup.lab" });
         });
-        story.asks_for(vault(), json!({ "fromPolicy": { "name": "p" } }));
-        let (reason, message, asked) = story.looked_for().await;
-        assert!(asked, "{repository}: {reason}: {message}");
+        fixture.add_restore(vault(), json!({ "fromPolicy": { "name": "p" } }));
+        let (reason, message, has_job) = fixture.resolve_restore().await;
+        assert!(has_job, "{repository}: {reason}: {message}");
     }
 }
 
 #[tokio::test]
-async fn a_repository_that_is_not_there_yet_fails_no_restore_for_good() {
+async fn missing_repository_does_not_fail_restore_permanently() {
     for source in [
         json!({ "identity": { "username": "p", "hostname": "backup.lab" } }),
         json!({ "fromPolicy": { "name": "p" } }),
     ] {
-        let story = lab();
-        story.server.edit(&policy_path(), |p| {
+        let fixture = lab();
+        fixture.server.edit(&policy_path(), |p| {
             p["spec"]["repository"] = vault();
             p["spec"]["identity"] = json!({ "hostname": "backup.lab" });
         });
-        let late = story.server.get(SHARED).unwrap();
-        story.server.remove(SHARED);
-        story.asks_for(vault(), source);
-        let (reason, message, asked) = story.looked_for().await;
+        let late = fixture.server.get(SHARED).unwrap();
+        fixture.server.remove(SHARED);
+        fixture.add_restore(vault(), source);
+        let (reason, message, has_job) = fixture.resolve_restore().await;
         assert_eq!(reason, "RepositoryNotFound", "{message}");
-        assert!(!asked);
-        story.server.put(SHARED, late);
-        let (reason, message, asked) = story.looked_for().await;
-        assert!(asked, "{reason}: {message}");
+        assert!(!has_job);
+        fixture.server.put(SHARED, late);
+        let (reason, message, has_job) = fixture.resolve_restore().await;
+        assert!(has_job, "{reason}: {message}");
     }
+}
+
+#[tokio::test]
+async fn repository_annotation_allows_a_snapshot_from_another_cluster() {
+    use holdfast_protocol::outcome::{OperationResult, Outcome};
+    use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
+    let fixture = lab();
+    fixture.add_restore(
+        vault(),
+        json!({ "identity": { "username": "p", "hostname": "backup.lab" } }),
+    );
+    fixture.resolve_restore().await;
+    let source = json!({ "username": "p", "hostname": "backup.lab", "path": "/pvc/data" });
+    let found = ResolvedSnapshot {
+        snapshot_id: "s".into(),
+        source: serde_json::from_value(source).unwrap(),
+        start_time: jiff::Timestamp::UNIX_EPOCH,
+        size_bytes: None,
+        other_cluster: Some("other".into()),
+    };
+    let outcome = Outcome {
+        version: holdfast_protocol::VERSION,
+        unique_id: None,
+        error: None,
+        result: OperationResult::Restore(RestoreResult::Resolved {
+            found: Some(found),
+            of_identity: 1,
+            paths: Vec::new(),
+            others: Vec::new(),
+        }),
+    };
+    fixture.end(&format!("{JOBS}/back-restore-find"), &outcome.encode(), true);
+    assert_eq!(fixture.resolve_restore().await.0, "OtherCluster");
+    fixture.server.edit(SHARED, |r| {
+        r["metadata"]["annotations"][holdfast_api::names::RESTORE_FROM_CLUSTERS] = json!("other");
+    });
+    assert_eq!(fixture.resolve_restore().await.0, "Restoring");
 }

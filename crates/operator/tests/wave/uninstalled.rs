@@ -1,17 +1,13 @@
-//! A process that starts while some definitions are not installed any more.
+//! Tests for operator startup when some CRDs are missing.
 
-use crate::server::{Fate, Server};
+use crate::server::{Handling, Server};
 use axum::http::StatusCode;
-use holdfast_operator::cache::Cache;
 use holdfast_operator::runtime::clock::Clock;
-use holdfast_operator::runtime::foreign::Foreign;
-use holdfast_operator::runtime::watch;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whether the world comes to know everything, when the lists of schedules are not found and the API server says of
-/// their definition what `defined` says.
+/// Returns whether the cache syncs when listing schedules returns 404. `defined` is whether the CRD exists.
 async fn syncs(defined: bool) -> bool {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let server = Server::watched(Clock::system(), 0);
@@ -24,14 +20,13 @@ async fn syncs(defined: bool) -> bool {
     }
     let client = server.client_with(Arc::new(|_, path, _| {
         if path.ends_with("v1alpha1/snapshotschedules") {
-            Fate::Refused(StatusCode::NOT_FOUND)
+            Handling::Rejected(StatusCode::NOT_FOUND)
         } else {
-            Fate::Answered
+            Handling::Normal
         }
     }));
-    let cache = Cache::new();
-    let sink: watch::Sink = Arc::new(|_| {});
-    let _watches = watch::start(&client, &cache, &sink, false, &Clock::system(), &Foreign::none());
+    let (ctx, _watches) = crate::fixture::watching(client);
+    let cache = &ctx.cache;
     for _ in 0..30 {
         if cache.is_synced() {
             return true;
@@ -42,11 +37,11 @@ async fn syncs(defined: bool) -> bool {
 }
 
 #[tokio::test]
-async fn a_kind_whose_definition_is_gone_has_no_objects_and_keeps_nobody_waiting() {
+async fn missing_crd_is_treated_as_empty_list() {
     assert!(syncs(false).await);
 }
 
 #[tokio::test]
-async fn a_list_that_is_not_found_although_the_kind_is_defined_proves_nothing() {
+async fn list_404_with_existing_crd_blocks_sync() {
     assert!(!syncs(true).await);
 }

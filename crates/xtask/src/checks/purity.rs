@@ -82,7 +82,7 @@ pub fn api_has_no_client(workspace: &Path) -> Result<()> {
     no_such_dependency(workspace, "holdfast-api", NOT_IN_API)
 }
 
-fn no_such_dependency(workspace: &Path, package: &str, forbidden: &[&str]) -> Result<()> {
+pub(super) fn no_such_dependency(workspace: &Path, package: &str, forbidden: &[&str]) -> Result<()> {
     let tree = sh::run(
         &format!("list the dependencies of {package}"),
         cargo()
@@ -143,7 +143,7 @@ fn contains_path(code: &str, item: &str) -> bool {
 }
 
 /// Collects the Rust files below `directory`.
-fn sources(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
+pub(super) fn sources(directory: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     let entries =
         fs::read_dir(directory).with_context(|| format!("{} cannot be read", directory.display()))?;
     for entry in entries {

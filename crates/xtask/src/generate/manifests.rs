@@ -59,11 +59,11 @@ pub const EVIDENCE: &[(&str, Evidence)] = &[
     ),
     (
         "11",
-        Evidence::OnCluster("crates/e2e/tests/manifests_of_people.rs::schedule_with_jitter_runs"),
+        Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::schedule_with_jitter_runs"),
     ),
     (
         "12",
-        Evidence::OnCluster("crates/e2e/tests/manifests_of_people.rs::selector_fans_out"),
+        Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::selector_fans_out"),
     ),
     (
         "14",
@@ -75,7 +75,7 @@ pub const EVIDENCE: &[(&str, Evidence)] = &[
     ),
     (
         "15",
-        Evidence::OnCluster("crates/e2e/tests/manifests_of_people.rs::external_maintenance_runs"),
+        Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::external_maintenance_runs"),
     ),
 ];
 

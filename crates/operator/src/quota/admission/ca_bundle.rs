@@ -5,9 +5,10 @@
 
 use crate::runtime::certs::Certs;
 use crate::runtime::leader::Leadership;
+use crate::runtime::write::Writer;
 use holdfast_api::names;
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::{Api, Client};
 use serde_json::json;
 use std::time::Duration;
@@ -18,11 +19,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the bundle published until `end`.
 pub async fn publish(client: Client, certs: Certs, leadership: Leadership, end: CancellationToken) {
+    let writer = Writer::new(client.clone(), leadership.clone());
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);
     let mut last_error = String::new();
     loop {
         if let (Some(bundle), true) = (certs.bundle(), leadership.is_leader()) {
-            let outcome = sync(&configurations, bundle.as_bytes(), &leadership).await;
+            let outcome = sync(&configurations, bundle.as_bytes(), &writer).await;
             let message = outcome.err().unwrap_or_default();
             if !message.is_empty() && message != last_error {
                 tracing::warn!(error = message, "cannot update the caBundle of the quota webhook");
@@ -39,7 +41,7 @@ pub async fn publish(client: Client, certs: Certs, leadership: Leadership, end: 
 async fn sync(
     configurations: &Api<ValidatingWebhookConfiguration>,
     bundle: &[u8],
-    leadership: &Leadership,
+    writer: &Writer,
 ) -> Result<(), String> {
     let Some(configuration) = configurations
         .get_opt(names::QUOTA_WEBHOOK_CONFIGURATION)
@@ -68,13 +70,12 @@ async fn sync(
     if patch.is_empty() {
         return Ok(());
     }
-    leadership.guard().map_err(|error| error.to_string())?;
     let patch: json_patch::Patch = serde_json::from_value(patch.into()).map_err(|error| error.to_string())?;
-    configurations
-        .patch(
+    writer
+        .patch_unversioned(
+            configurations,
             names::QUOTA_WEBHOOK_CONFIGURATION,
-            &PatchParams::default(),
-            &Patch::<()>::Json(patch),
+            &Patch::Json(patch),
         )
         .await
         .map_err(|error| error.to_string())?;

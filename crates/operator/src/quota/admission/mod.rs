@@ -23,7 +23,6 @@ pub use takeover::{ListedJob, run as take_over};
 
 use super::DIMENSIONS;
 use crate::runtime::leader::Leadership;
-use crate::runtime::metrics::Metrics;
 use holdfast_core::quota::admission::{
     Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request, decide,
 };
@@ -79,7 +78,7 @@ pub trait AdmissionMetrics: Send + Sync + 'static {
     fn reserved(&self, reservations: usize);
 }
 
-impl AdmissionMetrics for Metrics {
+impl AdmissionMetrics for super::Exporter {
     fn record_decision(&self, reason: &'static str, took: Duration) {
         self.quota.record_decision(reason, took);
     }

@@ -10,12 +10,13 @@
 
 use super::AdmissionWebhook;
 use crate::runtime::events::{Events, Published};
+use crate::runtime::write::{WriteError, Writer};
 use holdfast_api::backups::Plan;
 use holdfast_api::names;
 use holdfast_core::quota::admission::Request;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::{Patch, PatchParams};
+use kube::api::Patch;
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
@@ -95,6 +96,7 @@ pub async fn run(
         events,
         touch,
     };
+    let writer = Writer::new(client.clone(), admission.leadership.clone());
     let mut poll = tokio::time::interval(POLL_INTERVAL);
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -110,7 +112,7 @@ pub async fn run(
                 if touch && admission.is_open() {
                     for tick in tracker.ticks.values_mut().filter(|tick| wants_touch(tick, now)) {
                         if admission.would_admit(&tick.rejected.request) {
-                            tick.touched = touch_plan(&client, &tick.rejected, now).await;
+                            tick.touched = touch_plan(&client, &writer, &tick.rejected, now).await;
                         }
                     }
                 }
@@ -202,7 +204,7 @@ fn event_name(plan: &str, uid: &str, job: &str) -> String {
 async fn report(client: &Client, events: &Events, rejected: &RejectedJob, touched: bool) -> bool {
     let namespace = &rejected.request.namespace;
     let plans: Api<Plan> = Api::namespaced(client.clone(), namespace);
-    let plan = match plans.get_opt(&rejected.plan).await {
+    let plan = match crate::runtime::read::find(&plans, &rejected.plan).await {
         Ok(Some(plan)) => plan,
         Ok(None) => return false,
         Err(error) => {
@@ -242,11 +244,11 @@ fn note(job: &str, message: &str, touched: bool) -> String {
 }
 
 /// Annotates the Plan to trigger a reconcile. Returns `false` if the patch should be retried.
-async fn touch_plan(client: &Client, rejected: &RejectedJob, now: Timestamp) -> bool {
+async fn touch_plan(client: &Client, writer: &Writer, rejected: &RejectedJob, now: Timestamp) -> bool {
     let plans: Api<Plan> = Api::namespaced(client.clone(), &rejected.request.namespace);
     let patch = json!({ "metadata": { "annotations": { names::ROOM_APPEARED_AT: now.to_string() } } });
-    let touched = plans
-        .patch_metadata(&rejected.plan, &PatchParams::default(), &Patch::Merge(patch))
+    let touched = writer
+        .patch_unversioned(&plans, &rejected.plan, &Patch::Merge(patch))
         .await;
     match touched {
         Ok(_) => {
@@ -259,7 +261,12 @@ async fn touch_plan(client: &Client, rejected: &RejectedJob, now: Timestamp) -> 
             true
         }
         // Not found or forbidden: retrying will not help.
-        Err(kube::Error::Api(status)) if (400..500).contains(&status.code) && status.code != 429 => true,
+        Err(WriteError::Conflict | WriteError::Gone) => true,
+        Err(WriteError::Api(kube::Error::Api(status)))
+            if (400..500).contains(&status.code) && status.code != 429 =>
+        {
+            true
+        }
         Err(error) => {
             tracing::warn!(%error, plan = rejected.plan, "cannot annotate the Plan; retrying");
             false

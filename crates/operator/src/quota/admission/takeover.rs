@@ -5,7 +5,7 @@
 //! timeout.
 
 use super::{AdmissionWebhook, JobSeen};
-use crate::runtime::leader::{Standing, Takeover, Term};
+use crate::runtime::leader::{Role, Takeover, Term};
 use holdfast_api::backups::BackupJob;
 use holdfast_core::quota::Application;
 use holdfast_core::quota::admission::LedgerState;
@@ -87,18 +87,18 @@ fn state_in_term(term: Option<Term>, listed: u64, now: Instant, ledger_state: Le
 
 /// Runs the takeover at the start of each term and expires reservations, until cancelled.
 pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: CancellationToken) {
-    let mut standing = admission.leadership.changed();
+    let mut role = admission.leadership.changed();
     let mut cleanup = tokio::time::interval(Duration::from_secs(1));
     loop {
         tokio::select! {
             () = end.cancelled() => return,
-            changed = standing.changed() => if changed.is_err() { return },
+            changed = role.changed() => if changed.is_err() { return },
             _ = cleanup.tick() => {
                 admission.settle_recorded();
                 admission.expire();
             }
         }
-        let Standing::Leader { term } = *standing.borrow() else {
+        let Role::Leader { term } = *role.borrow() else {
             continue;
         };
         if admission.taken_over.load(Ordering::Acquire) == term {
@@ -128,12 +128,12 @@ pub async fn run(admission: Arc<AdmissionWebhook>, client: Client, end: Cancella
 }
 
 async fn list(client: &Client) -> kube::Result<Vec<ListedJob>> {
-    let jobs: Api<BackupJob> = Api::all(client.clone());
+    let jobs: Api<crate::runtime::decode::Decoded<BackupJob>> = Api::all(client.clone());
     let mut params = ListParams::default().limit(PAGE_SIZE);
     let mut all = Vec::new();
     loop {
         let page = jobs.list(&params).await?;
-        all.extend(page.items.into_iter().filter_map(listed));
+        all.extend(page.items.into_iter().filter_map(|job| listed(job.0.ok()?)));
         match page.metadata.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params.continue_token = Some(token),
             None => return Ok(all),

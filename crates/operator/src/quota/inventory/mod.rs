@@ -12,12 +12,11 @@ mod status;
 mod task;
 
 use super::QuotaContext;
+use crate::runtime::decode::Decoded;
 use futures::StreamExt as _;
 use holdfast_api::ledger::{BackupStore, BackupStoreStatus};
 use holdfast_core::quota::unaccounted::{StoreReport, Unaccounted};
-use kube::Api;
-use kube::core::DeserializeGuard;
-use kube::runtime::{WatchStreamExt as _, watcher};
+use kube::runtime::watcher;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
@@ -79,8 +78,8 @@ struct Task {
 /// Runs one task per BackupStore until cancelled.
 pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
     let stores = Arc::new(Stores::default());
-    let api: Api<DeserializeGuard<BackupStore>> = Api::all(ctx.client.clone());
-    let mut events = std::pin::pin!(watcher(api, watcher::Config::default()).default_backoff());
+    let mut events =
+        super::watch::stream::<BackupStore>(&ctx, ctx.client.clone(), (), watcher::Config::default());
     let mut tasks: HashMap<String, Task> = HashMap::new();
     let mut set = JoinSet::new();
     let mut listed = HashSet::new();
@@ -130,12 +129,8 @@ pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
             continue;
         };
         listed.insert(name.clone());
-        let object = match object.0 {
-            Ok(object) => object,
-            Err(error) => {
-                tracing::warn!(store = name, %error, "cannot parse BackupStore; fix the object or upgrade Holdfast");
-                continue;
-            }
+        let Ok(object) = object.0 else {
+            continue;
         };
         if let Some(task) = tasks.get(&name) {
             task.object.send_replace(object);
@@ -164,7 +159,7 @@ pub async fn run(ctx: Arc<QuotaContext>, end: CancellationToken) {
     while set.join_next().await.is_some() {}
 }
 
-fn name_of(guard: &DeserializeGuard<BackupStore>) -> Option<String> {
+fn name_of(guard: &Decoded<BackupStore>) -> Option<String> {
     match &guard.0 {
         Ok(object) => object.metadata.name.clone(),
         Err(error) => error.metadata.name.clone(),

@@ -4,10 +4,10 @@
 //! admission reservation may be the only thing that counts it.
 
 use super::{COZYSTACK_GROUP, SYNC_REQUEUE, write};
-use crate::context::Error;
 use crate::quota::QuotaContext;
 use crate::quota::cache::Kind;
 use crate::quota::cache::views::{JobView, StrategyRef};
+use crate::runtime::Error;
 use crate::runtime::queue::Next;
 use holdfast_api::Backup;
 use holdfast_core::quota::driver::RunState;
@@ -116,7 +116,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
     });
     let job_start = match ctx.cache.job_start(uid) {
         JobStart::Never if state == RunState::Running => JobStart::Unknown,
-        start => start,
+        start @ (JobStart::Unknown | JobStart::Never | JobStart::At(_)) => start,
     };
     let steps = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
@@ -173,7 +173,7 @@ async fn result_exists(
     job_created_at: Option<Timestamp>,
 ) -> Result<bool, Error> {
     let api: Api<PartialObjectMeta<Backup>> = Api::namespaced(ctx.client.clone(), namespace);
-    let found = match api.get_opt(name).await {
+    let found = match crate::runtime::read::find(&api, name).await {
         Ok(found) => found,
         // The Backup CRD is not installed.
         Err(kube::Error::Api(status)) if status.code == 404 => None,

@@ -13,7 +13,7 @@ mod write;
 use super::QuotaContext;
 use super::cache::Kind;
 use super::cache::views::{BackupView, StrategyRef};
-use crate::context::Error;
+use crate::runtime::Error;
 use crate::runtime::queue::Next;
 use holdfast_api::names;
 use holdfast_core::quota::driver;

@@ -5,16 +5,15 @@
 //! cache immediately.
 
 use super::is_transition;
-use crate::context::Error;
 use crate::quota::QuotaContext;
 use crate::quota::ledger::cache::{Step, Version};
-use crate::runtime::write::WriteError;
-use crate::runtime::{diff, write};
+use crate::runtime::Error;
+use crate::runtime::diff;
 use holdfast_api::ledger::{ArtifactStatus, convert};
 use holdfast_api::{Artifact, names};
 use holdfast_core::quota::{Change, Record, RemoveReason};
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::{Api, PostParams, PropagationPolicy};
+use kube::api::{Api, PropagationPolicy};
 
 /// Persists changes in order, stopping at the first error without rolling back.
 pub async fn persist(ctx: &QuotaContext, steps: Vec<Step>) -> Result<(), Error> {
@@ -104,16 +103,8 @@ async fn create(ctx: &QuotaContext, record: &Record) -> Result<Version, Error> {
         status: None,
         ..convert::artifact(record)
     };
-    let params = PostParams {
-        field_manager: Some(names::FIELD_MANAGER.to_owned()),
-        ..PostParams::default()
-    };
-    ctx.leadership.guard()?;
     // AlreadyExists is a conflict: the watch will deliver the existing object.
-    let created = api(ctx)
-        .create(&params, &object)
-        .await
-        .map_err(WriteError::from)?;
+    let created = ctx.writer.create(&api(ctx), &object).await?;
     let (name, version) = (&record.name, Version::of(&created));
     let written = change(
         ctx,
@@ -136,8 +127,10 @@ async fn change(
     let Some(patch) = diff::merge_patch(before, after) else {
         return Ok(None);
     };
-    ctx.leadership.guard()?;
-    let written = write::patch_status(&api(ctx), name, &version.resource_version, patch).await?;
+    let written = ctx
+        .writer
+        .patch_status(&api(ctx), name, &version.resource_version, patch)
+        .await?;
     Ok(Some(Version::of(&written)))
 }
 
@@ -145,17 +138,18 @@ async fn remove(ctx: &QuotaContext, name: &str, version: Option<&Version>) -> Re
     let Some(version) = version else {
         return Ok(());
     };
-    ctx.leadership.guard()?;
     // Mark first, because the watch event may arrive before the response.
     ctx.ledger.removing(&version.uid);
-    let removed = write::delete(
-        &api(ctx),
-        name,
-        &version.uid,
-        Some(&version.resource_version),
-        PropagationPolicy::Background,
-    )
-    .await;
+    let removed = ctx
+        .writer
+        .delete(
+            &api(ctx),
+            name,
+            &version.uid,
+            Some(&version.resource_version),
+            PropagationPolicy::Background,
+        )
+        .await;
     if let Err(error) = removed {
         ctx.ledger.not_removed(&version.uid);
         return Err(error.into());

@@ -1,18 +1,18 @@
-//! A world that lags.
+//! Tests that stale caches never let retention prune while a policy is adopting snapshots.
 
 use super::*;
 use holdfast_api::SnapshotPolicy;
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 
-/// The world sees the policy like this.
-fn show(story: &Story, policy: &SnapshotPolicy) {
+/// Puts this version of the policy into the cache.
+fn cache_policy(fixture: &Fixture, policy: &SnapshotPolicy) {
     let seen = Change::Set(Observed::Policy(Box::new(policy.clone())));
-    story.ctx.cache.apply(seen, Timestamp::now());
+    fixture.ctx.cache.apply(seen, Timestamp::now());
 }
 
-impl Story {
-    /// What the policy has is of a schedule: no names of it are written down before it is pruned.
+impl Fixture {
+    /// Makes all Snapshots scheduled, so that pruning them needs no prior policy status write.
     fn all_scheduled(&self) {
         for (path, _) in self.server.under(SNAPSHOTS) {
             self.server.edit(&path, |s| {
@@ -25,34 +25,33 @@ impl Story {
     }
 }
 
-/// The watch of policies hangs, that of Snapshots does not: the policy is seen as it was before the adoption, and what it
-/// has as it is after it.
+/// The cache has the adopted Snapshots but the policy from before the adoption.
 #[tokio::test]
-async fn a_policy_that_is_seen_as_it_was_before_an_adoption_prunes_nothing_of_what_came() {
-    let story = Story::new(10);
-    story.full_policy();
-    story.all_scheduled();
-    let before = story.ctx.cache.policy(&ObjectKey::new("backup", "p")).unwrap();
-    story.scanned(&listing(12)).await;
-    assert_eq!(story.of_origin("adopted").len(), 12);
-    show(&story, &before);
-    let _ = policy::reconcile(&story.ctx, &ObjectKey::new("backup", "p")).await;
-    assert_eq!(story.stamps(), 0);
+async fn stale_policy_does_not_prune_after_adoption() {
+    let fixture = Fixture::new(10);
+    fixture.full_policy();
+    fixture.all_scheduled();
+    let before = fixture.ctx.cache.policy(&ObjectKey::new("backup", "p")).unwrap();
+    fixture.scanned(&listing(12)).await;
+    assert_eq!(fixture.of_origin("adopted").len(), 12);
+    cache_policy(&fixture, &before);
+    let _ = policy::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p")).await;
+    assert_eq!(fixture.prune_writes(), 0);
 }
 
-/// The adoption comes and goes while the pass asks for a scan: what was read before that is not what is judged.
+/// An adoption starts while the reconcile is requesting a scan.
 #[tokio::test]
-async fn a_policy_is_judged_as_it_is_after_it_asked_for_a_scan() {
-    let story = Story::new(10);
-    story.scanned(&listing(2)).await;
-    story.full_policy();
-    story.all_scheduled();
+async fn policy_is_reread_after_scan_request() {
+    let fixture = Fixture::new(10);
+    fixture.scanned(&listing(2)).await;
+    fixture.full_policy();
+    fixture.all_scheduled();
     // More than retention keeps.
-    story.server.edit(&policy_path(), |p| {
+    fixture.server.edit(&policy_path(), |p| {
         p["spec"]["retention"] = json!({ "keepLatest": 1 })
     });
-    let cache = Arc::clone(&story.ctx.cache);
-    story.server.on_write(move |write, objects| {
+    let cache = Arc::clone(&fixture.ctx.cache);
+    fixture.server.on_write(move |write, objects| {
         if !write.path.contains("/repositories/") {
             return None;
         }
@@ -63,21 +62,20 @@ async fn a_policy_is_judged_as_it_is_after_it_asked_for_a_scan() {
         cache.apply(Change::Set(Observed::Policy(Box::new(now))), Timestamp::now());
         Some(StatusCode::CONFLICT)
     });
-    story.adopter_pass().await;
-    assert_eq!(story.stamps(), 0);
-    let policy = story.adopter_now();
-    let (_, _, message) = story.condition(&policy, "Ready");
-    assert!(message.contains("retention waits"), "{message}");
+    fixture.reconcile_adopter().await;
+    assert_eq!(fixture.prune_writes(), 0);
+    let policy = fixture.get_adopter();
+    let (_, _, message) = fixture.condition(&policy, "Ready");
+    assert!(message.contains("Retention is paused"), "{message}");
 }
 
-/// What was made is not seen yet: retention waits for it.
 #[tokio::test(start_paused = true)]
-async fn retention_goes_on_only_when_what_was_taken_over_is_seen() {
-    let story = Story::new(10);
-    story.full_policy();
+async fn retention_resumes_only_when_adopted_snapshots_are_cached() {
+    let fixture = Fixture::new(10);
+    fixture.full_policy();
     let hidden = Arc::new(Mutex::new(true));
-    let (hides, cache) = (Arc::clone(&hidden), Arc::clone(&story.ctx.cache));
-    story.server.after_write(move |write, objects| {
+    let (hides, cache) = (Arc::clone(&hidden), Arc::clone(&fixture.ctx.cache));
+    fixture.server.after_write(move |write, objects| {
         if !*hides.lock().unwrap() || !write.path.starts_with(SNAPSHOTS) {
             return;
         }
@@ -90,47 +88,49 @@ async fn retention_goes_on_only_when_what_was_taken_over_is_seen() {
         }
     });
     let all = listing(12);
-    story.scanned(&all).await;
-    let under_way = |story: &Story| story.adopter_now()["status"]["adoption"]["underWay"].clone();
-    assert!(under_way(&story).is_string());
+    fixture.scanned(&all).await;
+    let under_way = |fixture: &Fixture| fixture.get_adopter()["status"]["adoption"]["underWay"].clone();
+    assert!(under_way(&fixture).is_string());
     *hidden.lock().unwrap() = false;
-    for (path, _) in story.server.under(SNAPSHOTS) {
-        story.server.edit(&path, |_| {});
+    for (path, _) in fixture.server.under(SNAPSHOTS) {
+        fixture.server.edit(&path, |_| {});
     }
-    story.scanned(&all).await;
-    assert!(under_way(&story).is_null());
+    fixture.scanned(&all).await;
+    assert!(under_way(&fixture).is_null());
 }
 
-/// Retention runs over and over while an adoption goes on.
 #[tokio::test]
-async fn retention_that_runs_between_two_writes_of_an_adoption_prunes_nothing() {
-    let story = Story::new(10);
-    story.full_policy();
-    story.all_scheduled();
+async fn retention_concurrent_with_adoption_prunes_nothing() {
+    let fixture = Fixture::new(10);
+    fixture.full_policy();
+    fixture.all_scheduled();
     let all = listing(12);
-    let over = Cell::new(false);
+    let done = Cell::new(false);
     let scan = async {
-        story.scanned(&all).await;
-        over.set(true);
+        fixture.scanned(&all).await;
+        done.set(true);
     };
-    let passes = async {
-        let mut passes = 0;
-        while !over.get() {
-            // One that meets a write of the scan ends in a conflict.
-            let _ = policy::reconcile(&story.ctx, &ObjectKey::new("backup", "p")).await;
-            passes += 1;
+    let reconciles = async {
+        let mut reconciles = 0;
+        while !done.get() {
+            // The reconcile may conflict with the scan's writes.
+            let _ = policy::reconcile(&fixture.ctx, &ObjectKey::new("backup", "p")).await;
+            reconciles += 1;
             tokio::task::yield_now().await;
         }
-        passes
+        reconciles
     };
-    let ((), passes) = tokio::join!(scan, passes);
-    assert!(passes >= 5, "{passes}");
-    assert_eq!(story.stamps(), 0);
+    let ((), reconciles) = tokio::join!(scan, reconciles);
+    assert!(reconciles >= 5, "{reconciles}");
+    assert_eq!(fixture.prune_writes(), 0);
     for _ in 0..3 {
-        story.scanned(&all).await;
-        story.adopter_pass().await;
+        fixture.scanned(&all).await;
+        fixture.reconcile_adopter().await;
     }
-    assert_eq!((story.of_origin("adopted").len(), story.stamps()), (12, 0));
-    let policy = story.adopter_now();
-    assert_eq!(story.condition(&policy, "MassPruneHeld").0, "True");
+    assert_eq!(
+        (fixture.of_origin("adopted").len(), fixture.prune_writes()),
+        (12, 0)
+    );
+    let policy = fixture.get_adopter();
+    assert_eq!(fixture.condition(&policy, "MassPruneHeld").0, "True");
 }

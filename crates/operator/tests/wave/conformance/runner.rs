@@ -1,8 +1,7 @@
-//! Asks an API server and writes down the answer in a form that two servers can be compared by.
+//! Sends API requests and logs the responses in a normalized form, so that two API servers can be compared.
 //!
-//! **Promises.** Everything that an answer says is compared but what has to differ: UIDs become `uid 1`, `uid 2`, … in the
-//! order of their first sight, a resourceVersion becomes `same` or `new` beside the one last seen of that object, times
-//! become `time`, the namespace becomes `NS`; managed fields are left out.
+//! UIDs become `uid N`, a resourceVersion becomes `same` or `new`, timestamps become `time` and the namespace
+//! `NS`. Managed fields are dropped.
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request};
@@ -10,15 +9,15 @@ use kube::Client;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Bodies and how they are named.
+/// Request content type.
 #[derive(Debug, Clone, Copy)]
-enum As {
+enum ContentType {
     Json,
     Merge,
     Patch,
 }
 
-impl As {
+impl ContentType {
     fn content_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -28,13 +27,13 @@ impl As {
     }
 }
 
-/// See the module.
+/// Runs operations against one server.
 pub struct Runner {
     client: Client,
     pub namespace: String,
     uids: Vec<String>,
     versions: BTreeMap<String, String>,
-    /// What was asked and what was answered.
+    /// Operation names and normalized responses.
     pub log: Vec<(String, Value)>,
 }
 
@@ -49,42 +48,52 @@ impl Runner {
         }
     }
 
-    /// One operation; `path` may have a query. Answers with the body as it came.
-    async fn ask(&mut self, name: &str, method: Method, path: &str, body: Option<(As, Value)>) -> Value {
+    /// Sends and logs one request, and returns the raw response body.
+    async fn record(
+        &mut self,
+        name: &str,
+        method: Method,
+        path: &str,
+        body: Option<(ContentType, Value)>,
+    ) -> Value {
         let (code, text) = self.send(method, path, body).await;
         let raw: Value = serde_json::from_str(&text).unwrap_or_else(|_| json!({ "text": text }));
-        let told = self.told(&raw);
+        let normalized = self.normalized(&raw);
         self.log
-            .push((name.to_owned(), json!({ "code": code, "answer": told })));
+            .push((name.to_owned(), json!({ "code": code, "answer": normalized })));
         raw
     }
 
     pub async fn get(&mut self, name: &str, path: &str) -> Value {
-        self.ask(name, Method::GET, path, None).await
+        self.record(name, Method::GET, path, None).await
     }
 
     pub async fn post(&mut self, name: &str, path: &str, body: Value) -> Value {
-        self.ask(name, Method::POST, path, Some((As::Json, body))).await
-    }
-
-    pub async fn put(&mut self, name: &str, path: &str, body: Value) -> Value {
-        self.ask(name, Method::PUT, path, Some((As::Json, body))).await
-    }
-
-    pub async fn merge(&mut self, name: &str, path: &str, body: Value) -> Value {
-        self.ask(name, Method::PATCH, path, Some((As::Merge, body))).await
-    }
-
-    pub async fn patch(&mut self, name: &str, path: &str, body: Value) -> Value {
-        self.ask(name, Method::PATCH, path, Some((As::Patch, body))).await
-    }
-
-    pub async fn delete(&mut self, name: &str, path: &str, options: Value) -> Value {
-        self.ask(name, Method::DELETE, path, Some((As::Json, options)))
+        self.record(name, Method::POST, path, Some((ContentType::Json, body)))
             .await
     }
 
-    /// Watches for a second: which events come for which objects.
+    pub async fn put(&mut self, name: &str, path: &str, body: Value) -> Value {
+        self.record(name, Method::PUT, path, Some((ContentType::Json, body)))
+            .await
+    }
+
+    pub async fn merge(&mut self, name: &str, path: &str, body: Value) -> Value {
+        self.record(name, Method::PATCH, path, Some((ContentType::Merge, body)))
+            .await
+    }
+
+    pub async fn patch(&mut self, name: &str, path: &str, body: Value) -> Value {
+        self.record(name, Method::PATCH, path, Some((ContentType::Patch, body)))
+            .await
+    }
+
+    pub async fn delete(&mut self, name: &str, path: &str, options: Value) -> Value {
+        self.record(name, Method::DELETE, path, Some((ContentType::Json, options)))
+            .await
+    }
+
+    /// Runs a watch to its timeout and logs the events.
     pub async fn watch(&mut self, name: &str, path: &str) {
         let (code, text) = self.send(Method::GET, path, None).await;
         let events = text
@@ -98,7 +107,7 @@ impl Runner {
             .push((name.to_owned(), json!({ "code": code, "events": events })));
     }
 
-    async fn send(&self, method: Method, path: &str, body: Option<(As, Value)>) -> (u16, String) {
+    async fn send(&self, method: Method, path: &str, body: Option<(ContentType, Value)>) -> (u16, String) {
         let mut request = Request::builder().method(method).uri(path);
         let mut bytes = Vec::new();
         if let Some((form, body)) = body {
@@ -112,9 +121,9 @@ impl Runner {
         (code, String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    fn told(&mut self, raw: &Value) -> Value {
-        let mut told = raw.clone();
-        if let Some(items) = told["items"].as_array() {
+    fn normalized(&mut self, raw: &Value) -> Value {
+        let mut normalized = raw.clone();
+        if let Some(items) = normalized["items"].as_array() {
             let rows: Vec<Value> = items
                 .iter()
                 .map(|item| item["metadata"]["name"].clone())
@@ -126,35 +135,35 @@ impl Runner {
                 "version": meta["resourceVersion"].is_string(),
             });
         }
-        let of_object = told["metadata"]["uid"].as_str().map(str::to_owned);
+        let of_object = normalized["metadata"]["uid"].as_str().map(str::to_owned);
         if let Some(uid) = &of_object {
-            let version = told["metadata"]["resourceVersion"]
+            let version = normalized["metadata"]["resourceVersion"]
                 .as_str()
                 .unwrap_or_default()
                 .to_owned();
             let before = self.versions.insert(uid.clone(), version.clone());
-            told["metadata"]["resourceVersion"] = json!(if before.as_ref() == Some(&version) {
+            normalized["metadata"]["resourceVersion"] = json!(if before.as_ref() == Some(&version) {
                 "same"
             } else {
                 "new"
             });
         }
-        if let Some(meta) = told["metadata"].as_object_mut() {
+        if let Some(meta) = normalized["metadata"].as_object_mut() {
             meta.remove("managedFields");
         }
-        // What is defaulted in a Job is none of our business.
-        if told["kind"] == "Job" {
-            told["spec"] = Value::Null;
+        // The fake does not implement Job defaulting.
+        if normalized["kind"] == "Job" {
+            normalized["spec"] = Value::Null;
             for key in ["labels", "annotations"] {
-                told["metadata"][key] = Value::Null;
+                normalized["metadata"][key] = Value::Null;
             }
         }
-        self.plain(&mut told);
-        told
+        self.scrub(&mut normalized);
+        normalized
     }
 
-    /// Without what has to differ.
-    fn plain(&mut self, value: &mut Value) {
+    /// Replaces server-specific values with placeholders.
+    fn scrub(&mut self, value: &mut Value) {
         match value {
             Value::Object(map) => {
                 for (key, value) in map.iter_mut() {
@@ -167,17 +176,17 @@ impl Runner {
                     if key.ends_with("Timestamp") && value.is_string() {
                         *value = json!("time");
                     }
-                    self.plain(value);
+                    self.scrub(value);
                 }
                 map.retain(|_, v| !v.is_null());
             }
-            Value::Array(list) => list.iter_mut().for_each(|v| self.plain(v)),
+            Value::Array(list) => list.iter_mut().for_each(|v| self.scrub(v)),
             Value::String(text) => {
                 for (n, uid) in self.uids.iter().enumerate() {
                     *text = text.replace(uid.as_str(), &format!("uid {n}"));
                 }
                 *text = text.replace(&self.namespace, "NS");
-                // Versions stand in sentences about preconditions.
+                // Precondition errors quote resourceVersions.
                 let sentence = "does not match the ResourceVersion in record (";
                 if let Some((before, after)) = text.split_once(sentence) {
                     let after = after.trim_start_matches(|c: char| c.is_ascii_digit());

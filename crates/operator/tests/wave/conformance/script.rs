@@ -1,4 +1,5 @@
-//! The operations: what the operator relies on, and what would be noticed if the scripted server were kinder than a real one.
+//! The API operations on which the fake and a real API server are compared: those that the operator relies
+//! on, and those that a too lenient fake would accept.
 
 use super::runner::Runner;
 use serde_json::{Value, json};
@@ -25,7 +26,7 @@ fn version(object: &Value) -> Value {
     object["metadata"]["resourceVersion"].clone()
 }
 
-/// Plays everything in its order.
+/// Runs all operations in order.
 pub async fn play(r: &mut Runner) {
     let ns = r.namespace.clone();
     let namespace = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": ns } });
@@ -45,7 +46,7 @@ pub async fn play(r: &mut Runner) {
 async fn status_and_versions(r: &mut Runner, all: &str) {
     let a = format!("{all}/a");
     let status = format!("{a}/status");
-    r.get("get what is not there", &a).await;
+    r.get("get a missing object", &a).await;
     let mut body = snapshot("a");
     body["status"] = json!({ "phase": "Succeeded" });
     let created = r.post("create; the status is dropped", all, body).await;
@@ -110,7 +111,7 @@ async fn status_and_versions(r: &mut Runner, all: &str) {
     r.merge("a dry run", &format!("{a}?dryRun=All"), dry).await;
     r.get("that left no trace", &a).await;
     r.merge(
-        "merge the status of what is not there",
+        "merge the status of a missing object",
         &format!("{all}/none/status"),
         json!({ "status": {} }),
     )
@@ -144,7 +145,7 @@ async fn json_patches(r: &mut Runner, all: &str) {
     let wrong = json!([{ "op": "test", "path": path, "value": "other" }, { "op": "remove", "path": path }]);
     r.patch("a tested patch of another finalizer", &a, wrong).await;
     r.patch(
-        "a patch that removes what is not there",
+        "a patch that removes a missing path",
         &a,
         json!([{ "op": "remove", "path": "/metadata/finalizers/7" }]),
     )
@@ -153,7 +154,7 @@ async fn json_patches(r: &mut Runner, all: &str) {
     r.patch("a patch that adds a finalizer", &a, added).await;
     let spec = json!([{ "op": "add", "path": "/spec/deletionPolicy", "value": "Orphan" }]);
     r.patch("a patch of the spec", &a, spec).await;
-    r.patch("a patch of what is not there", &format!("{all}/none"), json!([]))
+    r.patch("a patch of a missing object", &format!("{all}/none"), json!([]))
         .await;
     r.patch("a patch of nothing", &a, json!([])).await;
 }
@@ -182,21 +183,20 @@ async fn deletions(r: &mut Runner, all: &str) {
     let late = json!([{ "op": "add", "path": "/metadata/finalizers/-", "value": "example.org/late" }]);
     r.patch("a new finalizer on a deleting one", &a, late).await;
     let revive = json!({ "metadata": { "deletionTimestamp": null } });
-    r.merge("nobody is revived", &a, revive).await;
+    r.merge("deletionTimestamp cannot be removed", &a, revive).await;
     let first = json!([
         { "op": "test", "path": "/metadata/uid", "value": uid },
         { "op": "test", "path": "/metadata/finalizers/0", "value": FINALIZER },
         { "op": "remove", "path": "/metadata/finalizers/0" },
     ]);
-    r.patch("our finalizer goes, another is left", &a, first.clone())
-        .await;
+    r.patch("remove one of two finalizers", &a, first.clone()).await;
     r.patch("the same patch again", &a, first).await;
     let last = json!({ "metadata": { "finalizers": null } });
-    r.merge("the last finalizer goes, and with it the object", &a, last)
+    r.merge("removing the last finalizer deletes the object", &a, last)
         .await;
     r.get("it is gone", &a).await;
     r.delete(
-        "delete what is gone",
+        "delete a missing object",
         &a,
         json!({ "preconditions": { "uid": uid } }),
     )
@@ -212,7 +212,7 @@ async fn deletions(r: &mut Runner, all: &str) {
     .await;
     let free = json!({ "metadata": { "finalizers": [] } });
     r.merge("without finalizers", &a, free).await;
-    r.delete("a deletion is at once", &a, json!({})).await;
+    r.delete("deletion is immediate", &a, json!({})).await;
 }
 
 async fn maps(r: &mut Runner, all: &str) {
@@ -293,7 +293,7 @@ async fn lists(r: &mut Runner, all: &str) {
     let watch = format!(
         "{all}?labelSelector=of%3Dscript&watch=1&timeoutSeconds=1&allowWatchBookmarks=true&resourceVersion={from}"
     );
-    r.watch("a watch tells everything since the first list", &watch)
+    r.watch("a watch replays events since the first list", &watch)
         .await;
     let now = r
         .get("list again", &format!("{all}?labelSelector=of%3Dscript"))
@@ -301,7 +301,7 @@ async fn lists(r: &mut Runner, all: &str) {
     let now = version(&now);
     let now = now.as_str().unwrap_or_default();
     let watch = format!("{all}?labelSelector=of%3Dscript&watch=1&timeoutSeconds=1&resourceVersion={now}");
-    r.watch("a watch from now tells nothing", &watch).await;
+    r.watch("a watch from now is empty", &watch).await;
 }
 
 async fn leases(r: &mut Runner, all: &str) {
@@ -317,8 +317,7 @@ async fn leases(r: &mut Runner, all: &str) {
     };
     let queue = format!("{all}/lane");
     let first = r.post("create a lease", all, lease("a", None)).await;
-    r.post("somebody else creates it too", all, lease("b", None))
-        .await;
+    r.post("create the lease again", all, lease("b", None)).await;
     r.put(
         "replace at its version",
         &queue,
@@ -385,5 +384,5 @@ async fn teardown(r: &mut Runner, ns: &str, snapshots: &str) {
     )
     .await;
     let free = json!([{ "op": "remove", "path": "/metadata/finalizers" }]);
-    r.patch("and let go", &z, free).await;
+    r.patch("finalizers can still be removed", &z, free).await;
 }

@@ -1,12 +1,11 @@
-//! LIST and WATCH: label selectors, pages, bookmarks, versions that are too old.
+//! LIST and WATCH for the fake API server, with selectors, pagination and bookmarks.
 //!
-//! **Promises.** A list is ordered by namespace and name and says at which version it was taken. A watch tells every later event
-//! once and in order, and no event before it is due: after so many further requests, or after so much time when nobody
-//! asks anything. A version that is forgotten is answered 410.
+//! Lists are sorted by namespace and name. Watches deliver each event once and in order, after the configured
+//! lag. Requests for a compacted resource version return 410.
 
-use super::objects::{Event, Happened, Objects};
-use super::path::Place;
-use super::refusal::Refusal;
+use super::error::ApiError;
+use super::objects::{Event, EventType, Objects};
+use super::path::ApiPath;
 use super::{Lag, Server};
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
@@ -17,7 +16,7 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// The query of a request, decoded.
+/// Decoded query parameters.
 pub struct Query(BTreeMap<String, String>);
 
 impl Query {
@@ -60,7 +59,7 @@ fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Whether an object has the labels. Equality, inequality, existence and absence.
+/// Evaluates a label selector. Supports equality, inequality, existence and absence.
 fn selected(object: &Value, selector: &str) -> bool {
     selector.split(',').filter(|s| !s.is_empty()).all(|term| {
         let labels = &object["metadata"]["labels"];
@@ -75,28 +74,28 @@ fn selected(object: &Value, selector: &str) -> bool {
     })
 }
 
-/// Whether an object has the fields. Equality alone.
+/// Evaluates a field selector. Supports only equality.
 fn has_fields(object: &Value, selector: &str) -> bool {
     let mut terms = selector.split(',').filter_map(|term| term.split_once('='));
     terms.all(|(path, value)| path.split('.').fold(object, |inner, key| &inner[key]) == value)
 }
 
 impl Objects {
-    /// What a collection holds, in order.
-    pub fn members(&self, place: &Place<'_>, selector: &str) -> Vec<(&str, &Value)> {
+    /// Returns the matching objects of a collection in list order.
+    pub fn members(&self, api_path: &ApiPath<'_>, selector: &str) -> Vec<(&str, &Value)> {
         let found = self.by_path.iter().filter(|(path, object)| {
-            Place::parse(path).is_some_and(|p| place.holds(&p)) && selected(object, selector)
+            ApiPath::parse(path).is_some_and(|p| api_path.contains(&p)) && selected(object, selector)
         });
         let mut found: Vec<(&str, &Value)> = found.map(|(path, object)| (path.as_str(), object)).collect();
-        found.sort_by_key(|(path, _)| Place::parse(path).map(|p| (p.namespace, p.name)));
+        found.sort_by_key(|(path, _)| ApiPath::parse(path).map(|p| (p.namespace, p.name)));
         found
     }
 
-    pub fn list(&self, place: &Place<'_>, query: &Query) -> Result<Value, Refusal> {
-        let mut found = self.members(place, query.get("labelSelector"));
+    pub fn list(&self, api_path: &ApiPath<'_>, query: &Query) -> Result<Value, ApiError> {
+        let mut found = self.members(api_path, query.get("labelSelector"));
         found.retain(|(_, object)| has_fields(object, query.get("fieldSelector")));
         let limit = query.get("limit").parse().unwrap_or(0);
-        // The token says the version of the first page and how many were told.
+        // The continue token is `<resource version>.<offset>`.
         let (version, skip) = match query.get("continue").split_once('.') {
             Some((version, skip)) => (
                 version.parse().unwrap_or_default(),
@@ -105,7 +104,7 @@ impl Objects {
             None => (self.version, 0),
         };
         if version < self.compacted {
-            return Err(Refusal::expired(
+            return Err(ApiError::expired(
                 "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.",
             ));
         }
@@ -120,19 +119,19 @@ impl Objects {
         }
         let items = found.iter().skip(skip).take(page).map(|(_, object)| {
             let mut object = (*object).clone();
-            if let (false, Some(map)) = (place.is_custom(), object.as_object_mut()) {
+            if let (false, Some(map)) = (api_path.is_custom(), object.as_object_mut()) {
                 map.remove("kind");
                 map.remove("apiVersion");
             }
             object
         });
-        let version = if place.group.is_empty() {
-            place.version.to_owned()
+        let version = if api_path.group.is_empty() {
+            api_path.version.to_owned()
         } else {
-            format!("{}/{}", place.group, place.version)
+            format!("{}/{}", api_path.group, api_path.version)
         };
         Ok(json!({
-            "apiVersion": version, "kind": list_kind(place.plural), "metadata": meta, "items": items.collect::<Vec<_>>(),
+            "apiVersion": version, "kind": list_kind(api_path.plural), "metadata": meta, "items": items.collect::<Vec<_>>(),
         }))
     }
 }
@@ -156,50 +155,50 @@ fn list_kind(plural: &str) -> String {
     format!("{kind}List")
 }
 
-/// A watch that is being told.
-struct Told {
+/// An open watch.
+struct Watch {
     server: Server,
     path: String,
     selector: String,
-    /// The version that was told last.
+    /// The last delivered resource version.
     version: u64,
     bookmarks: bool,
     ends: tokio::time::Instant,
-    over: bool,
+    finished: bool,
 }
 
 impl Server {
     pub(super) fn watch(&self, path: &str, query: &Query) -> Response {
         let seconds = query.get("timeoutSeconds").parse().unwrap_or(1_800);
-        let told = Told {
+        let watch = Watch {
             server: self.clone(),
             path: path.to_owned(),
             selector: query.get("labelSelector").to_owned(),
             version: query.get("resourceVersion").parse().unwrap_or_default(),
             bookmarks: query.get("allowWatchBookmarks") == "true",
             ends: tokio::time::Instant::now() + Duration::from_secs(seconds),
-            over: false,
+            finished: false,
         };
-        let lines = stream::unfold(told, |mut told| async move {
-            let line = told.next().await?;
-            Some((Ok::<_, Infallible>(Bytes::from(format!("{line}\n"))), told))
+        let lines = stream::unfold(watch, |mut watch| async move {
+            let line = watch.next().await?;
+            Some((Ok::<_, Infallible>(Bytes::from(format!("{line}\n"))), watch))
         });
         (StatusCode::OK, Body::from_stream(lines)).into_response()
     }
 }
 
-impl Told {
+impl Watch {
     async fn next(&mut self) -> Option<Value> {
-        while !self.over {
-            let (line, wait) = self.look();
+        while !self.finished {
+            let (line, wait) = self.poll();
             if line.is_some() {
                 return line;
             }
             let changed = self.server.changed();
-            // Something may have happened between the look and the wait: never longer than the lag is long.
+            // Wake up when a delayed event becomes due, even if nothing else changes.
             let _ = tokio::time::timeout_at(self.ends.min(wait), changed).await;
             if tokio::time::Instant::now() >= self.ends {
-                self.over = true;
+                self.finished = true;
                 if self.bookmarks {
                     return Some(self.bookmark());
                 }
@@ -214,35 +213,35 @@ impl Told {
         }})
     }
 
-    /// What is to be told now, and until when there is nothing else.
-    fn look(&mut self) -> (Option<Value>, tokio::time::Instant) {
+    /// Returns the next event if one is due, and the time at which to poll again.
+    fn poll(&mut self) -> (Option<Value>, tokio::time::Instant) {
         let never = self.ends;
         let server = self.server.clone();
         let objects = server.objects();
         if self.version < objects.compacted {
-            self.over = true;
+            self.finished = true;
             let message = format!(
                 "too old resource version: {} ({})",
                 self.version, objects.compacted
             );
-            let error = Refusal::expired(&message).body();
+            let error = ApiError::expired(&message).body();
             return (Some(json!({ "type": "ERROR", "object": error })), never);
         }
-        let Some(place) = Place::parse(&self.path) else {
+        let Some(api_path) = ApiPath::parse(&self.path) else {
             return (None, never);
         };
         let first = objects.events.partition_point(|e| e.version <= self.version);
         for event in &objects.events[first..] {
-            let ours = Place::parse(&event.path).is_some_and(|p| place.holds(&p));
-            if ours && selected(&event.object, &self.selector) {
-                match server.due(event, objects.answered) {
+            let in_collection = ApiPath::parse(&event.path).is_some_and(|p| api_path.contains(&p));
+            if in_collection && selected(&event.object, &self.selector) {
+                match server.due(event, objects.served) {
                     Lag::Due => {}
                     Lag::Until(at) => return (None, at),
                 }
                 self.version = event.version;
                 return (Some(line(event)), never);
             }
-            if server.due(event, objects.answered) == Lag::Due {
+            if server.due(event, objects.served) == Lag::Due {
                 self.version = event.version;
             }
         }
@@ -251,10 +250,10 @@ impl Told {
 }
 
 fn line(event: &Event) -> Value {
-    let happened = match event.happened {
-        Happened::Added => "ADDED",
-        Happened::Modified => "MODIFIED",
-        Happened::Deleted => "DELETED",
+    let event_type = match event.event_type {
+        EventType::Added => "ADDED",
+        EventType::Modified => "MODIFIED",
+        EventType::Deleted => "DELETED",
     };
-    json!({ "type": happened, "object": event.object })
+    json!({ "type": event_type, "object": event.object })
 }

@@ -1,26 +1,27 @@
-//! An API server in memory: what [`objects`] stores, answered over HTTP; a log of every write.
+//! An in-memory fake Kubernetes API server that logs every write.
 //!
-//! **Promises.** Every request that a [`kube::Client`] of this server makes is answered here: read, list, watch, create, update,
-//! patch, delete. A client's requests can be refused, lost or cut off ([`Fate`]). With a world given, that sees each write at
-//! once, as with a watch that never lags; without, a process watches as in a cluster.
+//! It supports get, list, watch, create, update, patch and delete, and can inject a fault into any request
+//! (see [`Handling`]). [`Server::new`] applies writes directly to the operator's cache. With [`Server::watched`],
+//! the operator runs its own watches.
 
+pub mod error;
 pub mod lists;
 pub mod objects;
-mod parts;
 pub mod path;
-pub mod refusal;
+mod update;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
+use error::ApiError;
 use holdfast_operator::cache::views::{JobView, RepositoryView, SnapshotView};
-use holdfast_operator::cache::{Cache, Change as Seen, Kind, NamespaceView, Observed};
+use holdfast_operator::cache::{Cache, Change as CacheChange, Kind, NamespaceView, Observed};
 use holdfast_operator::runtime::clock::Clock;
+use holdfast_operator::runtime::decode::Decoded;
 use jiff::{SignedDuration, Timestamp};
 use lists::Query;
 use objects::{Change, Event, Objects};
-use path::Place;
-use refusal::Refusal;
+use path::ApiPath;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -28,7 +29,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// One write: method, path, body.
+/// A logged write request.
 #[derive(Debug, Clone)]
 pub struct Write {
     pub method: Method,
@@ -36,69 +37,68 @@ pub struct Write {
     pub body: Value,
 }
 
-/// What becomes of a request.
+/// How the server handles a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Fate {
-    /// It is carried out and answered.
-    Answered,
-    /// It is answered with this code and not carried out.
-    Refused(StatusCode),
-    /// It is carried out, and the answer does not arrive: this code comes instead.
-    Lost(StatusCode),
-    /// It is carried out, and nobody is there any more to read the answer.
-    Last,
-    /// Nobody asks: the process is dead.
-    Unasked,
+pub enum Handling {
+    /// Apply the request and respond normally.
+    Normal,
+    /// Respond with this status without applying the request.
+    Rejected(StatusCode),
+    /// Apply the request but respond with this status.
+    ResponseLost(StatusCode),
+    /// Apply the request and never respond, as if the client crashed.
+    NoResponse,
+    /// Ignore the request because the client has already crashed.
+    Ignored,
 }
 
-/// Decides on each request of one client before it is carried out.
-pub type Judge = Arc<dyn Fn(&Method, &str, &Query) -> Fate + Send + Sync>;
+/// Chooses how to handle each request of a client.
+pub type Interceptor = Arc<dyn Fn(&Method, &str, &Query) -> Handling + Send + Sync>;
 
 type Hook = Box<dyn FnMut(&Write, &mut Objects) -> Option<StatusCode> + Send>;
 type After = Box<dyn FnMut(&Write, &mut Objects) + Send>;
 
-/// When an event is due.
+/// When a watch event may be delivered.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Lag {
     Due,
     Until(Instant),
 }
 
-/// See the module.
 #[derive(Clone)]
 pub struct Server(Arc<Inner>);
 
 struct Inner {
     objects: Mutex<Objects>,
     log: Mutex<Vec<Write>>,
-    /// Paths that were read, lists included, watches apart.
+    /// Paths of get and list requests.
     reads: Mutex<Vec<String>>,
     hook: Mutex<Option<Hook>>,
     after: Mutex<Option<After>>,
     cache: Option<Arc<Cache>>,
     changed: watch::Sender<()>,
-    /// Watches tell an event after so many further requests.
+    /// Number of requests by which watch events are delayed.
     lag: usize,
-    /// When events were first looked at, for those that no request makes due.
+    /// When each event was first polled, so that it is delivered even if no more requests arrive.
     noticed: Mutex<BTreeMap<u64, Instant>>,
 }
 
-/// When nobody asks anything, an event is due after this long for each request of lag.
+/// Delay per unit of lag while the server is idle.
 const LAG_TIME: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// A server whose writes a world sees at once.
+    /// Creates a server that applies every write to `cache` immediately.
     pub fn new(cache: Arc<Cache>) -> Self {
         for kind in Kind::ALL {
-            cache.apply(Seen::ListBegins(kind), Timestamp::now());
-            cache.apply(Seen::ListEnds(kind), Timestamp::now());
+            cache.apply(CacheChange::ListBegins(kind), Timestamp::now());
+            cache.apply(CacheChange::ListEnds(kind), Timestamp::now());
         }
         let server = Self::with(Some(cache), Clock::system(), 0);
-        server.objects().nothing_below = true;
+        server.objects().no_dependents = true;
         server
     }
 
-    /// A server that is watched, with this lag in requests.
+    /// Creates a server whose watches lag by `lag` requests.
     pub fn watched(clock: Clock, lag: usize) -> Self {
         Self::with(None, clock, lag)
     }
@@ -118,15 +118,15 @@ impl Server {
     }
 
     pub fn client(&self) -> kube::Client {
-        self.client_with(Arc::new(|_, _, _| Fate::Answered))
+        self.client_with(Arc::new(|_, _, _| Handling::Normal))
     }
 
-    /// A client whose requests are judged.
-    pub fn client_with(&self, judge: Judge) -> kube::Client {
+    /// Returns a client with fault injection.
+    pub fn client_with(&self, interceptor: Interceptor) -> kube::Client {
         let server = self.clone();
         let router = axum::Router::new().fallback(move |request: Request<Body>| {
-            let (server, judge) = (server.clone(), Arc::clone(&judge));
-            async move { server.judged(request, &judge).await }
+            let (server, interceptor) = (server.clone(), Arc::clone(&interceptor));
+            async move { server.intercept(request, &interceptor).await }
         });
         kube::Client::new(router, "default")
     }
@@ -135,17 +135,17 @@ impl Server {
         self.0.objects.lock().unwrap()
     }
 
-    /// Called before each write; may change objects, or refuse with a status.
+    /// Sets a hook that runs before each write. It can modify objects or reject the write.
     pub fn on_write(&self, hook: impl FnMut(&Write, &mut Objects) -> Option<StatusCode> + Send + 'static) {
         *self.0.hook.lock().unwrap() = Some(Box::new(hook));
     }
 
-    /// Called after each write that was carried out.
+    /// Sets a hook that runs after each successful write.
     pub fn after_write(&self, after: impl FnMut(&Write, &mut Objects) + Send + 'static) {
         *self.0.after.lock().unwrap() = Some(Box::new(after));
     }
 
-    /// Ends when something changed.
+    /// Waits for the next change.
     pub async fn changed(&self) {
         let mut changed = self.0.changed.subscribe();
         let _ = changed.changed().await;
@@ -155,9 +155,9 @@ impl Server {
         self.0.changed.send_replace(());
     }
 
-    pub(self) fn due(&self, event: &Event, answered: usize) -> Lag {
+    pub(self) fn due(&self, event: &Event, served: usize) -> Lag {
         let lag = self.0.lag;
-        if lag == 0 || answered >= event.after + lag {
+        if lag == 0 || served >= event.after + lag {
             return Lag::Due;
         }
         let mut noticed = self.0.noticed.lock().unwrap();
@@ -170,7 +170,7 @@ impl Server {
         }
     }
 
-    /// Writes that begin like this.
+    /// Returns the logged writes with this method whose path contains `part`.
     pub fn writes(&self, method: &Method, part: &str) -> Vec<Write> {
         let log = self.0.log.lock().unwrap();
         log.iter()
@@ -179,7 +179,7 @@ impl Server {
             .collect()
     }
 
-    /// How often exactly this path was read.
+    /// Returns how many times `path` was read.
     pub fn reads(&self, path: &str) -> usize {
         self.0.reads.lock().unwrap().iter().filter(|p| *p == path).count()
     }
@@ -188,7 +188,7 @@ impl Server {
         self.objects().by_path.get(path).cloned()
     }
 
-    /// Objects right below a path.
+    /// Returns the objects under `path`.
     pub fn under(&self, path: &str) -> Vec<(String, Value)> {
         let objects = self.objects();
         let below = format!("{path}/");
@@ -196,51 +196,50 @@ impl Server {
         found.map(|(key, object)| (key.clone(), object.clone())).collect()
     }
 
-    /// Removes an object without the world seeing it.
-    pub fn remove_unseen(&self, path: &str) {
+    /// Removes an object without updating the cache.
+    pub fn remove_uncached(&self, path: &str) {
         self.objects().by_path.remove(path);
     }
 
-    /// Removes an object.
     pub fn remove(&self, path: &str) {
         let object = self.objects().remove(path);
         if let Some(object) = object {
-            self.tell(path, &object, true);
+            self.update_cache(path, &object, true);
         }
     }
 
-    /// Changes an object without the world seeing it.
-    pub fn edit_unseen(&self, path: &str, change: impl FnOnce(&mut Value)) {
+    /// Edits an object without updating the cache.
+    pub fn edit_uncached(&self, path: &str, change: impl FnOnce(&mut Value)) {
         let mut objects = self.objects();
         change(objects.by_path.get_mut(path).unwrap());
         objects.bump(path);
     }
 
-    /// Sets when an object was created.
+    /// Sets `creationTimestamp`.
     pub fn set_created(&self, path: &str, at: Timestamp) {
         let time = at.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-        self.edit_unseen(path, |object| {
+        self.edit_uncached(path, |object| {
             object["metadata"]["creationTimestamp"] = json!(time);
         });
         let object = self.get(path).unwrap();
-        self.tell(path, &object, false);
+        self.update_cache(path, &object, false);
     }
 
-    /// Puts an object there, seen by the world a minute ago.
+    /// Stores an object. The cache records it as observed a minute ago.
     pub fn put(&self, path: &str, object: Value) {
         self.objects().put(path, object);
         let object = self.get(path).unwrap();
-        self.tell(path, &object, false);
+        self.update_cache(path, &object, false);
     }
 
-    /// Changes an object as somebody else would.
+    /// Edits an object and updates the cache.
     pub fn edit(&self, path: &str, change: impl FnOnce(&mut Value)) {
         let mut object = self.get(path).unwrap();
         change(&mut object);
         self.put(path, object);
     }
 
-    fn tell(&self, path: &str, object: &Value, gone: bool) {
+    fn update_cache(&self, path: &str, object: &Value, gone: bool) {
         self.notify();
         let Some(cache) = &self.0.cache else {
             return;
@@ -249,32 +248,32 @@ impl Server {
             return;
         };
         let change = if gone {
-            Seen::Gone(observed)
+            CacheChange::Gone(observed)
         } else {
-            Seen::Set(observed)
+            CacheChange::Set(observed)
         };
         let seen = Timestamp::now() - SignedDuration::from_secs(60);
         cache.apply(change, seen);
     }
 
-    async fn judged(&self, request: Request<Body>, judge: &Judge) -> Response {
+    async fn intercept(&self, request: Request<Body>, interceptor: &Interceptor) -> Response {
         let query = Query::parse(request.uri().query().unwrap_or_default());
-        match judge(request.method(), request.uri().path(), &query) {
-            Fate::Answered => self.answer(request, &query).await,
-            Fate::Refused(code) => Refusal::scripted(code).into_response(),
-            Fate::Lost(code) => {
-                self.answer(request, &query).await;
-                Refusal::scripted(code).into_response()
+        match interceptor(request.method(), request.uri().path(), &query) {
+            Handling::Normal => self.handle(request, &query).await,
+            Handling::Rejected(code) => ApiError::injected(code).into_response(),
+            Handling::ResponseLost(code) => {
+                self.handle(request, &query).await;
+                ApiError::injected(code).into_response()
             }
-            Fate::Last => {
-                self.answer(request, &query).await;
+            Handling::NoResponse => {
+                self.handle(request, &query).await;
                 std::future::pending().await
             }
-            Fate::Unasked => std::future::pending().await,
+            Handling::Ignored => std::future::pending().await,
         }
     }
 
-    async fn answer(&self, request: Request<Body>, query: &Query) -> Response {
+    async fn handle(&self, request: Request<Body>, query: &Query) -> Response {
         let (head, body) = request.into_parts();
         let path = head.uri.path().to_owned();
         if head.method == Method::GET {
@@ -282,9 +281,9 @@ impl Server {
                 return self.watch(&path, query);
             }
             self.0.reads.lock().unwrap().push(path.clone());
-            let answer = self.read(&path, query);
-            self.answered();
-            return respond(StatusCode::OK, answer);
+            let response = self.read(&path, query);
+            self.served();
+            return respond(StatusCode::OK, response);
         }
         let bytes = to_bytes(body, 10_000_000).await.unwrap();
         let write = Write {
@@ -293,9 +292,9 @@ impl Server {
             body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
         };
         if let Some(hook) = self.0.hook.lock().unwrap().as_mut() {
-            let refused = hook(&write, &mut self.objects());
-            if let Some(status) = refused {
-                return Refusal::scripted(status).into_response();
+            let rejected = hook(&write, &mut self.objects());
+            if let Some(status) = rejected {
+                return ApiError::injected(status).into_response();
             }
         }
         self.0.log.lock().unwrap().push(write.clone());
@@ -304,46 +303,46 @@ impl Server {
             .get("content-type")
             .and_then(|t| t.to_str().ok())
             .unwrap_or_default();
-        let (code, answer) = self.write(&write, kind, query.is_dry());
-        if answer.is_ok()
+        let (code, response) = self.write(&write, kind, query.is_dry());
+        if response.is_ok()
             && !query.is_dry()
             && let Some(after) = self.0.after.lock().unwrap().as_mut()
         {
             after(&write, &mut self.objects());
         }
-        self.answered();
-        respond(code, answer)
+        self.served();
+        respond(code, response)
     }
 
-    fn answered(&self) {
-        self.objects().answered += 1;
+    fn served(&self) {
+        self.objects().served += 1;
         if self.0.lag > 0 {
             self.notify();
         }
     }
 
-    fn read(&self, path: &str, query: &Query) -> Result<Value, Refusal> {
+    fn read(&self, path: &str, query: &Query) -> Result<Value, ApiError> {
         let objects = self.objects();
-        let place = Place::parse(path)
-            .ok_or_else(|| Refusal::plain(StatusCode::NOT_FOUND, "NotFound", "404 page not found"))?;
-        match (place.name, place.sub) {
-            (None, _) => objects.list(&place, query),
+        let api_path = ApiPath::parse(path)
+            .ok_or_else(|| ApiError::plain(StatusCode::NOT_FOUND, "NotFound", "404 page not found"))?;
+        match (api_path.name, api_path.sub) {
+            (None, _) => objects.list(&api_path, query),
             (Some(name), sub) => {
                 let own = sub.map_or(path, |sub| path.trim_end_matches(&format!("/{sub}")));
                 let found = objects.by_path.get(own).cloned();
-                found.ok_or_else(|| Refusal::not_found(&place, name))
+                found.ok_or_else(|| ApiError::not_found(&api_path, name))
             }
         }
     }
 
-    fn write(&self, write: &Write, kind: &str, dry: bool) -> (StatusCode, Result<Value, Refusal>) {
+    fn write(&self, write: &Write, kind: &str, dry: bool) -> (StatusCode, Result<Value, ApiError>) {
         let path = write.path.as_str();
         let body = &write.body;
         let own = path.trim_end_matches("/status");
         let before = self.get(own);
         let mut objects = self.objects();
-        let (code, answer) = match write.method {
-            // Events are for people: they are not kept.
+        let (code, response) = match write.method {
+            // Events are logged but not stored.
             Method::POST if path.ends_with("/events") => {
                 (StatusCode::CREATED, objects.create(path, body, true))
             }
@@ -354,20 +353,23 @@ impl Server {
                 (StatusCode::OK, objects.update(path, &Change::Json(body), dry))
             }
             Method::PATCH if kind.contains("apply-patch") => {
-                let no = Refusal::plain(
+                let error = ApiError::plain(
                     StatusCode::UNSUPPORTED_MEDIA_TYPE,
                     "UnsupportedMediaType",
-                    "Protect never applies",
+                    "server-side apply is not supported",
                 );
-                (no.code, Err(no))
+                (error.code, Err(error))
             }
             Method::PATCH => (StatusCode::OK, objects.update(path, &Change::Merge(body), dry)),
             _ => {
-                let no = Refusal::plain(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", "no");
-                (no.code, Err(no))
+                let error = ApiError::plain(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", "no");
+                (error.code, Err(error))
             }
         };
-        let created = answer.as_ref().ok().and_then(|o| o["metadata"]["name"].as_str());
+        let created = response
+            .as_ref()
+            .ok()
+            .and_then(|o| o["metadata"]["name"].as_str());
         let own = match (&write.method, created) {
             (&Method::POST, Some(name)) => format!("{path}/{name}"),
             _ => own.to_owned(),
@@ -375,18 +377,18 @@ impl Server {
         let now = objects.by_path.get(&own).cloned();
         drop(objects);
         match (now, before) {
-            (Some(now), _) => self.tell(&own, &now, false),
-            (None, Some(before)) => self.tell(&own, &before, true),
+            (Some(now), _) => self.update_cache(&own, &now, false),
+            (None, Some(before)) => self.update_cache(&own, &before, true),
             (None, None) => {}
         }
-        (code, answer)
+        (code, response)
     }
 }
 
-fn respond(code: StatusCode, answer: Result<Value, Refusal>) -> Response {
-    match answer {
+fn respond(code: StatusCode, response: Result<Value, ApiError>) -> Response {
+    match response {
         Ok(body) => (code, axum::Json(body)).into_response(),
-        Err(refusal) => refusal.into_response(),
+        Err(error) => error.into_response(),
     }
 }
 
@@ -395,7 +397,12 @@ fn observe(path: &str, object: &Value) -> Option<Observed> {
     let parts: Vec<&str> = path.split('/').collect();
     let plural = parts[parts.len() - 2];
     Some(match plural {
-        "snapshots" => Observed::Snapshot(Box::new(serde_json::from_value::<SnapshotView>(object).unwrap())),
+        "snapshots" => Observed::Snapshot(Box::new(
+            serde_json::from_value::<Decoded<SnapshotView>>(object)
+                .unwrap()
+                .0
+                .ok()?,
+        )),
         "repositories" => Observed::Repository(Box::new(RepositoryView::namespaced(
             serde_json::from_value(object).unwrap(),
         ))),

@@ -1,57 +1,53 @@
-//! Storage: objects by path with the semantics of the API server's registry.
+//! Object storage for the fake API server.
 //!
-//! **Promises.** One counter of resourceVersions over everything; a write that changes nothing keeps the version. Status and the
-//! rest are written apart where the kind has a status subresource. Names, times and the like cannot be written. A
-//! deletion with finalizers sets the time and waits; the write that removes the last one removes the object. Each
-//! change is an event with its version.
-//!
-//! **Assumes.** Bodies are well formed: nothing is defaulted, pruned or checked against a schema. A caller that puts or edits
-//! directly is the test itself, which may write anything.
+//! Implements resource versions, the status subresource, immutable metadata, finalizers and watch events. It
+//! does no defaulting, pruning or schema validation. `put`, `edit` and `remove` are for test setup and bypass
+//! all checks.
 
-use super::parts::{changed, desired, drop_key, keep_apart, kind, parsed, text, tidy};
-use super::path::Place;
-use super::refusal::Refusal;
+use super::error::ApiError;
+use super::path::ApiPath;
+use super::update::{
+    changed, desired, drop_key, kind, parse_path, remove_empty_fields, restore_read_only_fields, text,
+};
 use axum::http::StatusCode;
 use holdfast_operator::runtime::clock::Clock;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// What happened to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Happened {
+pub enum EventType {
     Added,
     Modified,
     Deleted,
 }
 
-/// One event: what a watch tells.
+/// A watch event.
 #[derive(Debug, Clone)]
 pub struct Event {
     pub version: u64,
-    pub happened: Happened,
+    pub event_type: EventType,
     pub path: String,
     pub object: Value,
-    /// Requests that were answered before it.
+    /// Number of requests served before this event.
     pub after: usize,
 }
 
-/// See the module.
 pub struct Objects {
     pub by_path: BTreeMap<String, Value>,
     pub version: u64,
-    /// UIDs given so far, dry runs too.
+    /// Number of UIDs allocated, including for dry runs.
     uids: u64,
     pub events: Vec<Event>,
-    /// Events up to here are forgotten.
+    /// Resource versions older than this are compacted.
     pub compacted: u64,
-    /// Requests answered so far.
-    pub answered: usize,
-    /// A Foreground deletion ends at once, as if nothing were below the object.
-    pub nothing_below: bool,
+    /// Number of requests served.
+    pub served: usize,
+    /// Complete foreground deletions immediately, as if there were no dependents.
+    pub no_dependents: bool,
     pub clock: Clock,
 }
 
-/// How an object is written.
+/// The body of an update or patch.
 pub enum Change<'a> {
     Replace(&'a Value),
     Merge(&'a Value),
@@ -66,13 +62,13 @@ impl Objects {
             uids: 0,
             events: Vec::new(),
             compacted: 0,
-            answered: 0,
-            nothing_below: false,
+            served: 0,
+            no_dependents: false,
             clock,
         }
     }
 
-    /// Now, as the API writes times.
+    /// Returns the current time in API format.
     pub fn time(&self) -> String {
         self.clock.now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
     }
@@ -82,7 +78,7 @@ impl Objects {
         json!(format!("00000000-0000-4000-8000-{:012}", self.uids))
     }
 
-    /// Gives an object a new version, without an event.
+    /// Increments an object's resource version without emitting an event.
     pub fn bump(&mut self, path: &str) {
         self.version += 1;
         if let Some(object) = self.by_path.get_mut(path) {
@@ -90,32 +86,32 @@ impl Objects {
         }
     }
 
-    /// Writes an object as it is.
-    fn store(&mut self, path: &str, mut object: Value, happened: Happened) -> Value {
+    /// Stores an object and emits an event.
+    fn store(&mut self, path: &str, mut object: Value, event_type: EventType) -> Value {
         self.version += 1;
         object["metadata"]["resourceVersion"] = json!(self.version.to_string());
-        if happened == Happened::Deleted {
+        if event_type == EventType::Deleted {
             self.by_path.remove(path);
         } else {
             self.by_path.insert(path.to_owned(), object.clone());
         }
         self.events.push(Event {
             version: self.version,
-            happened,
+            event_type,
             path: path.to_owned(),
             object: object.clone(),
-            after: self.answered,
+            after: self.served,
         });
         object
     }
 
-    /// Puts an object there, whatever was there, status and all.
+    /// Creates or overwrites an object, including its status.
     pub fn put(&mut self, path: &str, mut object: Value) {
         let before = self.by_path.get(path);
-        let happened = if before.is_some() {
-            Happened::Modified
+        let event_type = if before.is_some() {
+            EventType::Modified
         } else {
-            Happened::Added
+            EventType::Added
         };
         let time = self.time();
         let uid = self.new_uid();
@@ -126,25 +122,24 @@ impl Objects {
         if meta["creationTimestamp"].is_null() {
             meta["creationTimestamp"] = json!(time);
         }
-        self.store(path, object, happened);
+        self.store(path, object, event_type);
     }
 
-    /// Removes an object, finalizers or not.
+    /// Removes an object, ignoring finalizers.
     pub fn remove(&mut self, path: &str) -> Option<Value> {
         let object = self.by_path.get(path).cloned()?;
-        Some(self.store(path, object, Happened::Deleted))
+        Some(self.store(path, object, EventType::Deleted))
     }
 
-    /// Changes an object as somebody else would.
     pub fn edit(&mut self, path: &str, change: impl FnOnce(&mut Value)) {
         if let Some(mut object) = self.by_path.get(path).cloned() {
             change(&mut object);
-            self.store(path, object, Happened::Modified);
+            self.store(path, object, EventType::Modified);
         }
     }
 
-    pub fn create(&mut self, collection: &str, body: &Value, dry: bool) -> Result<Value, Refusal> {
-        let place = parsed(collection)?;
+    pub fn create(&mut self, collection: &str, body: &Value, dry: bool) -> Result<Value, ApiError> {
+        let api_path = parse_path(collection)?;
         let mut object = body.clone();
         let version = self.version + 1;
         if let (None, Some(prefix)) = (
@@ -158,37 +153,37 @@ impl Objects {
             .as_str()
             .is_some_and(|v| !v.is_empty())
         {
-            return Err(Refusal::plain(
+            return Err(ApiError::plain(
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "",
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        if let Some(namespace) = place.namespace {
-            let place_of_namespaces = Place {
+        if let Some(namespace) = api_path.namespace {
+            let namespaces = ApiPath {
                 group: "",
                 plural: "namespaces",
-                ..place
+                ..api_path
             };
             match self.by_path.get(&format!("/api/v1/namespaces/{namespace}")) {
-                None => return Err(Refusal::not_found(&place_of_namespaces, namespace)),
+                None => return Err(ApiError::not_found(&namespaces, namespace)),
                 Some(n) if !n["metadata"]["deletionTimestamp"].is_null() => {
-                    return Err(Refusal::terminating(&place, &name, namespace));
+                    return Err(ApiError::terminating(&api_path, &name, namespace));
                 }
                 Some(_) => object["metadata"]["namespace"] = json!(namespace),
             }
         }
         let path = format!("{collection}/{name}");
         if self.by_path.contains_key(&path) {
-            return Err(Refusal::exists(&place, &name));
+            return Err(ApiError::exists(&api_path, &name));
         }
-        if place.plural == "namespaces" && place.group.is_empty() {
+        if api_path.plural == "namespaces" && api_path.group.is_empty() {
             object["spec"] = json!({ "finalizers": ["kubernetes"] });
             object["status"] = json!({ "phase": "Active" });
             object["metadata"]["labels"]["kubernetes.io/metadata.name"] = json!(name);
-        } else if place.is_custom() {
+        } else if api_path.is_custom() {
             drop_key(&mut object, "status");
-        } else if place.has_status() {
+        } else if api_path.has_status() {
             object["status"] = json!({});
         }
         let time = self.time();
@@ -197,21 +192,21 @@ impl Objects {
         meta["uid"] = uid;
         meta["creationTimestamp"] = json!(time);
         drop_key(meta, "deletionTimestamp");
-        if place.has_generation() {
+        if api_path.has_generation() {
             meta["generation"] = json!(1);
         }
-        tidy(&mut object);
+        remove_empty_fields(&mut object);
         if dry {
             return Ok(object);
         }
-        Ok(self.store(&path, object, Happened::Added))
+        Ok(self.store(&path, object, EventType::Added))
     }
 
-    pub fn update(&mut self, path: &str, change: &Change<'_>, dry: bool) -> Result<Value, Refusal> {
-        let place = parsed(path)?;
-        let name = place.name.unwrap_or_default();
-        let of_status = place.sub == Some("status");
-        let own = if of_status {
+    pub fn update(&mut self, path: &str, change: &Change<'_>, dry: bool) -> Result<Value, ApiError> {
+        let api_path = parse_path(path)?;
+        let name = api_path.name.unwrap_or_default();
+        let is_status = api_path.sub == Some("status");
+        let own = if is_status {
             path.trim_end_matches("/status")
         } else {
             path
@@ -222,18 +217,18 @@ impl Objects {
             let named = text(&body["metadata"]["name"]);
             let message =
                 format!("the name of the object ({named}) does not match the name on the URL ({name})");
-            return Err(Refusal::plain(StatusCode::BAD_REQUEST, "BadRequest", &message));
+            return Err(ApiError::plain(StatusCode::BAD_REQUEST, "BadRequest", &message));
         }
         let old = self.by_path.get(own).cloned();
-        let old = old.ok_or_else(|| Refusal::not_found(&place, name))?;
+        let old = old.ok_or_else(|| ApiError::not_found(&api_path, name))?;
         let mut new = changed(&old, change)?;
         let version = new["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-        if version.is_empty() && matches!(change, Change::Replace(_)) && place.is_custom() {
+        if version.is_empty() && matches!(change, Change::Replace(_)) && api_path.is_custom() {
             let why = "Invalid value: 0: must be specified for an update";
             let field = "metadata.resourceVersion";
-            return Err(Refusal::invalid(
-                place.plural,
-                &place,
+            return Err(ApiError::invalid(
+                api_path.plural,
+                &api_path,
                 name,
                 field,
                 "FieldValueInvalid",
@@ -241,16 +236,16 @@ impl Objects {
             ));
         }
         if !version.is_empty() && new["metadata"]["resourceVersion"] != old["metadata"]["resourceVersion"] {
-            return Err(Refusal::modified(&place, name));
+            return Err(ApiError::modified(&api_path, name));
         }
         let uid = &new["metadata"]["uid"];
         if !uid.is_null() && *uid != old["metadata"]["uid"] {
             let why = format!("Invalid value: {uid}: field is immutable");
-            let (field, word) = ("metadata.uid", "FieldValueInvalid");
-            return Err(Refusal::invalid(kind(&old), &place, name, field, word, &why));
+            let (field, label) = ("metadata.uid", "FieldValueInvalid");
+            return Err(ApiError::invalid(kind(&old), &api_path, name, field, label, &why));
         }
-        keep_apart(&place, of_status, &old, &mut new);
-        tidy(&mut new);
+        restore_read_only_fields(&api_path, is_status, &old, &mut new);
+        remove_empty_fields(&mut new);
         let finalizers = |o: &Value| {
             o["metadata"]["finalizers"]
                 .as_array()
@@ -269,16 +264,16 @@ impl Objects {
                 list.join(", ")
             );
             let field = "metadata.finalizers";
-            return Err(Refusal::invalid(
+            return Err(ApiError::invalid(
                 kind(&old),
-                &place,
+                &api_path,
                 name,
                 field,
                 "FieldValueForbidden",
                 &why,
             ));
         }
-        if place.has_generation() && !of_status && desired(&old) != desired(&new) {
+        if api_path.has_generation() && !is_status && desired(&old) != desired(&new) {
             let generation = old["metadata"]["generation"].as_i64().unwrap_or_default();
             new["metadata"]["generation"] = json!(generation + 1);
         }
@@ -286,35 +281,35 @@ impl Objects {
             return Ok(new);
         }
         if deleting && finalizers(&new).is_empty() {
-            // The event has a version of its own, the answer has the last one of the object.
-            self.store(own, new.clone(), Happened::Deleted);
+            // The event gets a new resource version, but the response keeps the previous one.
+            self.store(own, new.clone(), EventType::Deleted);
             return Ok(new);
         }
-        Ok(self.store(own, new, Happened::Modified))
+        Ok(self.store(own, new, EventType::Modified))
     }
 
-    pub fn delete(&mut self, path: &str, options: &Value, dry: bool) -> Result<Value, Refusal> {
-        let place = parsed(path)?;
-        let name = place.name.unwrap_or_default();
+    pub fn delete(&mut self, path: &str, options: &Value, dry: bool) -> Result<Value, ApiError> {
+        let api_path = parse_path(path)?;
+        let name = api_path.name.unwrap_or_default();
         let old = self.by_path.get(path).cloned();
-        let mut object = old.ok_or_else(|| Refusal::not_found(&place, name))?;
-        for (key, word) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
+        let mut object = old.ok_or_else(|| ApiError::not_found(&api_path, name))?;
+        for (key, label) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
             let wanted = &options["preconditions"][key];
             let found = &object["metadata"][key];
             if !wanted.is_null() && wanted != found {
                 let (wanted, found) = (text(wanted), text(found));
-                return Err(Refusal::precondition(
+                return Err(ApiError::precondition(
                     kind(&object),
-                    &place,
+                    &api_path,
                     name,
-                    word,
+                    label,
                     wanted,
                     found,
                 ));
             }
         }
         let before = object.clone();
-        let foreground = options["propagationPolicy"] == "Foreground" && !self.nothing_below;
+        let foreground = options["propagationPolicy"] == "Foreground" && !self.no_dependents;
         let meta = &mut object["metadata"];
         if foreground {
             let list = meta["finalizers"].as_array().cloned().unwrap_or_default();
@@ -323,14 +318,15 @@ impl Objects {
             }
         }
         let waits = meta["finalizers"].as_array().is_some_and(|list| !list.is_empty())
-            || (place.plural == "namespaces" && place.group.is_empty());
+            || (api_path.plural == "namespaces" && api_path.group.is_empty());
         if !waits {
             if !dry {
-                self.store(path, before.clone(), Happened::Deleted);
+                self.store(path, before.clone(), EventType::Deleted);
             }
-            let mut details = json!({ "name": name, "kind": place.plural, "uid": before["metadata"]["uid"] });
-            if !place.group.is_empty() {
-                details["group"] = json!(place.group);
+            let mut details =
+                json!({ "name": name, "kind": api_path.plural, "uid": before["metadata"]["uid"] });
+            if !api_path.group.is_empty() {
+                details["group"] = json!(api_path.group);
             }
             return Ok(json!({
                 "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details,
@@ -343,13 +339,13 @@ impl Objects {
                 meta["generation"] = json!(generation + 1);
             }
         }
-        if place.plural == "namespaces" {
+        if api_path.plural == "namespaces" {
             drop_key(&mut object["metadata"], "deletionGracePeriodSeconds");
             object["status"]["phase"] = json!("Terminating");
         }
         if object == before || dry {
             return Ok(object);
         }
-        Ok(self.store(path, object, Happened::Modified))
+        Ok(self.store(path, object, EventType::Modified))
     }
 }

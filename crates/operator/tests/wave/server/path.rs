@@ -1,8 +1,7 @@
-//! Paths of the API: which kind, which namespace, which object, which subresource.
+//! Parsing of Kubernetes API paths.
 
-/// A path taken apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place<'a> {
+pub struct ApiPath<'a> {
     /// Empty for the core group.
     pub group: &'a str,
     pub version: &'a str,
@@ -12,7 +11,7 @@ pub struct Place<'a> {
     pub sub: Option<&'a str>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> ApiPath<'a> {
     pub fn parse(path: &'a str) -> Option<Self> {
         let mut parts = path.trim_matches('/').split('/');
         let (group, version) = match parts.next()? {
@@ -36,15 +35,15 @@ impl<'a> Place<'a> {
         })
     }
 
-    /// Whether the object at a path is in the collection at this one.
-    pub fn holds(&self, object: &Place<'_>) -> bool {
+    /// Returns whether this collection contains `object`.
+    pub fn contains(&self, object: &ApiPath<'_>) -> bool {
         self.group == object.group
             && self.plural == object.plural
             && object.name.is_some()
             && (self.namespace.is_none() || self.namespace == object.namespace)
     }
 
-    /// As the API server names it in sentences.
+    /// Returns the resource name as it appears in error messages.
     pub fn resource(&self) -> String {
         if self.group.is_empty() {
             self.plural.to_owned()
@@ -53,17 +52,17 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Whether status and the rest are written apart.
+    /// Returns whether the resource has a status subresource.
     pub fn has_status(&self) -> bool {
         !["configmaps", "secrets", "serviceaccounts", "leases", "events"].contains(&self.plural)
     }
 
-    /// Whether spec changes are counted.
+    /// Returns whether the resource tracks `metadata.generation`.
     pub fn has_generation(&self) -> bool {
         self.is_custom() || ["jobs", "customresourcedefinitions"].contains(&self.plural)
     }
 
-    /// Whether a definition of ours describes it.
+    /// Returns whether this is one of the operator's custom resources.
     pub fn is_custom(&self) -> bool {
         self.group.ends_with(".home-operations.com")
     }

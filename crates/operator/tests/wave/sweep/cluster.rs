@@ -1,21 +1,20 @@
-//! What goes on in the cluster beside the operator: Jobs get pods, pods run movers, what is deleted is collected, and people do
-//! what the story says.
+//! Simulates the Job controller, the kubelet, garbage collection and user actions.
 //!
-//! **Promises.** A pod waits a second, starts, works after two, and its Job ends a second later. A Job that is deleted in the
-//! Foreground goes after its pods; one that is deleted otherwise goes at once, and its pod works on for as long as it
-//! had left. A person acts as soon as the stored objects are as the story says, so that what a crash delays is not overtaken.
+//! A pod starts after a delay and runs for two seconds, and its Job finishes a second later. A running pod
+//! completes its work even if its Job is deleted. User actions are triggered by object state instead of time,
+//! so a crash does not reorder them.
 
-use super::model::{Left, Model, Trouble};
-use super::rules::Rules;
-use super::scene::{OP, at};
+use super::invariants::Invariants;
+use super::model::{Model, MoverExit, MoverFault};
+use super::setup::{OP, at};
 use crate::server::objects::Objects;
-use crate::server::path::Place;
+use crate::server::path::ApiPath;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What a person does, and when.
+/// A user action and the condition that triggers it.
 pub struct Step {
     pub when: Box<dyn Fn(&Objects) -> bool + Send>,
     pub then: Box<dyn Fn(&mut Objects) + Send>,
@@ -36,29 +35,28 @@ struct Run {
     pod: String,
     stage: Stage,
     due: Instant,
-    trouble: Option<Trouble>,
-    /// The Job is gone or going: what is left is to collect its pod.
+    mover_fault: Option<MoverFault>,
+    /// The Job is deleted or terminating, so its pod must be garbage collected.
     orphan: bool,
 }
 
-/// See the module.
 #[derive(Default)]
 pub struct Cluster {
     pub model: Model,
-    pub rules: Rules,
+    pub invariants: Invariants,
     pub steps: VecDeque<Step>,
     runs: BTreeMap<String, Run>,
-    /// The version that was looked at last.
+    /// The last processed resource version.
     seen: u64,
-    /// A foreign hand changes each Snapshot right before so many of the operator's writes to it.
-    pub storm: usize,
-    /// How long a container waits until it starts.
+    /// Number of Snapshot status writes for which to inject a conflict.
+    pub conflicts: usize,
+    /// Container start delay.
     pub starts_after: Duration,
 }
 
 fn pods(job: &str) -> String {
-    let place = Place::parse(job).unwrap();
-    format!("/api/v1/namespaces/{}/pods", place.namespace.unwrap())
+    let api_path = ApiPath::parse(job).unwrap();
+    format!("/api/v1/namespaces/{}/pods", api_path.namespace.unwrap())
 }
 
 fn second() -> Instant {
@@ -66,20 +64,20 @@ fn second() -> Instant {
 }
 
 impl Cluster {
-    /// After every change; answers when it wants to be asked again.
+    /// Processes all changes and due timers. Returns the time of the next timer.
     pub fn act(&mut self, objects: &mut Objects, by_operator: bool) -> Option<Instant> {
         let mut by_operator = by_operator;
         loop {
             if objects.version != self.seen {
                 self.seen = objects.version;
-                self.rules.check(objects, &self.model, by_operator);
+                self.invariants.check(objects, &self.model, by_operator);
                 by_operator = false;
                 while self.steps.front().is_some_and(|step| (step.when)(objects)) {
                     let step = self.steps.pop_front().unwrap();
                     (step.then)(objects);
-                    self.rules.check(objects, &self.model, false);
+                    self.invariants.check(objects, &self.model, false);
                 }
-                self.adopt(objects);
+                self.track_jobs(objects);
                 continue;
             }
             let now = Instant::now();
@@ -96,10 +94,10 @@ impl Cluster {
         self.runs.values().map(|run| run.due).min()
     }
 
-    /// New Jobs get a run, and those that are being deleted are noticed.
-    fn adopt(&mut self, objects: &Objects) {
+    /// Tracks new Jobs and detects deleted ones.
+    fn track_jobs(&mut self, objects: &Objects) {
         for (path, job) in &objects.by_path {
-            let batch = Place::parse(path).is_some_and(|p| p.plural == "jobs")
+            let batch = ApiPath::parse(path).is_some_and(|p| p.plural == "jobs")
                 && job["metadata"]["labels"][OP] == "snapshot-delete-batch";
             let uid = job["metadata"]["uid"].as_str().unwrap_or_default();
             if batch && !self.runs.contains_key(uid) && job["status"]["conditions"].is_null() {
@@ -109,7 +107,7 @@ impl Cluster {
                     pod: format!("{}/{uid}", pods(path)),
                     stage: Stage::New,
                     due: second(),
-                    trouble: None,
+                    mover_fault: None,
                     orphan: false,
                 };
                 self.runs.insert(uid.to_owned(), run);
@@ -120,10 +118,10 @@ impl Cluster {
                 .by_path
                 .get(&run.job)
                 .filter(|j| j["metadata"]["uid"] == *uid);
-            let going = job.is_none_or(|j| !j["metadata"]["deletionTimestamp"].is_null());
-            if going && !run.orphan {
+            let deleted = job.is_none_or(|j| !j["metadata"]["deletionTimestamp"].is_null());
+            if deleted && !run.orphan {
                 run.orphan = true;
-                // A container that has not started never will; one that runs has its grace.
+                // A running container gets its grace period. Other containers never start.
                 if run.stage != Stage::Running {
                     run.due = second();
                 }
@@ -131,13 +129,13 @@ impl Cluster {
         }
     }
 
-    /// The next thing that happens to a Job; answers whether more will.
+    /// Advances a Job by one stage. Returns false once it has been removed.
     fn advance(&mut self, objects: &mut Objects, uid: &str, run: &mut Run) -> bool {
         run.due = second();
         match (run.stage, run.orphan) {
             (Stage::Running, _) => {
-                let left = self.model.work(&run.body, run.trouble);
-                end_pod(objects, run, &left);
+                let exit = self.model.work(&run.body, run.mover_fault);
+                end_pod(objects, run, &exit);
                 run.stage = Stage::Worked;
                 true
             }
@@ -150,11 +148,11 @@ impl Cluster {
                 false
             }
             (Stage::New, false) => {
-                run.trouble = self.model.begin();
+                run.mover_fault = self.model.begin();
                 run.due = Instant::now() + self.starts_after;
                 objects.put(&run.pod.clone(), pod(uid, run));
                 objects.edit(&run.job, |job| job["status"]["active"] = json!(1));
-                if run.trouble == Some(Trouble::NeverStarts) {
+                if run.mover_fault == Some(MoverFault::NeverStarts) {
                     run.due = Instant::now() + Duration::from_secs(3_600);
                 }
                 run.stage = Stage::Waiting;
@@ -169,8 +167,8 @@ impl Cluster {
                 true
             }
             (Stage::Worked, false) => {
-                let well = objects.by_path[&run.pod]["status"]["phase"] == "Succeeded";
-                let ended = if well { "Complete" } else { "Failed" };
+                let succeeded = objects.by_path[&run.pod]["status"]["phase"] == "Succeeded";
+                let ended = if succeeded { "Complete" } else { "Failed" };
                 objects.edit(&run.job, |job| {
                     job["status"] = json!({ "conditions": [{ "type": ended, "status": "True" }] });
                 });
@@ -185,14 +183,14 @@ impl Cluster {
         }
     }
 
-    /// Before a write of the operator: the foreign hand.
-    pub fn meddle(&mut self, objects: &mut Objects, path: &str) {
-        if self.storm > 0
+    /// Modifies a Snapshot just before the operator writes its status.
+    pub fn inject_conflict(&mut self, objects: &mut Objects, path: &str) {
+        if self.conflicts > 0
             && let Some(own) = path.strip_suffix("/status").filter(|p| p.contains("/snapshots/"))
             && objects.by_path.contains_key(own)
         {
-            self.storm -= 1;
-            let count = self.storm.to_string();
+            self.conflicts -= 1;
+            let count = self.conflicts.to_string();
             objects.edit(own, |s| s["metadata"]["labels"]["meddled"] = json!(count));
         }
     }
@@ -203,26 +201,26 @@ fn container(state: Value) -> Value {
 }
 
 fn pod(uid: &str, run: &Run) -> Value {
-    let place = Place::parse(&run.job).unwrap();
+    let api_path = ApiPath::parse(&run.job).unwrap();
     let mut labels = run.body["spec"]["template"]["metadata"]["labels"].clone();
     labels["batch.kubernetes.io/job-name"] = run.body["metadata"]["name"].clone();
     labels["batch.kubernetes.io/controller-uid"] = json!(uid);
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": {
-            "name": uid, "namespace": place.namespace, "labels": labels, "creationTimestamp": at(0),
+            "name": uid, "namespace": api_path.namespace, "labels": labels, "creationTimestamp": at(0),
             "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": run.body["metadata"]["name"], "uid": uid, "controller": true }],
         },
         "status": { "phase": "Pending", "containerStatuses": [container(json!({ "waiting": { "reason": "ContainerCreating" } }))] },
     })
 }
 
-fn end_pod(objects: &mut Objects, run: &Run, left: &Left) {
-    let code = i32::from(!left.well);
-    let state = json!({ "terminated": { "exitCode": code, "message": left.message } });
+fn end_pod(objects: &mut Objects, run: &Run, exit: &MoverExit) {
+    let code = i32::from(!exit.succeeded);
+    let state = json!({ "terminated": { "exitCode": code, "message": exit.message } });
     objects.edit(&run.pod, |pod| {
         pod["status"] = json!({
-            "phase": if left.well { "Succeeded" } else { "Failed" },
+            "phase": if exit.succeeded { "Succeeded" } else { "Failed" },
             "containerStatuses": [container(state)],
         });
     });

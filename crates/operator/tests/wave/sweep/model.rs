@@ -1,44 +1,42 @@
-//! The repositories, and the mover that works on them.
+//! Fake repositories and a fake mover that executes delete batches against them.
 //!
-//! **Promises.** A mover does what its work document says: it opens the repository of the recorded unique id, deletes what is there,
-//! and answers one letter for each member, `D` only for what a fresh look no longer finds. What it is to do wrong is
-//! said beforehand, by snapshot id or by run.
+//! Faults can be injected per snapshot ID or per mover run.
 
 use holdfast_protocol::WORK_ANNOTATION;
 use holdfast_protocol::work::{MoverJobSpec, Operation, short_id};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How a whole run goes wrong.
+/// A fault that affects a whole mover run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trouble {
-    /// The work is done, the message is lost.
+pub enum MoverFault {
+    /// The deletions succeed but the termination message is lost.
     MessageLost,
-    /// Killed after half of the members, without a message.
+    /// The mover is killed halfway through the batch.
     KilledHalfWay,
-    /// The backend cannot be reached; nothing is touched.
+    /// The backend is unreachable and nothing is deleted.
     Unreachable,
-    /// Its container never starts.
+    /// The container never starts.
     NeverStarts,
 }
 
-/// What a mover leaves.
-pub struct Left {
-    pub well: bool,
+/// The exit status and termination message of a mover.
+pub struct MoverExit {
+    pub succeeded: bool,
     pub message: String,
 }
 
 #[derive(Default)]
 pub struct Model {
-    /// Snapshot ids by unique id of the repository.
+    /// Snapshot IDs by repository unique ID.
     pub stores: BTreeMap<String, BTreeSet<String>>,
-    /// Ids that are answered with a letter, so many times.
-    pub letters: BTreeMap<String, (char, u32)>,
-    /// Trouble of the n-th run.
-    pub trouble: BTreeMap<usize, Trouble>,
+    /// Injected result code and remaining count, by snapshot ID.
+    pub codes: BTreeMap<String, (char, u32)>,
+    /// Injected faults by run index.
+    pub mover_fault: BTreeMap<usize, MoverFault>,
     pub runs: usize,
-    /// Ids that an answer proved gone.
-    pub proven: BTreeSet<String>,
+    /// IDs whose deletion a mover has confirmed.
+    pub confirmed: BTreeSet<String>,
 }
 
 impl Model {
@@ -53,40 +51,40 @@ impl Model {
         self.stores.values().any(|ids| ids.contains(id))
     }
 
-    /// A run begins: does it come to anything?
-    pub fn begin(&mut self) -> Option<Trouble> {
+    /// Starts a run and returns its injected fault, if any.
+    pub fn begin(&mut self) -> Option<MoverFault> {
         self.runs += 1;
-        self.trouble.get(&(self.runs - 1)).copied()
+        self.mover_fault.get(&(self.runs - 1)).copied()
     }
 
-    /// Carries out the work document of a Job.
-    pub fn work(&mut self, job: &Value, trouble: Option<Trouble>) -> Left {
+    /// Executes the job spec of a delete Job.
+    pub fn work(&mut self, job: &Value, mover_fault: Option<MoverFault>) -> MoverExit {
         let text = &job["spec"]["template"]["metadata"]["annotations"][WORK_ANNOTATION];
         let document: MoverJobSpec = serde_json::from_str(text.as_str().unwrap()).unwrap();
         let Operation::DeleteBatch { members, kept, .. } = document.operation else {
             unreachable!("only deletions are modelled");
         };
         let unique_id = document.repository.unique_id.unwrap();
-        let none = Left {
-            well: false,
+        let none = MoverExit {
+            succeeded: false,
             message: String::new(),
         };
-        let upto = match trouble {
-            Some(Trouble::Unreachable) => {
+        let upto = match mover_fault {
+            Some(MoverFault::Unreachable) => {
                 let error = json!({ "class": "BackendUnreachable", "message": "no route" });
                 let result = json!({ "batch": { "letters": "" } });
                 let message = json!({ "version": 1, "error": error, "result": result });
-                return Left {
-                    well: false,
+                return MoverExit {
+                    succeeded: false,
                     message: message.to_string(),
                 };
             }
-            Some(Trouble::NeverStarts) => return none,
-            Some(Trouble::KilledHalfWay) => members.len().div_ceil(2),
-            Some(Trouble::MessageLost) | None => members.len(),
+            Some(MoverFault::NeverStarts) => return none,
+            Some(MoverFault::KilledHalfWay) => members.len().div_ceil(2),
+            Some(MoverFault::MessageLost) | None => members.len(),
         };
-        let mut letters = String::new();
-        // As the mover does: a prune is carried out only if what retention kept is in the same listing.
+        let mut codes = String::new();
+        // Like the real mover, prune only if all kept snapshots are in the same listing.
         let listed: Vec<String> = self
             .stores
             .get(&unique_id)
@@ -100,43 +98,43 @@ impl Model {
                 kept.get(group as usize)
                     .is_some_and(|ids| ids.iter().all(is_listed))
             });
-            letters.push(if justified {
+            codes.push(if justified {
                 match self.delete(&unique_id, &member.snapshot_id) {
                     'A' if !member.seen_here => 'N',
-                    letter => letter,
+                    code => code,
                 }
             } else {
                 'V'
             });
         }
-        if trouble.is_some() {
+        if mover_fault.is_some() {
             return none;
         }
-        for (member, letter) in members.iter().zip(letters.chars()) {
-            if matches!(letter, 'D' | 'A') {
-                self.proven.insert(member.snapshot_id.clone());
+        for (member, code) in members.iter().zip(codes.chars()) {
+            if matches!(code, 'D' | 'A') {
+                self.confirmed.insert(member.snapshot_id.clone());
             }
         }
-        let well = letters.chars().all(|l| matches!(l, 'D' | 'A'));
+        let succeeded = codes.chars().all(|l| matches!(l, 'D' | 'A'));
         let mut message =
-            json!({ "version": 1, "uniqueId": unique_id, "result": { "batch": { "letters": letters } } });
-        if !well {
+            json!({ "version": 1, "uniqueId": unique_id, "result": { "batch": { "letters": codes } } });
+        if !succeeded {
             message["error"] = json!({ "class": "OperationFailed", "message": "disk full" });
         }
-        Left {
-            well,
+        MoverExit {
+            succeeded,
             message: message.to_string(),
         }
     }
 
     fn delete(&mut self, unique_id: &str, id: &str) -> char {
-        if let Some((letter, times)) = self.letters.get_mut(id)
+        if let Some((code, times)) = self.codes.get_mut(id)
             && *times > 0
         {
             *times -= 1;
-            return *letter;
+            return *code;
         }
-        let there = self.stores.get_mut(unique_id).is_some_and(|ids| ids.remove(id));
-        if there { 'D' } else { 'A' }
+        let existed = self.stores.get_mut(unique_id).is_some_and(|ids| ids.remove(id));
+        if existed { 'D' } else { 'A' }
     }
 }

@@ -1,0 +1,294 @@
+//! Runs real single-node Kubernetes clusters on this host without a container engine (`cargo xtask cluster`),
+//! and builds container images for them.
+//!
+//! Each cluster has its own network namespace, Service DNS and dynamic volumes. Requires Linux, root, and
+//! micromamba or Go; see [`preflight`].
+
+mod addons;
+mod binaries;
+mod certs;
+mod components;
+mod conda;
+mod control_plane;
+mod dns;
+mod down;
+pub mod image;
+mod netns;
+mod node;
+mod packages;
+pub mod paths;
+pub mod preflight;
+mod processes;
+pub mod progress;
+mod provisioner;
+mod selftest;
+pub mod sh;
+mod state;
+mod status;
+mod sysctls;
+mod up;
+
+use std::ffi::{OsStr, OsString};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+use clap::Subcommand;
+
+pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, weed};
+pub use self::packages::restic;
+use self::processes::Namespaces;
+pub use self::selftest::selftest;
+use self::state::State;
+pub use self::up::{Options, up};
+use crate::paths::{ClusterPaths, DEFAULT_CLUSTER};
+use crate::progress::{Step, say, seconds};
+
+/// The name of every cluster's node.
+pub const NODE: &str = "holdfast";
+
+/// Arguments of `cargo xtask cluster`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Start the cluster unless it is already running.
+    Up {
+        /// Kubernetes minor version: 1.34 (the default), 1.35, 1.36 or 1.37.
+        #[arg(long)]
+        kubernetes: Option<String>,
+        /// Only etcd, API server, controller manager and scheduler: no node, no pods.
+        #[arg(long)]
+        control_plane_only: bool,
+        /// Name of the cluster within this checkout.
+        #[arg(long, default_value = DEFAULT_CLUSTER)]
+        name: String,
+    },
+    /// Delete the cluster, including its volumes.
+    Down {
+        /// Name of the cluster within this checkout.
+        #[arg(long, default_value = DEFAULT_CLUSTER)]
+        name: String,
+        /// Select the cluster by the id shown by `status`, for example after its checkout was removed.
+        #[arg(long, conflicts_with = "name")]
+        id: Option<String>,
+    },
+    /// Pause, resume or restart a control plane component.
+    Program {
+        /// Component name, such as `kube-controller-manager`.
+        program: String,
+        /// The operation to apply.
+        operation: components::Operation,
+        /// Name of the cluster within this checkout.
+        #[arg(long, default_value = DEFAULT_CLUSTER)]
+        name: String,
+    },
+    /// List the clusters on this host.
+    Status,
+    /// Check that two clusters can run concurrently and leave nothing behind.
+    Selftest,
+    /// Run the volume provisioner and DNS server (started by `up`).
+    #[command(hide = true)]
+    Addons(addons::Args),
+}
+
+/// Runs `cargo xtask cluster …`.
+pub fn run(args: Args) -> Result<()> {
+    let workspace = paths::workspace;
+    match args.action {
+        Action::Up {
+            kubernetes,
+            control_plane_only,
+            name,
+        } => {
+            let workspace = workspace()?;
+            preflight::check(&workspace, kubernetes.as_deref())?;
+            up(&Options {
+                workspace,
+                name,
+                minor: kubernetes,
+                control_plane_only,
+            })
+            .map(drop)
+        }
+        Action::Down { name, id: None } => down(&workspace()?, &name),
+        Action::Down { id: Some(id), .. } => down_id(&id),
+        Action::Program {
+            program,
+            operation,
+            name,
+        } => components::apply(&workspace()?, &name, &program, operation),
+        Action::Status => {
+            status::print(&workspace()?);
+            Ok(())
+        }
+        Action::Selftest => selftest(&workspace()?),
+        Action::Addons(args) => addons::run(&args),
+    }
+}
+
+/// Deletes the cluster `name` of the checkout at `workspace`, if it exists.
+pub fn down(workspace: &Path, name: &str) -> Result<()> {
+    require_root()?;
+    let paths = ClusterPaths::new(workspace, name)?;
+    let _lock = up::lock(&paths)?;
+    if !paths.data.exists() && !netns::exists(&paths) {
+        say(format!("cluster {name} is not running"));
+        return Ok(());
+    }
+    let started = Instant::now();
+    down::clean(&paths)?;
+    say(format!("cluster {name} deleted ({})", seconds(started.elapsed())));
+    Ok(())
+}
+
+/// Deletes a cluster when dropped.
+pub struct ClusterGuard<'a> {
+    /// The checkout.
+    pub workspace: &'a Path,
+    /// The cluster's name.
+    pub name: &'a str,
+}
+
+impl Drop for ClusterGuard<'_> {
+    fn drop(&mut self) {
+        let name = self.name;
+        if let Err(error) = down(self.workspace, name) {
+            say(format!(
+                "cannot delete cluster {name}: {error:#}; run `cargo xtask cluster down --name {name}`"
+            ));
+        }
+    }
+}
+
+fn down_id(id: &str) -> Result<()> {
+    for state in state::all() {
+        if state.paths()?.id == id {
+            return down(&state.workspace, &state.name);
+        }
+    }
+    bail!("no cluster of this machine has the id {id}: `cargo xtask cluster status` shows them")
+}
+
+/// A handle to a running or starting local cluster.
+#[derive(Clone, Debug)]
+pub struct Running {
+    /// The cluster's directories.
+    pub paths: ClusterPaths,
+    state: State,
+    programs: PathBuf,
+}
+
+impl Running {
+    /// The running cluster `name` of the checkout at `workspace`.
+    pub fn open(workspace: &Path, name: &str) -> Result<Self> {
+        let paths = ClusterPaths::new(workspace, name)?;
+        let running = State::load(&paths)?.filter(|state| state.ready && state.dead().is_empty());
+        let Some(state) = running else {
+            let named = if name == DEFAULT_CLUSTER {
+                String::new()
+            } else {
+                format!(" --name {name}")
+            };
+            bail!("cluster {name} is not running: run `cargo xtask cluster up{named}` first");
+        };
+        Ok(Self {
+            programs: binaries::component_dir("kubernetes", &state.kubernetes)?,
+            paths,
+            state,
+        })
+    }
+
+    /// Path of the admin kubeconfig.
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.paths.kubeconfig()
+    }
+
+    /// The Kubernetes version, such as `1.37.2`.
+    pub fn version(&self) -> &str {
+        &self.state.kubernetes
+    }
+
+    /// Whether the cluster can run pods.
+    pub fn has_node(&self) -> bool {
+        !self.state.control_plane_only
+    }
+
+    /// A kubectl command for this cluster.
+    pub fn kubectl<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
+        let mut command = Command::new(self.kubernetes("kubectl"));
+        command
+            .arg(format!("--kubeconfig={}", self.kubeconfig().display()))
+            .args(args);
+        command
+    }
+
+    /// Feeds `manifest` to `kubectl apply`.
+    pub fn apply(&self, operation: &str, manifest: &str) -> Result<()> {
+        let file = self.paths.data.join("apply.yaml");
+        std::fs::write(&file, manifest)?;
+        crate::sh::run(operation, self.kubectl(["apply", "-f"]).arg(&file)).map(drop)
+    }
+
+    /// A command that runs `program` in the cluster's network, where 127.0.0.1 is the node.
+    pub fn inside(&self, program: &Path) -> Command {
+        processes::at(Namespaces::Net(&self.paths.netns()), program)
+    }
+
+    /// Starts a progress step labelled with the cluster's name.
+    fn step(&self, operation: &str) -> Step {
+        if self.paths.name == DEFAULT_CLUSTER {
+            return Step::start(operation);
+        }
+        Step::start(format!("{}: {operation}", self.paths.name))
+    }
+
+    fn kubernetes(&self, program: &str) -> PathBuf {
+        self.programs.join(program)
+    }
+
+    fn start_in_net(&mut self, name: &str, program: &Path, args: Vec<String>) -> Result<()> {
+        let netns = self.paths.netns();
+        let process = processes::spawn(&self.paths, Namespaces::Net(&netns), name, program, &args)?;
+        self.started(process)
+    }
+
+    fn start_on_node(&mut self, name: &str, program: &Path, args: Vec<String>) -> Result<()> {
+        let keeper = self
+            .state
+            .keeper
+            .clone()
+            .context("the node has no namespace yet")?;
+        let process = processes::spawn(&self.paths, Namespaces::OfProcess(&keeper), name, program, &args)?;
+        self.started(process)
+    }
+
+    fn started(&mut self, process: processes::Process) -> Result<()> {
+        self.state.processes.push(process);
+        self.state.save(&self.paths)
+    }
+}
+
+/// `PATH` with the directories of `programs` prepended.
+pub fn path_with(programs: &[PathBuf]) -> Result<OsString> {
+    let own = programs
+        .iter()
+        .filter_map(|program| program.parent().map(Path::to_owned));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    Ok(std::env::join_paths(own.chain(std::env::split_paths(&path)))?)
+}
+
+fn require_root() -> Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        bail!(
+            "a local cluster needs root for namespaces, mounts and containers: run as root, or use an \
+             existing cluster with --kubeconfig"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! Creates a local cluster's network namespace and the veth pair that connects it to the host.
+//!
+//! The host gains one interface in 198.18.0.0/15, the benchmarking range, and forwards no cluster traffic.
+
+use std::net::Ipv4Addr;
+
+use anyhow::{Context, Result, bail};
+
+use crate::paths::ClusterPaths;
+use crate::sh::{cmd, run, succeeds};
+
+/// The addresses of a veth pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VethPair {
+    /// The host's end.
+    pub host: Ipv4Addr,
+    /// The cluster's end, where the API server listens.
+    pub inner: Ipv4Addr,
+}
+
+/// Creates the namespace and veth pair. Hold the machine lock, or concurrent calls could pick the same
+/// addresses.
+pub fn create(paths: &ClusterPaths) -> Result<VethPair> {
+    let name = paths.netns();
+    let used = run(
+        "list the host's addresses",
+        &mut cmd("ip", ["-4", "-oneline", "addr"]),
+    )?;
+    let pair = free_pair(&paths.id, &used)?;
+    let ip = |action: &str, args: &[&str]| run(action, &mut cmd("ip", args));
+    ip("create the network namespace", &["netns", "add", &name])?;
+    ip(
+        "create the veth pair",
+        &[
+            "link", "add", &name, "type", "veth", "peer", "name", "eth0", "netns", &name,
+        ],
+    )?;
+    let host = format!("{}/30", pair.host);
+    let inner = format!("{}/30", pair.inner);
+    let via = pair.host.to_string();
+    ip("assign the host address", &["addr", "add", &host, "dev", &name])?;
+    ip("bring up the host's end", &["link", "set", &name, "up"])?;
+    let inside = |args: &[&str]| ip("set up the cluster's network", &[&["-n", &name], args].concat());
+    inside(&["link", "set", "lo", "up"])?;
+    inside(&["addr", "add", &inner, "dev", "eth0"])?;
+    inside(&["link", "set", "eth0", "up"])?;
+    // Service addresses are translated after routing, so a default route is required.
+    inside(&["route", "add", "default", "via", &via])?;
+    let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
+    run(
+        "enable IP forwarding on the node",
+        &mut cmd(
+            "nsenter",
+            [&format!("--net=/run/netns/{name}"), "--", "sh", "-c", forward],
+        ),
+    )?;
+    Ok(pair)
+}
+
+/// Removes the namespace and veth pair, if they exist.
+pub fn remove(paths: &ClusterPaths) {
+    let name = paths.netns();
+    succeeds(&mut cmd("ip", ["link", "delete", &name]));
+    succeeds(&mut cmd("ip", ["netns", "delete", &name]));
+}
+
+/// Whether the namespace or the veth pair exists.
+pub fn exists(paths: &ClusterPaths) -> bool {
+    let name = paths.netns();
+    std::path::Path::new("/run/netns").join(&name).exists()
+        || std::path::Path::new("/sys/class/net").join(&name).exists()
+}
+
+/// Finds an unused /30, starting at an offset derived from `id`.
+fn free_pair(id: &str, used: &str) -> Result<VethPair> {
+    const BLOCKS: u32 = 1 << 15;
+    let start = u32::from_str_radix(id, 16).context("a cluster's id is hexadecimal")? % BLOCKS;
+    let taken: Vec<u32> = used
+        .split_ascii_whitespace()
+        .filter_map(|word| word.split('/').next()?.parse::<Ipv4Addr>().ok())
+        .map(|address| u32::from(address) >> 2)
+        .collect();
+    for offset in 0..BLOCKS {
+        let base = u32::from(Ipv4Addr::new(198, 18, 0, 0)) + (((start + offset) % BLOCKS) << 2);
+        if !taken.contains(&(base >> 2)) {
+            return Ok(VethPair {
+                host: Ipv4Addr::from(base + 1),
+                inner: Ipv4Addr::from(base + 2),
+            });
+        }
+    }
+    bail!("198.18.0.0/15 is exhausted: delete an unused cluster")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn used_address_is_not_reallocated() {
+        let first = free_pair("00000001", "").expect("free");
+        assert_eq!(first.host, Ipv4Addr::new(198, 18, 0, 5));
+        assert_eq!(first.inner, Ipv4Addr::new(198, 18, 0, 6));
+        let used = "7: hf-x    inet 198.18.0.5/30 scope global hf-x";
+        let second = free_pair("00000001", used).expect("free");
+        assert_eq!(second.host, Ipv4Addr::new(198, 18, 0, 9));
+    }
+}

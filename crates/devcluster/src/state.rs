@@ -1,0 +1,91 @@
+//! The state file that records a local cluster's processes, so that later commands can find and stop them.
+//!
+//! It is replaced atomically after each process starts, so cleanup also works after a crash.
+
+use std::fs;
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use serde::{Deserialize, Serialize};
+
+use super::processes::Process;
+use crate::paths::{ClusterPaths, DATA_ROOT};
+
+/// The recorded state of a cluster.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct State {
+    /// The name within its checkout.
+    pub name: String,
+    /// The checkout it was started from.
+    pub workspace: PathBuf,
+    /// The Kubernetes version, as in `1.37.2`.
+    pub kubernetes: String,
+    /// Whether it has no node.
+    pub control_plane_only: bool,
+    /// The API server's address: the cluster end of the veth pair.
+    pub address: Ipv4Addr,
+    /// The host end of the veth pair.
+    pub host_address: Ipv4Addr,
+    /// When it was started.
+    pub started_at: jiff::Timestamp,
+    /// Set once everything was ready.
+    pub ready: bool,
+    /// The process whose mount namespace the node lives in.
+    pub keeper: Option<Process>,
+    /// The components, in start order.
+    pub processes: Vec<Process>,
+}
+
+impl State {
+    /// Reads the state file; none if the cluster was never started.
+    pub fn load(paths: &ClusterPaths) -> Result<Option<Self>> {
+        let file = paths.state();
+        match fs::read(&file) {
+            Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes).with_context(|| {
+                format!(
+                    "cannot parse {}: stop the processes it lists, then remove it",
+                    file.display()
+                )
+            })?)),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).with_context(|| format!("{} cannot be read", file.display())),
+        }
+    }
+
+    /// Writes the state file atomically.
+    pub fn save(&self, paths: &ClusterPaths) -> Result<()> {
+        let file = paths.state();
+        let temporary = file.with_extension("json.new");
+        fs::write(&temporary, serde_json::to_vec_pretty(self)?)
+            .and_then(|()| fs::rename(&temporary, &file))
+            .with_context(|| format!("the state file {} cannot be written", file.display()))
+    }
+
+    /// The cluster's directories.
+    pub fn paths(&self) -> Result<ClusterPaths> {
+        ClusterPaths::new(&self.workspace, &self.name)
+    }
+
+    /// The components that have exited.
+    pub fn dead(&self) -> Vec<&Process> {
+        self.keeper
+            .iter()
+            .chain(&self.processes)
+            .filter(|process| !process.alive())
+            .collect()
+    }
+}
+
+/// The state of every cluster of this machine, other checkouts' included.
+pub fn all() -> Vec<State> {
+    let mut states: Vec<State> = fs::read_dir(DATA_ROOT)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(|entry| fs::read(entry.path().join("state.json")).ok())
+        .filter_map(|bytes| serde_json::from_slice(&bytes).ok())
+        .collect();
+    states.sort_by_key(|state| state.started_at);
+    states
+}

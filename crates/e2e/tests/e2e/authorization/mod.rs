@@ -1,0 +1,625 @@
+//! Tests the chart's ValidatingAdmissionPolicies (`docs/design.md` 3.8): marking a Snapshot as pruned,
+//! approving a mass deletion, weakening deletion protection and creating delete Jobs need dedicated
+//! permissions. Other edits and deletions are unaffected.
+
+mod fixture;
+mod ledger;
+mod secrets;
+
+use anyhow::{Result, ensure};
+use holdfast_api::names;
+use serde_json::{Value, json};
+
+use fixture::{FINALIZER, NAME, allowed, batch_job, job, rejected, snapshot, with};
+
+/// An acknowledgement.
+const THEN: &str = "2026-01-02T03:04:05Z";
+
+fn threshold(threshold: Value) -> Value {
+    json!({ "spec": { "deletionProtection": { "threshold": threshold } } })
+}
+
+fn on_namespace_delete(policy: &str) -> Value {
+    json!({ "spec": { "onNamespaceDelete": policy } })
+}
+
+#[tokio::test]
+async fn prune_annotations_require_the_prune_verb() -> Result<()> {
+    with("stamp", async |fixture| {
+        let (editor, admin) = (&fixture.editor, &fixture.admin);
+        let command = format!(
+            "kubectl auth can-i prune snapshots.{}/{NAME} -n {}",
+            names::GROUP,
+            fixture.namespace
+        );
+        for key in [names::PRUNED_BY, names::PRUNED_AT, names::PRUNED_KEPT] {
+            let response = editor.annotate("Snapshot", NAME, key, json!("retention")).await;
+            rejected(key, response, &[&editor.name, "verb prune", &command])?;
+            let response = editor.create(snapshot("new", json!({ key: "retention" }))).await;
+            rejected("a stamp at the creation", response, &["verb prune"])?;
+            let mut unnamed = snapshot("", json!({ key: "retention" }));
+            unnamed["metadata"] = json!({ "generateName": "new-", "annotations": { key: "retention" } });
+            rejected("without a name", editor.create(unnamed).await, &["verb prune"])?;
+        }
+        let response = editor
+            .apply(snapshot("new", json!({ names::PRUNED_BY: "retention" })))
+            .await;
+        rejected("a stamp that is applied", response, &["verb prune"])?;
+
+        let stamp = json!({ "metadata": { "annotations": {
+            names::PRUNED_BY: "retention", names::PRUNED_AT: THEN } } });
+        allowed(
+            "the operator's stamp",
+            fixture.operator.patch("Snapshot", NAME, stamp).await,
+        )?;
+        let response = editor
+            .annotate("Snapshot", NAME, names::PRUNED_AT, json!("2027-01-01T00:00:00Z"))
+            .await;
+        rejected("making a stamp newer", response, &["verb prune"])?;
+        let stay = editor
+            .annotate("Snapshot", NAME, "example.org/note", json!("x"))
+            .await;
+        allowed("another annotation beside a stamp", stay)?;
+        let response = editor
+            .annotate("Snapshot", NAME, names::PRUNED_BY, Value::Null)
+            .await;
+        let left = allowed("removing a stamp", response)?;
+        ensure!(
+            !left
+                .metadata
+                .annotations
+                .unwrap_or_default()
+                .contains_key(names::PRUNED_BY)
+        );
+        let response = admin
+            .annotate("Snapshot", NAME, names::PRUNED_BY, json!("retention"))
+            .await;
+        allowed("an administrator's stamp", response)?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
+    with("release", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
+        for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
+            let command = match kind {
+                "Repository" => format!("can-i acknowledge repositories.{}/{name} -n {ns}", names::GROUP),
+                _ => format!("can-i acknowledge clusterrepositories.{}/{name}", names::GROUP),
+            };
+            let fragments: &[&str] = &[&editor.name, "verb acknowledge", "holdfast-approver", &command];
+            let response = editor
+                .annotate(kind, name, names::ALLOW_MASS_DELETION, json!(THEN))
+                .await;
+            rejected("an acknowledgement", response, fragments)?;
+            for weak in [json!(0), json!(11), json!(4_000_000_000_u32)] {
+                let response = editor.patch(kind, name, threshold(weak.clone())).await;
+                rejected(
+                    "a weaker threshold",
+                    response,
+                    &[fragments, &["protects less than 10"]].concat(),
+                )?;
+            }
+            let response = editor.patch(kind, name, on_namespace_delete("Delete")).await;
+            rejected("onNamespaceDelete: Delete", response, fragments)?;
+
+            allowed(
+                "a stricter threshold",
+                editor.patch(kind, name, threshold(json!(3))).await,
+            )?;
+            for weak in [
+                threshold(Value::Null),
+                threshold(json!(4)),
+                json!({ "spec": { "deletionProtection": null } }),
+            ] {
+                let response = editor.patch(kind, name, weak.clone()).await;
+                rejected(&format!("from 3 to {weak}"), response, &["protects less than 3"])?;
+            }
+            allowed(
+                "the same threshold",
+                editor.patch(kind, name, threshold(json!(3))).await,
+            )?;
+            let window = |duration: &str, threshold: u32| {
+                let window = json!({ "duration": duration, "threshold": threshold });
+                json!({ "spec": { "deletionProtection": { "slidingWindow": window } } })
+            };
+            let none = json!({ "spec": { "deletionProtection": { "slidingWindow": null } } });
+            allowed(
+                "a sliding window",
+                editor.patch(kind, name, window("1h", 20)).await,
+            )?;
+            for weak in [window("59m", 20), window("1h", 21), none.clone()] {
+                let response = editor.patch(kind, name, weak.clone()).await;
+                let fragments: &[&str] = &[fragments, &["remove, shorten or raise"]].concat();
+                rejected(&format!("from 20 in an hour to {weak}"), response, fragments)?;
+            }
+            allowed(
+                "fewer in a longer time",
+                editor.patch(kind, name, window("120m", 19)).await,
+            )?;
+            allowed(
+                "no window by an administrator",
+                fixture.admin.patch(kind, name, none).await,
+            )?;
+            allowed(
+                "Orphan",
+                editor.patch(kind, name, on_namespace_delete("Orphan")).await,
+            )?;
+
+            // Weak settings made by an administrator do not block other edits and can be tightened.
+            let weak = json!({
+                "metadata": { "annotations": { names::ALLOW_MASS_DELETION: THEN } },
+                "spec": { "deletionProtection": { "threshold": 0 }, "onNamespaceDelete": "Delete" },
+            });
+            allowed(
+                "all of it by an administrator",
+                fixture.admin.patch(kind, name, weak.clone()).await,
+            )?;
+            allowed("all of it, again", editor.patch(kind, name, weak).await)?;
+            allowed(
+                "a label",
+                editor
+                    .patch(kind, name, json!({ "metadata": { "labels": { "a": "b" } } }))
+                    .await,
+            )?;
+            let response = editor
+                .annotate(
+                    kind,
+                    name,
+                    names::ALLOW_MASS_DELETION,
+                    json!("2027-01-01T00:00:00Z"),
+                )
+                .await;
+            rejected("another acknowledgement", response, fragments)?;
+            allowed(
+                "any breaker instead of none",
+                editor.patch(kind, name, threshold(json!(50))).await,
+            )?;
+            allowed(
+                "Orphan again",
+                editor.patch(kind, name, on_namespace_delete("Orphan")).await,
+            )?;
+            let response = editor
+                .annotate(kind, name, names::ALLOW_MASS_DELETION, Value::Null)
+                .await;
+            allowed("taking an acknowledgement back", response)?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Otherwise recreating a repository would bypass the policy.
+#[tokio::test]
+async fn new_repository_is_compared_with_the_defaults() -> Result<()> {
+    with("create", async |fixture| {
+        let editor = &fixture.editor;
+        for (kind, name) in [
+            ("Repository", "new"),
+            ("ClusterRepository", &format!("{}-new", fixture.namespace)),
+        ] {
+            for weak in [
+                json!({ "deletionProtection": { "threshold": 0 } }),
+                json!({ "deletionProtection": { "threshold": 11 } }),
+                json!({ "onNamespaceDelete": "Delete" }),
+            ] {
+                let object = fixture.repository(kind, name, &weak);
+                rejected(
+                    &format!("{weak}"),
+                    editor.create(object.clone()).await,
+                    &["verb acknowledge"],
+                )?;
+                rejected(
+                    &format!("{weak}, applied"),
+                    editor.apply(object.clone()).await,
+                    &["verb acknowledge"],
+                )?;
+                allowed(
+                    "the same by an administrator",
+                    fixture.admin.dry().create(object).await,
+                )?;
+            }
+            let mut acknowledged = fixture.repository(kind, name, &json!({}));
+            acknowledged["metadata"]["annotations"] = json!({ names::ALLOW_MASS_DELETION: THEN });
+            rejected(
+                "acknowledged",
+                editor.create(acknowledged).await,
+                &["verb acknowledge"],
+            )?;
+
+            let strict = json!({ "deletionProtection": { "threshold": 10 }, "onNamespaceDelete": "Orphan" });
+            let mut object = fixture.repository(kind, name, &strict);
+            object["status"] = json!({ "uniqueId": "forged" });
+            let created = allowed("the defaults", editor.create(object).await)?;
+            ensure!(
+                created.data["status"].is_null(),
+                "a status was created: {created:?}"
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn approver_role_grants_acknowledge() -> Result<()> {
+    with("approver", async |fixture| {
+        let ns = fixture.namespace.as_str();
+        let approver = fixture.user("approver").await?;
+        fixture
+            .bind(&approver.name, "RoleBinding", "holdfast-approver", "here")
+            .await?;
+        let acknowledge = json!({ "metadata": { "annotations": { names::ALLOW_MASS_DELETION: THEN } } });
+        fixture
+            .until("the approver's right", async || {
+                approver
+                    .dry()
+                    .patch("Repository", NAME, acknowledge.clone())
+                    .await
+                    .is_ok()
+            })
+            .await?;
+        allowed(
+            "an acknowledgement",
+            approver.patch("Repository", NAME, acknowledge.clone()).await,
+        )?;
+        allowed(
+            "raising",
+            approver.patch("Repository", NAME, threshold(json!(100))).await,
+        )?;
+        allowed(
+            "no breaker",
+            approver.patch("Repository", NAME, threshold(json!(0))).await,
+        )?;
+        allowed(
+            "Delete",
+            approver
+                .patch("Repository", NAME, on_namespace_delete("Delete"))
+                .await,
+        )?;
+        let weak = json!({ "deletionProtection": { "threshold": 0 } });
+        let object = fixture.repository("Repository", "new", &weak);
+        allowed("a repository without a breaker", approver.create(object).await)?;
+
+        let response = approver.patch("ClusterRepository", ns, acknowledge.clone()).await;
+        rejected(
+            "bound in a namespace, in the cluster",
+            response,
+            &["verb acknowledge"],
+        )?;
+        fixture
+            .bind(&approver.name, "ClusterRoleBinding", "holdfast-approver", "wide")
+            .await?;
+        fixture
+            .until("the approver's right in the cluster", async || {
+                approver
+                    .patch("ClusterRepository", ns, acknowledge.clone())
+                    .await
+                    .is_ok()
+            })
+            .await?;
+
+        // The verb can be limited by resourceNames.
+        let narrow = fixture.user("narrow").await?;
+        let role = format!("{ns}-narrow");
+        let rules = json!([{ "apiGroups": [names::GROUP], "resources": ["repositories"],
+            "resourceNames": ["new"], "verbs": ["acknowledge"] }]);
+        fixture.role(&role, rules).await?;
+        fixture.bind(&narrow.name, "RoleBinding", &role, "here").await?;
+        fixture
+            .until("the right for one repository", async || {
+                narrow
+                    .patch("Repository", "new", acknowledge.clone())
+                    .await
+                    .is_ok()
+            })
+            .await?;
+        let other = narrow.annotate(
+            "Repository",
+            NAME,
+            names::ALLOW_MASS_DELETION,
+            json!("2027-01-01T00:00:00Z"),
+        );
+        rejected("for another one", other.await, &["verb acknowledge"])?;
+        let response = narrow
+            .annotate("Snapshot", NAME, names::PRUNED_BY, json!("retention"))
+            .await;
+        rejected("a stamp", response, &["verb prune"])
+    })
+    .await
+}
+
+/// Otherwise a policy editor could bypass the breaker through retention.
+#[tokio::test]
+async fn mass_prune_approval_requires_the_acknowledge_verb() -> Result<()> {
+    with("mass-prune", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
+        let keeps = |count: u32| json!({ "spec": { "retention": { "keepLatest": count } } });
+        let key = names::ALLOW_MASS_PRUNE;
+        let command = format!(
+            "kubectl auth can-i acknowledge snapshotpolicies.{}/{NAME} -n {ns}",
+            names::GROUP
+        );
+        let fragments: &[&str] = &[&editor.name, "verb acknowledge", "holdfast-approver", &command];
+
+        rejected(
+            "on a policy",
+            editor.annotate("SnapshotPolicy", NAME, key, json!("2")).await,
+            fragments,
+        )?;
+        let mut with_edit = keeps(1);
+        with_edit["metadata"] = json!({ "annotations": { key: "2" } });
+        rejected(
+            "with the edit that it is for",
+            editor.patch("SnapshotPolicy", NAME, with_edit).await,
+            fragments,
+        )?;
+        let mut object = fixture.policy("new");
+        object["metadata"]["annotations"] = json!({ key: "1" });
+        let response = editor.create(object.clone()).await;
+        rejected("at the creation", response, &["verb acknowledge"])?;
+        rejected("applied", editor.apply(object).await, &["verb acknowledge"])?;
+        allowed(
+            "retention itself",
+            editor.patch("SnapshotPolicy", NAME, keeps(1)).await,
+        )?;
+        let note = editor.annotate("SnapshotPolicy", NAME, "example.org/note", json!("x"));
+        allowed("another annotation", note.await)?;
+
+        let approver = fixture.user("approver").await?;
+        fixture
+            .bind(&approver.name, "RoleBinding", "holdfast-approver", "here")
+            .await?;
+        fixture
+            .until("the approver's right", async || {
+                let response = approver
+                    .dry()
+                    .annotate("SnapshotPolicy", NAME, key, json!("2"))
+                    .await;
+                response.is_ok()
+            })
+            .await?;
+        let response = approver.annotate("SnapshotPolicy", NAME, key, json!("2")).await;
+        allowed("by an approver", response)?;
+        allowed(
+            "an edit beside it",
+            editor.patch("SnapshotPolicy", NAME, keeps(3)).await,
+        )?;
+        let response = editor.annotate("SnapshotPolicy", NAME, key, json!("3")).await;
+        rejected("for another generation", response, fragments)?;
+        let response = editor.annotate("SnapshotPolicy", NAME, key, Value::Null).await;
+        allowed("taking it back", response)?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn deletion_status_cannot_be_forged() -> Result<()> {
+    with("records", async |fixture| {
+        let (editor, operator, ns) = (&fixture.editor, &fixture.operator, fixture.namespace.as_str());
+        let held = json!({ "deletionProtection": { "heldThrough": THEN } });
+        let record = json!({ "deletionProtection": { "acknowledgement": {
+            "value": THEN, "effective": THEN, "seenAt": THEN } } });
+        for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
+            allowed(
+                "the operator's latch",
+                operator.patch_status(kind, name, held.clone()).await,
+            )?;
+            for forged in [
+                json!({ "deletionProtection": { "heldThrough": null } }),
+                json!({ "deletionProtection": null }),
+                json!({ "uniqueId": "another" }),
+                record.clone(),
+            ] {
+                let response = editor.patch_status(kind, name, forged.clone()).await;
+                rejected(
+                    &format!("{forged}"),
+                    response,
+                    &[&editor.name, "verb acknowledge"],
+                )?;
+            }
+            let response = editor
+                .patch_status(kind, name, json!({ "backend": "Filesystem" }))
+                .await;
+            allowed("the rest of the status", response)?;
+            allowed(
+                "the operator's record",
+                operator.patch_status(kind, name, record.clone()).await,
+            )?;
+            allowed(
+                "an administrator's",
+                fixture.admin.patch_status(kind, name, held.clone()).await,
+            )?;
+        }
+
+        let condition = |kind: &str, status: &str| {
+            json!({ "type": kind, "status": status, "reason": "MassDeletionBreaker", "message": "",
+                "lastTransitionTime": THEN })
+        };
+        let held = json!({ "conditions": [condition("DeletionHeld", "True")] });
+        allowed(
+            "the operator's condition",
+            operator.patch_status("Snapshot", NAME, held).await,
+        )?;
+        for forged in [
+            json!({ "conditions": [condition("DeletionHeld", "False")] }),
+            json!({ "conditions": [] }),
+            json!({ "conditions": null }),
+            json!({ "deletion": { "job": "forged", "outcome": "Deleted" } }),
+        ] {
+            let response = editor.patch_status("Snapshot", NAME, forged.clone()).await;
+            rejected(&format!("{forged}"), response, &[&editor.name, "verb prune"])?;
+        }
+        let now = fixture.admin.api("Snapshot").get(NAME).await?;
+        let mut conditions = now.data["status"]["conditions"].clone();
+        if let Some(list) = conditions.as_array_mut() {
+            list.push(condition("Other", "True"));
+        }
+        let response = editor
+            .patch_status("Snapshot", NAME, json!({ "conditions": conditions }))
+            .await;
+        allowed("another condition beside it", response)?;
+        let claim = json!({ "deletion": { "job": "snapdel-one" } });
+        allowed(
+            "the operator's claim",
+            operator.patch_status("Snapshot", NAME, claim).await,
+        )?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn only_the_operator_manages_delete_jobs() -> Result<()> {
+    with("jobs", async |fixture| {
+        let (editor, operator) = (&fixture.editor, &fixture.operator);
+        for user in [editor, &fixture.admin] {
+            let response = user.create(batch_job("forged")).await;
+            rejected(
+                &format!("a batch Job of {}", user.name),
+                response,
+                &["may not create Job", "Snapshot objects"],
+            )?;
+        }
+        allowed("a Job of their own", editor.create(job("own")).await)?;
+        let labelled = json!({ "metadata": { "labels": { names::OP_LABEL: names::OP_DELETE_BATCH } } });
+        rejected(
+            "the label",
+            editor.patch("Job", "own", labelled).await,
+            &["may not change Job"],
+        )?;
+        let work = json!({ "spec": { "template": { "metadata": { "annotations": { "work": "all" } } } } });
+        allowed(
+            "other work for it",
+            editor.patch("Job", "own", work.clone()).await,
+        )?;
+
+        allowed(
+            "the operator's Job",
+            operator.create(batch_job("snapdel-one")).await,
+        )?;
+        for (description, change) in [
+            ("its work", work.clone()),
+            (
+                "its label",
+                json!({ "metadata": { "labels": { names::OP_LABEL: null } } }),
+            ),
+            (
+                "its members",
+                json!({ "metadata": { "annotations": { names::DELETE_MEMBERS: "c" } } }),
+            ),
+        ] {
+            let response = editor.patch("Job", "snapdel-one", change).await;
+            rejected(description, response, &[&editor.name, "may not change Job"])?;
+        }
+        let response = editor
+            .annotate("Job", "snapdel-one", "example.org/note", json!("x"))
+            .await;
+        allowed("a note on it", response)?;
+        editor.force_delete("Job", "snapdel-one").await?;
+        editor.force_delete("Job", "own").await
+    })
+    .await
+}
+
+#[tokio::test]
+async fn unprotected_edits_and_deletions_are_allowed() -> Result<()> {
+    with("rest", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
+        for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns), ("Snapshot", NAME)] {
+            let meta = json!({ "metadata": { "labels": { "team": "a" }, "annotations": { "example.org/note": "b" },
+                "finalizers": [FINALIZER, "holdfast.test/two"] } });
+            allowed("labels, annotations, finalizers", editor.patch(kind, name, meta).await)?;
+        }
+        for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
+            let spec = json!({ "spec": { "suspend": true,
+                "backend": { "filesystem": { "volume": { "pvc": { "name": "other" } } } } } });
+            allowed("other fields of the spec", editor.patch(kind, name, spec).await)?;
+            let other = names::SCAN_REQUESTED_AT;
+            allowed("another annotation of ours", editor.annotate(kind, name, other, json!("1")).await)?;
+        }
+        let spec = json!({ "spec": { "deletionPolicy": "Retain" } });
+        allowed("the policy of a Snapshot", editor.patch("Snapshot", NAME, spec).await)?;
+        let response = editor.annotate("Snapshot", NAME, names::SKIP_SNAPSHOT_CLEANUP, json!("")).await;
+        allowed("skip", response)?;
+        allowed("a Snapshot", editor.create(snapshot("two", json!({}))).await)?;
+
+        // Protected fields do not block deletion or finalizer removal.
+        let guarded = json!({ "metadata": { "annotations": {
+            names::PRUNED_BY: "retention", names::PRUNED_AT: THEN, names::ALLOW_MASS_DELETION: THEN } } });
+        let weak = json!({ "spec": { "deletionProtection": { "threshold": 0 }, "onNamespaceDelete": "Delete" } });
+        for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns), ("Snapshot", NAME), ("Snapshot", "two")] {
+            allowed("guarded", fixture.admin.patch(kind, name, guarded.clone()).await)?;
+            if kind != "Snapshot" {
+                allowed("weak", fixture.admin.patch(kind, name, weak.clone()).await)?;
+            }
+            editor.force_delete(kind, name).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// A misspelt field in a CEL expression would produce a type-checking warning.
+#[tokio::test]
+async fn policy_expressions_pass_type_checking() -> Result<()> {
+    with("types", async |fixture| {
+        let policies = fixture.admin.api("ValidatingAdmissionPolicy");
+        for name in [
+            "stamp",
+            "protection",
+            "repository-records",
+            "snapshot-records",
+            "batch-jobs",
+            "artifacts",
+            "backup-stores",
+            "secrets",
+        ] {
+            let name = format!("holdfast-{name}");
+            fixture
+                .until("the API server to have checked the types", async || {
+                    policies.get(&name).await.is_ok_and(|policy| {
+                        policy.data["status"]["observedGeneration"] == json!(policy.metadata.generation)
+                    })
+                })
+                .await?;
+            let warnings =
+                policies.get(&name).await?.data["status"]["typeChecking"]["expressionWarnings"].clone();
+            ensure!(warnings.is_null(), "{name}: {warnings}");
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
+    with("agrees", async |fixture| {
+        let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
+        let asks = json!({ "spec": { "mover": { "privilegedMode": true } } });
+        allowed("asking for one", editor.patch("SnapshotPolicy", NAME, asks).await)?;
+        let agreement = || json!("true");
+        // The operator cannot annotate the namespace either.
+        for user in [editor, &fixture.operator] {
+            let response = user
+                .annotate("Namespace", ns, names::PRIVILEGED_MOVERS, agreement())
+                .await;
+            let Err(kube::Error::Api(status)) = response else {
+                anyhow::bail!("{} agreed: {response:?}", user.name);
+            };
+            ensure!(status.code == 403, "{status:?}");
+            let fragment = "cannot patch resource \"namespaces\"";
+            ensure!(status.message.contains(fragment), "{status:?}");
+        }
+        let response = fixture
+            .admin
+            .annotate("Namespace", ns, names::PRIVILEGED_MOVERS, agreement())
+            .await;
+        allowed("an administrator's", response)?;
+        Ok(())
+    })
+    .await
+}

@@ -1,0 +1,215 @@
+//! Tests scheduled and manual repository maintenance, its reported statistics, and maintenance ownership.
+
+use anyhow::{Context, Result};
+use holdfast_api::maintenance::{Maintenance, MaintenanceStatus};
+use holdfast_api::{Repository, conditions, names};
+use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, describe_condition};
+use holdfast_e2e::{Lab, Poll, objects, until};
+use kube::api::{Api, DeleteParams, Patch, PatchParams};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const NAME: &str = "care";
+/// A cron expression that does not fire during a test.
+const NOT_NOW: &str = "0 0 29 2 *";
+
+fn maintenance(namespace: &str, quick: &str, ownership: Value) -> Value {
+    let mut object = json!({
+        "apiVersion": names::API_VERSION, "kind": "Maintenance",
+        "metadata": { "name": NAME, "namespace": namespace },
+        "spec": {
+            "repository": { "name": REPOSITORY },
+            "schedule": { "quick": { "cron": quick }, "full": { "cron": NOT_NOW } },
+        },
+    });
+    if !ownership.is_null() {
+        object["spec"]["ownership"] = ownership;
+    }
+    object
+}
+
+/// Waits until its status satisfies `wanted`.
+async fn wait_for_status(
+    scenario: &Scenario,
+    what: &str,
+    wanted: impl Fn(&MaintenanceStatus) -> bool,
+) -> Result<MaintenanceStatus> {
+    let api: Api<Maintenance> = scenario.lab.api(&scenario.namespace);
+    until(what, Duration::from_secs(240), || async {
+        let status = api.get(NAME).await?.status.unwrap_or_default();
+        if wanted(&status) {
+            return Ok(Poll::Ready(status));
+        }
+        Ok(Poll::Pending(describe_condition(
+            &status.conditions,
+            conditions::READY,
+        )))
+    })
+    .await
+}
+
+fn has_reason(status: &MaintenanceStatus, reason: &str) -> bool {
+    conditions::get(&status.conditions, conditions::READY).is_some_and(|c| c.reason == reason)
+}
+
+/// Requests a manual run and returns the request's timestamp.
+async fn request_run(scenario: &Scenario, mode: &str) -> Result<String> {
+    let at = jiff::Timestamp::now().to_string();
+    let api: Api<Maintenance> = scenario.lab.api(&scenario.namespace);
+    let annotations = json!({ names::RUN_REQUESTED: at, names::RUN_MODE: mode });
+    let patch = Patch::Merge(json!({ "metadata": { "annotations": annotations } }));
+    api.patch(NAME, &PatchParams::default(), &patch).await?;
+    Ok(at)
+}
+
+async fn wait_for_run(scenario: &Scenario, at: &str) -> Result<MaintenanceStatus> {
+    wait_for_status(scenario, "the manual run", |status| {
+        status
+            .manual_run
+            .as_ref()
+            .is_some_and(|run| run.requested_at == at)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn full_maintenance_waits_for_verification_scan_then_marks_unused_data() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "maintains", None).await?;
+    let ns = &scenario.namespace;
+    scenario
+        .repository_condition(conditions::MAINTENANCE_CONFIGURED, |c| c.status == "False")
+        .await?;
+    lab.create(maintenance(ns, NOT_NOW, Value::Null)).await?;
+    scenario
+        .repository_condition(conditions::MAINTENANCE_CONFIGURED, |c| c.status == "True")
+        .await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "full").await?).await?;
+    let run = status.manual_run.context("the run")?;
+    assert!(run.succeeded, "{}", run.message);
+    let full = status.full.context("status.full")?;
+    assert_eq!(full.last_content_reclaimed_bytes, Some(0));
+    assert!(full.last_run_at.is_some());
+
+    scenario.back_up("doomed", POLICY).await?;
+    scenario.delete("doomed").await?;
+    scenario.gone("doomed").await?;
+    let at = request_run(&scenario, "full").await?;
+    wait_for_status(&scenario, "maintenance to wait for the verification scan", |s| {
+        has_reason(s, "SecondLookDue")
+    })
+    .await?;
+    // Skip the ten-minute wait for the verification scan.
+    let repositories: Api<Repository> = lab.api(ns);
+    let verified = Patch::Merge(json!({ "status": { "catalog": { "secondLookAt": null } } }));
+    repositories
+        .patch_status(REPOSITORY, &PatchParams::default(), &verified)
+        .await?;
+    let status = wait_for_run(&scenario, &at).await?;
+    let run = status.manual_run.context("the run")?;
+    assert!(run.succeeded, "{}", run.message);
+    let full = status.full.context("status.full")?;
+    // The random file is marked now and reclaimed after the engine's safety period.
+    assert!(full.last_content_marked_bytes > Some(15_000), "{full:?}");
+    assert_eq!(full.last_content_reclaimed_bytes, Some(0), "{full:?}");
+    assert!(status.stored_bytes > Some(0));
+    scenario.end().await
+}
+
+#[tokio::test]
+async fn scheduled_maintenance_runs() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "slots", None).await?;
+    lab.create(maintenance(&scenario.namespace, "* * * * *", Value::Null))
+        .await?;
+    let status = wait_for_status(&scenario, "a quick run, and the next slot", |status| {
+        let quick = status.quick.as_ref();
+        quick.is_some_and(|q| q.last_run_at.is_some() && q.next_scheduled_at > q.last_handled_at)
+    })
+    .await?;
+    let quick = status.quick.context("status.quick")?;
+    assert_eq!(quick.consecutive_failures, 0);
+    assert!(quick.last_handled_at.is_some());
+    assert_eq!(status.full.context("status.full")?.last_run_at, None);
+    scenario.end().await
+}
+
+fn ownership(owner: &str, policy: &str) -> Value {
+    json!({ "owner": owner, "takeoverPolicy": policy })
+}
+
+#[tokio::test]
+async fn ownership_is_rejected_if_the_engine_lacks_it() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    if objects::supports_maintenance_owner() {
+        println!("skipped: requires the Restic engine");
+        return Ok(());
+    }
+    let scenario = Scenario::with_repository(&lab, "no-owners", None).await?;
+    lab.create(maintenance(
+        &scenario.namespace,
+        NOT_NOW,
+        ownership("first/vault", "Never"),
+    ))
+    .await?;
+    let status = wait_for_status(&scenario, "InvalidSpec", |s| has_reason(s, "InvalidSpec")).await?;
+    let reported = describe_condition(&status.conditions, conditions::READY);
+    assert!(reported.contains("spec.ownership"), "{reported}");
+    scenario.end().await
+}
+
+#[tokio::test]
+async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    if !objects::supports_maintenance_owner() {
+        println!("skipped: requires the Kopia engine");
+        return Ok(());
+    }
+    let scenario = Scenario::with_repository(&lab, "owners", None).await?;
+    let ns = &scenario.namespace;
+    lab.create(maintenance(ns, NOT_NOW, ownership("first/vault", "Never")))
+        .await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "quick").await?).await?;
+    assert_eq!(status.ownership.context("an owner")?.owner, "first/vault");
+    assert!(conditions::is_true(&status.conditions, conditions::LEASE_OWNED));
+
+    let api: Api<Maintenance> = lab.api(ns);
+    api.delete(NAME, &DeleteParams::background()).await?;
+    until("it to be gone", Duration::from_secs(30), || async {
+        Ok(match api.get_opt(NAME).await? {
+            None => Poll::Ready(()),
+            Some(_) => Poll::Pending("still exists".into()),
+        })
+    })
+    .await?;
+    lab.create(maintenance(
+        ns,
+        NOT_NOW,
+        ownership("second/vault", "PromptCondition"),
+    ))
+    .await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "quick").await?).await?;
+    assert!(!status.manual_run.context("the run")?.succeeded);
+    let theirs = status.ownership.context("an owner")?;
+    assert_eq!((theirs.owner.as_str(), theirs.claimed_at), ("first/vault", None));
+    let reported = describe_condition(&status.conditions, conditions::READY);
+    assert!(
+        reported.contains("TakeoverNeeded") && reported.contains("kubectl patch"),
+        "{reported}"
+    );
+
+    let force = Patch::Merge(json!({ "spec": { "ownership": { "takeoverPolicy": "Force" } } }));
+    api.patch(NAME, &PatchParams::default(), &force).await?;
+    let status = wait_for_run(&scenario, &request_run(&scenario, "quick").await?).await?;
+    assert_eq!(status.ownership.context("an owner")?.owner, "second/vault");
+    assert!(status.manual_run.context("the run")?.succeeded);
+    scenario.end().await
+}

@@ -1,0 +1,71 @@
+//! Tests that deleting Backup objects does not free backup storage quota, and that the quota never blocks a
+//! restore.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use holdfast_api::ledger::ArtifactState;
+use holdfast_api::names;
+use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
+use holdfast_e2e::scenario::suffix;
+use holdfast_e2e::testkit::{self, Fakes};
+use holdfast_e2e::{Lab, Poll, until};
+use serde_json::json;
+
+const MIB: u64 = 1 << 20;
+const SOON: Duration = Duration::from_secs(60);
+
+#[tokio::test]
+async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    cozystack::install(&lab.client).await?;
+    cozystack::class(&lab).await?;
+    let fakes = Fakes::start(&lab, &format!("testkit-{}", suffix()), &testkit::image()).await?;
+    let hard = json!({ names::QUOTA_SIZE: "3Mi", names::QUOTA_COUNT: "10" });
+    let tenant = Tenant::new(&lab, "tenant-small", hard).await?;
+    for name in ["one", "two", "three"] {
+        tenant.back_up(name, SIZED, "control", MIB).await?;
+    }
+    tenant.until_used("3Mi", "3", SOON).await?;
+    let rejected = rejection(tenant.request("four", SIZED, "control", MIB).await?)?;
+    ensure!(
+        rejected.contains("exceeded quota: backup-storage")
+            && rejected.contains("backups.cozystack.io/size=3Mi"),
+        "{rejected}"
+    );
+
+    ensure!(tenant.delete_backups().await? == 3, "three Backups were recorded");
+    until("the records to be retained", SOON, || async {
+        let records = tenant.records().await?;
+        let states: Vec<ArtifactState> = records
+            .iter()
+            .filter_map(|r| Some(r.status.as_ref()?.state))
+            .collect();
+        Ok(if states == [ArtifactState::Retained; 3] {
+            Poll::Ready(())
+        } else {
+            Poll::Pending(format!("{states:?}"))
+        })
+    })
+    .await?;
+    tenant.until_used("3Mi", "3", SOON).await?;
+    rejection(tenant.request("five", SIZED, "control", MIB).await?)?;
+    // Restores are not subject to the quota.
+    lab.create(json!({
+        "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "RestoreJob",
+        "metadata": { "name": "back", "namespace": tenant.namespace },
+        "spec": { "backupRef": { "name": "one" } },
+    }))
+    .await?;
+    tenant.end().await?;
+    fakes.end(&lab).await
+}
+
+fn rejection(asked: Admission) -> Result<String> {
+    match asked {
+        Admission::Rejected(why) => Ok(why),
+        Admission::Admitted(name) => bail!("{name} was admitted over the limit"),
+    }
+}

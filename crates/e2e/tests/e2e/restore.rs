@@ -1,0 +1,501 @@
+//! Tests restoring into existing, new and populated PVCs, into a new namespace, and while deletions are held.
+
+use anyhow::{Context, Result};
+use holdfast_api::restore::{Resolution, RestorePhase, RestoreStatus};
+use holdfast_api::{Restore, conditions, names};
+use holdfast_e2e::restores::{
+    admit, as_root, attributes, claim, completed, content, ended, move_pvc, populated_pvc, restore,
+    set_attribute, wait_for_reason,
+};
+use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, remove_namespace};
+use holdfast_e2e::{Lab, Poll, none_left, objects, pods, until};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use k8s_openapi::api::events::v1::Event;
+use kube::ResourceExt;
+use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+fn reason(status: &RestoreStatus) -> &str {
+    conditions::get(&status.conditions, conditions::READY).map_or("", |c| c.reason.as_str())
+}
+
+/// Files of every kind that an unprivileged mover may read, some of another owner.
+async fn create_files(lab: &Lab, namespace: &str) -> Result<()> {
+    admit(lab, namespace, "privileged").await?;
+    let script = format!(
+        "cd /volumes/{DATA_PVC} && mkdir -p deep/er/est empty && echo deep > deep/er/est/file && : > nothing \
+         && ln -s deep/er target-of-link && ln -s /nowhere dangling && echo twice > one && ln one two \
+         && truncate -s 64M holed && printf x | dd of=holed bs=1 seek=1000000 conv=notrunc 2>/dev/null \
+         && mkfifo pipe && echo run > tool && chmod 0755 tool && chmod 0750 deep && echo 'odd name' > 'with space' \
+         && echo theirs > theirs && chown -hR {user}:{user} . && chown 1000:2000 theirs && chmod 0644 theirs \
+         && chmod 4755 tool && touch -d '2020-01-02 03:04:05' one nothing empty",
+        user = objects::USER
+    );
+    let mut job = objects::shell_job(
+        namespace,
+        "furnish",
+        &lab.tools_image,
+        &[DATA_PVC.to_owned()],
+        &script,
+    );
+    as_root(&mut job);
+    pods::run(lab, job, Duration::from_secs(120)).await?;
+    admit(lab, namespace, "restricted").await
+}
+
+/// CAP_NET_BIND_SERVICE, encoded as a `security.capability` attribute.
+const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
+#[tokio::test]
+async fn restores_into_a_new_namespace() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let old = Scenario::with_repository(&lab, "before", None).await?;
+    create_files(&lab, &old.namespace).await?;
+    let at = (old.namespace.as_str(), DATA_PVC);
+    let local = set_attribute(&lab, at, "one", "user.note", b"kept").await?
+        && set_attribute(&lab, at, "deep/er/est/file", "security.capability", &CAPABILITY).await?;
+    let had = attributes(&lab, &old.namespace, DATA_PVC).await?;
+    assert_eq!(
+        had.len(),
+        if local { 3 } else { 0 },
+        "two names are of one file: {had:?}"
+    );
+    let original = content(&lab, &old.namespace, DATA_PVC).await?;
+    let snapshot = old.back_up("kept", POLICY).await?;
+    let id = snapshot
+        .status
+        .and_then(|s| s.snapshot)
+        .context("recorded")?
+        .kopia_snapshot_id;
+    let (host, ns) = (old.namespace.clone(), format!("{}-again", old.namespace));
+    move_pvc(&lab, &host, &ns, VAULT_PVC).await?;
+
+    lab.create(objects::secret(&ns, SECRET, objects::PASSWORD))
+        .await?;
+    let mut repository = objects::repository(&ns, REPOSITORY, VAULT_PVC, SECRET, None);
+    repository["spec"]["create"]["enabled"] = json!(false);
+    lab.create(repository).await?;
+    lab.create(objects::pvc(&ns, "back")).await?;
+    let identity = json!({ "identity": { "username": POLICY, "hostname": host, "sourcePath": "/pvc/data" } });
+    let mut wanted = restore(&ns, "back", identity, json!({ "pvcRef": { "name": "back" } }));
+    wanted["spec"]["repository"] = json!({ "name": REPOSITORY });
+    lab.create(wanted).await?;
+    let status = completed(&lab, &ns, "back").await?;
+    assert_eq!(
+        (reason(&status), status.source_kind.as_deref()),
+        ("RestoreSucceeded", Some("identity"))
+    );
+    let resolved = status.resolved.context("what was restored")?;
+    assert_eq!(resolved.kopia_snapshot_id.as_deref(), Some(id.as_str()));
+
+    let actual = content(&lab, &ns, "back").await?;
+    assert_eq!(
+        actual.entries,
+        original.in_a_snapshot(),
+        "bytes, modes, links, times"
+    );
+    assert!(
+        original.entries.iter().any(|e| e.starts_with("fifo ")),
+        "{:?}",
+        original.entries
+    );
+    assert!(
+        actual.entries.iter().any(|e| e.contains(" 4755 ")),
+        "a setuid bit"
+    );
+    let blocks = actual.blocks_of("holed")?;
+    assert!(
+        blocks * 512 < 8 * 1024 * 1024,
+        "the holes are back: {blocks} blocks"
+    );
+
+    // An unprivileged mover cannot restore ownership and reports that. Kopia stores no extended attributes.
+    let local = local && objects::keeps_every_kind_of_file();
+    let not_restored = status.not_restored.context("what could not be set")?;
+    assert_eq!(
+        (
+            not_restored.owners,
+            not_restored.modes,
+            not_restored.times,
+            not_restored.xattrs,
+            not_restored.special_files
+        ),
+        (1, 0, 0, i64::from(local), 0),
+        "{not_restored:?}"
+    );
+    let mut examples = not_restored.examples;
+    examples.sort();
+    let mut expected = vec!["theirs: owner 1000:2000"];
+    if local {
+        expected.insert(0, "deep/er/est/file: extended attribute security.capability");
+    }
+    assert_eq!(examples, expected);
+    if objects::keeps_every_kind_of_file() {
+        let has = attributes(&lab, &ns, "back").await?;
+        let may: Vec<_> = had
+            .iter()
+            .filter(|one| !one.contains(" security."))
+            .cloned()
+            .collect();
+        assert_eq!(has, may, "attributes that its owner may set");
+    }
+    let differ: Vec<_> = actual
+        .owners
+        .iter()
+        .filter(|one| !original.owners.contains(one))
+        .collect();
+    assert_eq!(differ.len(), 1, "{differ:?}");
+    assert!(differ[0].ends_with(" ./theirs"), "{differ:?}");
+    let progress = status.progress.context("how much")?;
+    assert!(progress.bytes_restored > 64 * 1024 * 1024, "{progress:?}");
+    assert!(progress.files_restored >= 12, "{progress:?}");
+    let timing = status.timing.context("when")?;
+    assert!(timing.start_time <= timing.end_time);
+
+    // A second restore into the non-empty PVC fails without writing.
+    let identity = json!({ "identity": { "username": POLICY, "hostname": host } });
+    let mut again = restore(
+        &ns,
+        "again",
+        identity.clone(),
+        json!({ "pvcRef": { "name": "back" } }),
+    );
+    again["spec"]["repository"] = json!({ "name": REPOSITORY });
+    lab.create(again.clone()).await?;
+    let status = ended(&lab, &ns, "again").await?;
+    assert_eq!(
+        (status.phase, reason(&status)),
+        (Some(RestorePhase::Failed), "TargetNotEmpty")
+    );
+    assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
+    again["metadata"]["name"] = json!("over");
+    again["spec"]["options"] = json!({ "overwriteFiles": true, "ignorePermissionErrors": false });
+    lab.create(again).await?;
+    let status = ended(&lab, &ns, "over").await?;
+    assert_eq!(status.phase, Some(RestorePhase::Failed));
+    if objects::keeps_every_kind_of_file() {
+        assert_eq!(reason(&status), "NotAllSet");
+    } else {
+        // Fails earlier, because kopia would write through a symlink.
+        let reported = conditions::get(&status.conditions, conditions::READY).context("why")?;
+        assert_eq!(reported.reason, "RestoreFailed");
+        assert!(
+            reported
+                .message
+                .contains("dangling is a dangling symlink or a symlink to a directory"),
+            "{}",
+            reported.message
+        );
+    }
+    assert_eq!(content(&lab, &ns, "back").await?.entries, actual.entries);
+
+    // Deleting a Restore keeps its PVC.
+    let api: Api<Restore> = lab.api(&ns);
+    api.delete("back", &DeleteParams::default()).await?;
+    claim(&lab, &ns, "back").await?;
+    remove_namespace(&lab, &ns).await
+}
+
+#[tokio::test]
+async fn created_pvc_outlives_the_restore() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "makes", None).await?;
+    let ns = &scenario.namespace;
+    scenario.back_up("first", POLICY).await?;
+    let first = content(&lab, ns, DATA_PVC).await?;
+    let change = format!("echo changed > /volumes/{DATA_PVC}/blob");
+    let job = objects::shell_job(ns, "change", &lab.tools_image, &[DATA_PVC.to_owned()], &change);
+    pods::run(&lab, job, Duration::from_secs(60)).await?;
+    scenario.back_up("second", POLICY).await?;
+    let second = content(&lab, ns, DATA_PVC).await?;
+    assert_ne!(first.entries, second.entries);
+
+    let cases = [
+        ("named", json!({ "snapshotRef": { "name": "first" } }), &first),
+        ("newest", json!({ "fromPolicy": { "name": POLICY } }), &second),
+        (
+            "earlier",
+            json!({ "fromPolicy": { "name": POLICY, "offset": 1 } }),
+            &first,
+        ),
+    ];
+    for (name, source, expected) in cases {
+        let target = json!({ "pvc": { "name": name, "capacity": "1Gi" } });
+        lab.create(restore(ns, name, source, target)).await?;
+        let status = completed(&lab, ns, name).await?;
+        assert_eq!(status.not_restored.unwrap_or_default().examples, [""; 0]);
+        assert_eq!(content(&lab, ns, name).await?.entries, expected.entries, "{name}");
+        let created = claim(&lab, ns, name).await?;
+        assert_eq!(created.metadata.owner_references, None, "it belongs to nobody");
+    }
+    let api: Api<Restore> = lab.api(ns);
+    api.delete("named", &DeleteParams::default()).await?;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    claim(&lab, ns, "named").await?;
+
+    // An existing PVC is not adopted.
+    let source = json!({ "snapshotRef": { "name": "first" } });
+    lab.create(restore(
+        ns,
+        "taken",
+        source,
+        json!({ "pvc": { "name": DATA_PVC } }),
+    ))
+    .await?;
+    let status = ended(&lab, ns, "taken").await?;
+    assert_eq!(
+        (status.phase, reason(&status)),
+        (Some(RestorePhase::Failed), "TargetExists")
+    );
+    assert_eq!(content(&lab, ns, DATA_PVC).await?.entries, second.entries);
+    scenario.end().await
+}
+
+#[tokio::test]
+async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "missing", None).await?;
+    let ns = &scenario.namespace;
+    let source = || json!({ "fromPolicy": { "name": POLICY } });
+    lab.create(restore(
+        ns,
+        "goes-on",
+        source(),
+        json!({ "pvc": { "name": "empty" } }),
+    ))
+    .await?;
+    let mut fails = restore(ns, "fails", source(), json!({ "pvc": { "name": "never" } }));
+    fails["spec"]["policy"] = json!({ "onMissingSnapshot": "Fail" });
+    lab.create(fails).await?;
+    let nobody = json!({ "snapshotRef": { "name": "nobody" } });
+    lab.create(restore(
+        ns,
+        "nobody",
+        nobody,
+        json!({ "pvc": { "name": "never" } }),
+    ))
+    .await?;
+    let mut waits = restore(ns, "waits", source(), json!({ "pvc": { "name": "late" } }));
+    waits["spec"]["policy"] = json!({ "onMissingSnapshot": "Fail", "waitTimeout": "5m" });
+    lab.create(waits).await?;
+
+    let status = completed(&lab, ns, "goes-on").await?;
+    assert_eq!(reason(&status), "NoSnapshot");
+    assert_eq!(
+        status.resolved.map(|r| r.resolution),
+        Some(Resolution::NoSnapshot)
+    );
+    assert_eq!(content(&lab, ns, "empty").await?.entries, [""; 0]);
+    for name in ["fails", "nobody"] {
+        let status = ended(&lab, ns, name).await?;
+        assert_eq!(
+            (status.phase, reason(&status)),
+            (Some(RestorePhase::Failed), "SnapshotMissing"),
+            "{name}"
+        );
+    }
+    let claims: Api<PersistentVolumeClaim> = lab.api(ns);
+    assert!(
+        claims.get_opt("never").await?.is_none(),
+        "a failed Restore created a PVC"
+    );
+    let events: Api<Event> = lab.api(ns);
+    let warned = ListParams::default().fields("reason=SnapshotMissing");
+    assert_eq!(events.list(&warned).await?.items.len(), 2);
+
+    // The waiting Restore uses the next snapshot.
+    wait_for_reason(&lab, ns, "waits", "SnapshotNotFound").await?;
+    scenario.back_up("late", POLICY).await?;
+    let status = completed(&lab, ns, "waits").await?;
+    assert_eq!(reason(&status), "RestoreSucceeded");
+    let original = content(&lab, ns, DATA_PVC).await?;
+    assert_eq!(content(&lab, ns, "late").await?.entries, original.entries);
+    scenario.end().await
+}
+
+#[tokio::test]
+async fn restores_a_held_snapshot_from_a_suspended_repository() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "held", Some(3)).await?;
+    let ns = &scenario.namespace;
+    let original = content(&lab, ns, DATA_PVC).await?;
+    let (_, members) = scenario.seeded("nightly", "Retain", 4).await?;
+    scenario.delete_each(&members).await?;
+    scenario.held(&members).await?;
+    let repositories: Api<holdfast_api::Repository> = lab.api(ns);
+    let suspend = Patch::Merge(json!({ "spec": { "suspend": true } }));
+    repositories
+        .patch(REPOSITORY, &PatchParams::default(), &suspend)
+        .await?;
+    let source = json!({ "snapshotRef": { "name": members[0].name } });
+    lab.create(restore(
+        ns,
+        "rescue",
+        source,
+        json!({ "pvc": { "name": "rescue" } }),
+    ))
+    .await?;
+    completed(&lab, ns, "rescue").await?;
+    assert_eq!(content(&lab, ns, "rescue").await?.entries, original.entries);
+    scenario.held(&members).await?;
+    assert_eq!(
+        scenario.count().await?,
+        4,
+        "a restore changes nothing in the repository"
+    );
+    let resume = Patch::Merge(json!({ "spec": { "suspend": false } }));
+    repositories
+        .patch(REPOSITORY, &PatchParams::default(), &resume)
+        .await?;
+    for member in &members {
+        scenario.skip(&member.name).await?;
+    }
+    scenario.end().await
+}
+
+#[tokio::test]
+async fn populator_fills_new_and_recreated_pvcs() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "populates", None).await?;
+    let ns = &scenario.namespace;
+    let original = content(&lab, ns, DATA_PVC).await?;
+    scenario.back_up("one", POLICY).await?;
+    let source = json!({ "fromPolicy": { "name": POLICY } });
+    lab.create(restore(ns, "fill", source, json!({ "populator": {} })))
+        .await?;
+    wait_for_reason(&lab, ns, "fill", "WaitingForClaim").await?;
+    lab.create(populated_pvc(ns, "app", "fill")).await?;
+    let first = claim(&lab, ns, "app").await?;
+    let status = wait_for_reason(&lab, ns, "fill", "RestoreSucceeded").await?;
+    let filled = status.target.and_then(|t| t.pvc_ref).context("a target")?;
+    assert_eq!((filled.name.as_str(), filled.uid), ("app", first.uid()));
+    assert_eq!(content(&lab, ns, "app").await?.entries, original.entries);
+    no_primes(&lab, ns).await?;
+
+    // A recreated PVC is populated from the latest snapshot.
+    let more = format!("echo more > /volumes/{DATA_PVC}/more");
+    let job = objects::shell_job(ns, "more", &lab.tools_image, &[DATA_PVC.to_owned()], &more);
+    pods::run(&lab, job, Duration::from_secs(60)).await?;
+    scenario.back_up("two", POLICY).await?;
+    let now = content(&lab, ns, DATA_PVC).await?;
+    let claims: Api<PersistentVolumeClaim> = lab.api(ns);
+    claims.delete("app", &DeleteParams::default()).await?;
+    until("the claim to be gone", Duration::from_secs(60), || async {
+        let left = claims.get_opt("app").await?.is_some();
+        Ok(if left {
+            Poll::Pending("still exists".into())
+        } else {
+            Poll::Ready(())
+        })
+    })
+    .await?;
+    lab.create(populated_pvc(ns, "app", "fill")).await?;
+    let second = claim(&lab, ns, "app").await?;
+    assert_ne!(first.uid(), second.uid());
+    assert_eq!(content(&lab, ns, "app").await?.entries, now.entries);
+    no_primes(&lab, ns).await?;
+
+    // Without a snapshot, the default is an empty volume.
+    lab.create(objects::policy(ns, "new", REPOSITORY, "new", None))
+        .await?;
+    let source = json!({ "fromPolicy": { "name": "new" } });
+    lab.create(restore(ns, "nothing", source, json!({ "populator": {} })))
+        .await?;
+    lab.create(populated_pvc(ns, "new", "nothing")).await?;
+    claim(&lab, ns, "new").await?;
+    assert_eq!(content(&lab, ns, "new").await?.entries, [""; 0]);
+    wait_for_reason(&lab, ns, "nothing", "NoSnapshot").await?;
+    no_primes(&lab, ns).await?;
+    scenario.end().await
+}
+
+/// Waits until the populator's temporary PVCs are gone.
+async fn no_primes(lab: &Lab, namespace: &str) -> Result<()> {
+    let claims: Api<PersistentVolumeClaim> = lab.api(namespace);
+    none_left(
+        &claims,
+        "the temporary PVCs to be gone",
+        Duration::from_secs(60),
+        |name| name.starts_with(names::PRIME_PREFIX),
+    )
+    .await
+}
+
+#[tokio::test]
+async fn invalid_restore_specs_are_rejected() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let source = json!({ "snapshotRef": { "name": "s" } });
+    let good = restore("default", "r", source, json!({ "pvcRef": { "name": "c" } }));
+    assert_eq!(lab.rejection(good.clone()).await?, None);
+    let with = |path: &[&str], value: Value| {
+        let mut bad = good.clone();
+        let mut node = &mut bad["spec"];
+        for part in path {
+            node = &mut node[*part];
+        }
+        *node = value;
+        bad
+    };
+    for (bad, word) in [
+        (
+            with(&["source", "fromPolicy"], json!({ "name": "p" })),
+            "spec.source needs exactly one",
+        ),
+        (
+            with(&["target", "populator"], json!({})),
+            "spec.target needs exactly one",
+        ),
+        (with(&["target"], json!({})), "spec.target needs exactly one"),
+        (
+            with(&["repository"], json!({ "name": "r" })),
+            "the Snapshot determines the repository",
+        ),
+        (
+            with(&["mover"], json!({ "securityContext": { "runAsGroup": 0 } })),
+            "0 requires privilegedMode: true",
+        ),
+        (
+            with(
+                &["mover"],
+                json!({ "securityContext": { "runAsUser": 0 }, "privilegedMode": false }),
+            ),
+            "0 requires privilegedMode: true",
+        ),
+        (
+            with(&["mover"], json!({ "securityContext": { "capabilities": {} } })),
+            "spec.mover.securityContext.capabilities is not supported",
+        ),
+        (
+            with(&["options"], json!({ "parallel": 8 })),
+            "spec.options.parallel is not supported",
+        ),
+        (
+            with(
+                &["options"],
+                json!({ "overwriteFiles": true, "skipExisting": true }),
+            ),
+            "skipExisting",
+        ),
+        (
+            with(&["policy"], json!({ "waitTimeout": "a while" })),
+            "spec.policy.waitTimeout",
+        ),
+    ] {
+        let rejection = lab.rejection(bad).await?.context(word)?;
+        assert!(rejection.contains(word), "{word}: {rejection}");
+    }
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! Tests that the quota webhook admits at most one of 200 concurrent BackupJobs when the quota has room for
+//! one, even if the leader is killed meanwhile.
+//!
+//! A lost response may have been an admission, so the test also counts the objects that exist afterwards.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use futures::future::{join_all, try_join_all};
+use holdfast_api::names;
+use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
+use holdfast_e2e::kill::Leaders;
+use holdfast_e2e::{Lab, Poll, tier, until};
+use serde_json::json;
+
+const CLIENTS: usize = 50;
+const JOBS: usize = 200;
+
+/// The round in which the leader is killed.
+const KILLED: usize = 1;
+
+/// Case webhook 2: exactly one.
+#[tokio::test]
+async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    cozystack::install(&lab.client).await?;
+    cozystack::class(&lab).await?;
+    let leaders = Leaders::start(&lab);
+    let labs = try_join_all((0..CLIENTS).map(|_| lab.another_client())).await?;
+    let mut tenants = Vec::new();
+    for round in 0..tier::size(3, 5) {
+        // No driver runs, so an admitted BackupJob keeps counting.
+        let tenant = Tenant::new(&lab, "tenant-busy", json!({ names::QUOTA_COUNT: "1" })).await?;
+        let admitted = AtomicUsize::new(0);
+        let unanswered = AtomicUsize::new(0);
+        let (asked, asked_after) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        // Each client sends at least one request after the kill.
+        let dead = AtomicBool::new(false);
+        let clients = labs.iter().enumerate().map(|(client, lab)| {
+            let tenant = Tenant {
+                lab: lab.clone(),
+                ..tenant.clone()
+            };
+            let (admitted, unanswered, dead) = (&admitted, &unanswered, &dead);
+            let (asked, asked_after) = (&asked, &asked_after);
+            async move {
+                let (mut turn, mut after): (usize, usize) = (0, 0);
+                while turn < JOBS / CLIENTS || (round == KILLED && after == 0) {
+                    turn += 1;
+                    asked.fetch_add(1, Ordering::Relaxed);
+                    if dead.load(Ordering::Relaxed) {
+                        after += 1;
+                        asked_after.fetch_add(1, Ordering::Relaxed);
+                    }
+                    let name = format!("job-{client}-{turn}");
+                    match tenant.request(&name, SIZED, &name, 1).await {
+                        Ok(Admission::Admitted(_)) => {
+                            admitted.fetch_add(1, Ordering::Relaxed);
+                        }
+                        Ok(Admission::Rejected(_)) => {}
+                        // Without a leader, the webhook's failure policy rejects the request.
+                        Err(_) => {
+                            unanswered.fetch_add(1, Ordering::Relaxed);
+                        }
+                    }
+                }
+            }
+        });
+        let request = join_all(clients);
+        if round == KILLED {
+            let leader = leaders.other_than(None).await?;
+            let kill = async {
+                tokio::time::sleep(Duration::from_millis(150)).await;
+                let killed = leader.kill(&lab).await;
+                dead.store(true, Ordering::Relaxed);
+                killed
+            };
+            let (_, killed) = tokio::join!(request, kill);
+            killed?;
+        } else {
+            request.await;
+        }
+        let count = admitted.load(Ordering::Relaxed);
+        let lost = unanswered.load(Ordering::Relaxed);
+        let (asked, asked_after) = (asked.into_inner(), asked_after.into_inner());
+        println!(
+            "round {round}: {asked} asked, {count} admitted, {lost} not answered, {asked_after} asked after a kill"
+        );
+        ensure!(asked >= JOBS, "only {asked} were asked for");
+        let existing = tenant.jobs().await?;
+        ensure!(
+            existing.len() <= 1,
+            "{existing:?} are there where there was room for one"
+        );
+        ensure!(count <= 1, "{count} were admitted where there was room for one");
+        if round != KILLED {
+            ensure!(count == 1, "there was room for one, and nobody got it");
+        }
+        // The limit also holds after the failover.
+        until(
+            "the leader to enforce the quota",
+            Duration::from_secs(180),
+            || async {
+                Ok(match tenant.request("after", SIZED, "after", 1).await {
+                    Ok(Admission::Rejected(why)) if why.contains("exceeded quota") => Poll::Ready(()),
+                    Ok(Admission::Admitted(_)) if count == 0 => Poll::Ready(()),
+                    Ok(Admission::Admitted(_)) => anyhow::bail!("another one was admitted in round {round}"),
+                    Ok(Admission::Rejected(why)) => Poll::Pending(why),
+                    Err(error) => Poll::Pending(error.to_string()),
+                })
+            },
+        )
+        .await?;
+        let existing = tenant.jobs().await?;
+        ensure!(existing.len() == 1, "{existing:?} are there in round {round}");
+        tenants.push(tenant);
+    }
+    try_join_all(tenants.into_iter().map(Tenant::end)).await?;
+    Ok(())
+}

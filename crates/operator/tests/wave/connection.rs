@@ -1,0 +1,237 @@
+//! Tests connecting to a repository: deadlines, failure conditions and periodic scans.
+
+use crate::fixture::{Fixture, JOBS, repository_path};
+use axum::http::{Method, StatusCode};
+use holdfast_operator::cache::keys::RepositoryKey;
+use holdfast_operator::context::Endpoint;
+use holdfast_operator::controllers::repository;
+use serde_json::{Value, json};
+
+const LONG_AGO: &str = "2026-01-01T00:00:00Z";
+
+impl Fixture {
+    async fn reconcile_repository(&self) {
+        let key = RepositoryKey::Repository {
+            namespace: "backup".to_owned(),
+            name: "nas".to_owned(),
+        };
+        repository::reconcile(&self.ctx, &key).await.unwrap();
+    }
+
+    fn nas(&self) -> Value {
+        self.server.get(&repository_path()).unwrap()
+    }
+
+    /// The bootstrap Job, if it exists.
+    fn connecting(&self) -> Option<Value> {
+        self.server.get(&format!("{JOBS}/nas-bootstrap"))
+    }
+
+    fn listings_begun(&self) -> usize {
+        let jobs = self.server.writes(&Method::POST, JOBS);
+        jobs.iter()
+            .filter(|job| job.body["metadata"]["name"] == "nas-list")
+            .count()
+    }
+
+    async fn connects(&self) {
+        self.connects_with(json!({ "created": false, "snapshots": 0 }))
+            .await;
+    }
+
+    async fn connects_with(&self, result: Value) {
+        self.reconcile_repository().await;
+        let message = json!({ "version": 1, "uniqueId": "id", "result": { "bootstrapped": result } });
+        self.end(&format!("{JOBS}/nas-bootstrap"), &message.to_string(), true);
+        self.reconcile_repository().await;
+        assert_eq!(self.nas()["status"]["phase"], "Ready", "{}", self.nas()["status"]);
+    }
+}
+
+#[tokio::test]
+async fn connection_timeout_extends_bootstrap_and_delete_deadlines() {
+    let fixture = Fixture::new(10);
+    fixture
+        .server
+        .edit(&repository_path(), |r| r["status"] = json!({}));
+    for seconds in [120, 240, 480] {
+        fixture.reconcile_repository().await;
+        let job = fixture.connecting().expect("it connects");
+        assert_eq!(job["spec"]["activeDeadlineSeconds"], seconds);
+        fixture.server.edit(&format!("{JOBS}/nas-bootstrap"), |job| {
+            let why = json!({ "type": "Failed", "status": "True", "reason": "DeadlineExceeded" });
+            job["status"] = json!({ "conditions": [why] });
+        });
+        fixture.reconcile_repository().await;
+        assert!(fixture.connecting().is_none(), "removed");
+        let connection = &fixture.nas()["status"]["connection"];
+        assert_eq!(connection["deadlineSeconds"], seconds * 2, "{connection}");
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["connection"]["nextAttemptAt"] = json!(LONG_AGO);
+        });
+    }
+    fixture.connects().await;
+
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    let (_, job) = fixture.job().expect("a delete Job");
+    assert_eq!(
+        job["spec"]["activeDeadlineSeconds"],
+        601 + 960 - 120,
+        "the delete Job gets the extra connection time"
+    );
+}
+
+/// The kubelet reports `ContainerCreating` in both cases.
+#[tokio::test]
+async fn failed_mount_is_unreachable_but_slow_pull_is_not() {
+    for (event_reason, unreachable) in [("FailedMount", true), ("Pulling", false)] {
+        let fixture = Fixture::new(10);
+        fixture.reconcile_repository().await;
+        let path = format!("{JOBS}/nas-bootstrap");
+        fixture
+            .server
+            .edit(&path, |job| job["status"] = json!({ "active": 1 }));
+        let uid = fixture.connecting().expect("it connects")["metadata"]["uid"].clone();
+        let creating = json!({ "waiting": { "reason": "ContainerCreating" } });
+        fixture.server.put(
+            "/api/v1/namespaces/backup/pods/nas-bootstrap-x",
+            json!({
+                "metadata": {
+                    "name": "nas-bootstrap-x", "namespace": "backup", "uid": "of-pod",
+                    "labels": { "batch.kubernetes.io/controller-uid": uid },
+                    "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "nas-bootstrap", "uid": uid, "controller": true }],
+                },
+                "status": { "phase": "Pending", "containerStatuses": [{
+                    "name": "mover", "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": creating,
+                }] },
+            }),
+        );
+        fixture.server.put(
+            "/api/v1/namespaces/backup/events/nas-bootstrap-x.1",
+            json!({
+                "metadata": { "name": "nas-bootstrap-x.1", "namespace": "backup" },
+                "involvedObject": { "kind": "Pod", "name": "nas-bootstrap-x", "uid": "of-pod" }, "reason": event_reason,
+            }),
+        );
+        let nearly_over = jiff::Timestamp::now() - jiff::SignedDuration::from_secs(110);
+        fixture.server.set_created(&path, nearly_over);
+        fixture.reconcile_repository().await;
+        // A slow pull runs until its deadline, which is then extended.
+        assert_eq!(fixture.connecting().is_none(), unreachable, "{event_reason}");
+        let reason = &fixture.nas()["status"]["conditions"][0]["reason"];
+        assert_eq!(
+            reason == "BackendUnreachable",
+            unreachable,
+            "{event_reason}: {reason}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn invalid_password_persists_until_connection_succeeds() {
+    for probe in [json!({}), json!({ "onFailure": "Alert" })] {
+        let fixture = Fixture::new(10);
+        let spec = json!({ "probe": probe });
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["health"] = spec);
+        fixture.connects().await;
+        let due = || {
+            fixture.server.edit(&repository_path(), |r| {
+                r["status"]["health"]["lastProbeAt"] = json!(LONG_AGO);
+                r["status"]["connection"]["nextAttemptAt"] = json!(LONG_AGO);
+            });
+        };
+        let assert_failed = |when: &str| {
+            let status = fixture.nas()["status"].take();
+            assert_eq!(status["phase"], "Failed", "{when}: {status}");
+            let (_, reason, message) = fixture.condition(&fixture.nas(), "Ready");
+            assert_eq!(
+                (reason.as_str(), message.as_str()),
+                ("InvalidPassword", "no"),
+                "{when}"
+            );
+        };
+        due();
+        fixture.reconcile_repository().await;
+        let error = json!({ "class": "InvalidPassword", "message": "no" });
+        let message = json!({ "version": 1, "error": error, "result": "none" });
+        fixture.end(&format!("{JOBS}/nas-bootstrap"), &message.to_string(), false);
+        fixture.reconcile_repository().await;
+        assert_failed("at once");
+        for _ in 0..2 {
+            due();
+            fixture.reconcile_repository().await;
+            fixture.server.edit(&format!("{JOBS}/nas-bootstrap"), |job| {
+                let why = json!({ "type": "Failed", "status": "True", "reason": "DeadlineExceeded" });
+                job["status"] = json!({ "conditions": [why] });
+            });
+            fixture.reconcile_repository().await;
+            assert_failed("after a probe timed out");
+            fixture.reconcile_repository().await;
+            assert_failed("while it waits for the next one");
+        }
+        due();
+        fixture
+            .server
+            .on_write(|write, _| (write.method == Method::POST).then_some(StatusCode::FORBIDDEN));
+        fixture.reconcile_repository().await;
+        fixture.server.on_write(|_, _| None);
+        for _ in 0..2 {
+            fixture.reconcile_repository().await;
+            let (_, reason, message) = fixture.condition(&fixture.nas(), "Ready");
+            assert_eq!(reason, "InvalidPassword", "after a rejected Job");
+            assert!(message.contains("Cannot create Job"), "{message}");
+        }
+        fixture.connects().await;
+    }
+}
+
+#[tokio::test]
+async fn bootstrap_warnings_become_conditions() {
+    let fixture = Fixture::new(10);
+    fixture
+        .server
+        .edit(&repository_path(), |r| r["status"] = json!({}));
+    let result = json!({
+        "created": false, "snapshots": 0, "parametersRefused": "too short",
+        "expiring": { "sources": 1, "first": "wiki@apps:/data" },
+    });
+    fixture.connects_with(result).await;
+    let nas = fixture.nas();
+    let conditions = nas["status"]["conditions"].as_array().unwrap();
+    for (kind, expected) in [("ParametersRefused", "too short"), ("OwnRetention", "wiki@apps")] {
+        let found = conditions.iter().find(|c| c["type"] == kind).expect(kind);
+        assert_eq!(found["status"], "True");
+        assert!(found["message"].as_str().unwrap().contains(expected), "{found}");
+    }
+}
+
+#[tokio::test]
+async fn periodic_refresh_scans_after_interval() {
+    for (catalog, listed) in [
+        (json!(null), 0),
+        (json!({ "periodicRefresh": false }), 0),
+        (json!({ "periodicRefresh": true }), 1),
+        (json!({ "periodicRefresh": true, "refreshInterval": "6h" }), 0),
+        (json!({ "periodicRefresh": true, "refreshInterval": "90m" }), 1),
+    ] {
+        let fixture = Fixture::new(10);
+        *fixture.ctx.endpoint.write().unwrap() = Some(Endpoint {
+            address: "127.0.0.1:1".to_owned(),
+            server_name: "nobody".to_owned(),
+            ca: String::new(),
+        });
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["catalog"] = catalog.clone());
+        fixture.connects().await;
+        let two_hours_ago = jiff::Timestamp::now() - jiff::SignedDuration::from_hours(2);
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["catalog"] = json!({ "lastRefreshAt": two_hours_ago.to_string() });
+        });
+        fixture.reconcile_repository().await;
+        assert_eq!(fixture.listings_begun(), listed, "{catalog}");
+    }
+}

@@ -1,0 +1,500 @@
+//! Tests that spec fields for storage, identity, backup options and schedules take effect. [`crate::pod_fields`]
+//! covers pod and PVC settings.
+
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::pod_fields::{policy_path, work};
+use crate::server::Write;
+use axum::http::Method;
+use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
+use holdfast_operator::controllers::{maintenance, repository, schedule};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+/// The Job of a backup to a repository of this spec.
+async fn backup(spec: Value) -> Value {
+    let fixture = Fixture::new(10);
+    fixture.server.put(
+        "/api/v1/namespaces/backup/secrets/other",
+        json!({ "metadata": { "name": "other" }, "data": {
+            "PASS": "eA==", "AWS_ACCESS_KEY_ID": "YQ==", "AWS_SECRET_ACCESS_KEY": "Yg==",
+        } }),
+    );
+    fixture.server.put(
+        "/api/v1/namespaces/backup/configmaps/ca",
+        json!({ "metadata": { "name": "ca" }, "data": { "root.pem": "-" } }),
+    );
+    fixture.server.put(
+        "/api/v1/namespaces/backup/persistentvolumeclaims/shelf",
+        json!({ "metadata": { "name": "shelf" } }),
+    );
+    fixture.server.edit(&repository_path(), |r| {
+        for (field, value) in spec.as_object().unwrap() {
+            r["spec"][field] = value.clone();
+        }
+    });
+    fixture.backup_job(json!({}), json!({})).await
+}
+
+fn volumes(job: &Value) -> String {
+    job["spec"]["template"]["spec"]["volumes"].to_string()
+}
+
+#[tokio::test]
+async fn filesystem_backend_is_mounted() {
+    let filesystem =
+        |volume: Value| json!({ "backend": { "filesystem": { "path": "/deep/down", "volume": volume } } });
+    let job = backup(filesystem(json!({ "pvc": { "name": "shelf" } }))).await;
+    assert!(volumes(&job).contains(r#""claimName":"shelf""#), "{job}");
+    let path = work(&job)["repository"]["path"].to_string();
+    assert!(path.contains("/deep/down"), "{path}");
+    let job = backup(filesystem(
+        json!({ "nfs": { "server": "nas.example.internal", "path": "/tank" } }),
+    ))
+    .await;
+    assert!(
+        volumes(&job).contains(r#""nfs":{"path":"/tank","server":"nas.example.internal"}"#),
+        "{job}"
+    );
+}
+
+#[tokio::test]
+async fn s3_backend_is_passed_to_mover() {
+    let s3 = |tls: Value| {
+        json!({ "backend": { "s3": {
+            "bucket": "b", "prefix": "cluster-a/", "endpoint": "s3.example.internal:9001", "region": "eu-north-1",
+            "auth": { "secretRef": { "name": "other" } }, "tls": tls,
+        } } })
+    };
+    let job = backup(s3(
+        json!({ "caBundleRef": { "configMapName": "ca", "key": "root.pem" } }),
+    ))
+    .await;
+    let bucket = &work(&job)["repository"]["bucket"];
+    assert_eq!(bucket["name"], "b");
+    assert_eq!(bucket["prefix"], "cluster-a/");
+    assert_eq!(bucket["endpoint"], "s3.example.internal:9001");
+    assert_eq!(bucket["region"], "eu-north-1");
+    assert_eq!(bucket["privateCa"], true);
+    assert_eq!(
+        (&bucket["disableTls"], &bucket["insecureSkipVerify"]),
+        (&json!(false), &json!(false))
+    );
+    let mounted = volumes(&job);
+    assert!(mounted.contains(r#""name":"other""#), "{mounted}");
+    assert!(
+        mounted.contains(r#""name":"ca""#) && mounted.contains("root.pem"),
+        "{mounted}"
+    );
+    for (field, other) in [
+        ("disableTls", "insecureSkipVerify"),
+        ("insecureSkipVerify", "disableTls"),
+    ] {
+        let bucket = &work(&backup(s3(json!({ field: true }))).await)["repository"]["bucket"];
+        assert_eq!(bucket[field], true);
+        assert_eq!(
+            (&bucket[other], &bucket["privateCa"]),
+            (&json!(false), &json!(false))
+        );
+    }
+}
+
+#[tokio::test]
+async fn password_secret_and_key_are_mounted() {
+    let job =
+        backup(json!({ "encryption": { "passwordSecretRef": { "name": "other", "key": "PASS" } } })).await;
+    assert_eq!(work(&job)["repository"]["passwordKey"], "PASS");
+    let mounted = volumes(&job);
+    assert!(
+        mounted.contains(r#""items":[{"key":"PASS","path":"PASS"}],"secretName":"other""#),
+        "{mounted}"
+    );
+}
+
+#[tokio::test]
+async fn engine_is_passed_to_mover() {
+    for engine in ["Kopia", "Restic"] {
+        let job = backup(json!({ "engine": engine })).await;
+        assert_eq!(work(&job)["repository"]["engine"], engine);
+    }
+}
+
+#[tokio::test]
+async fn identity_source_and_tags_are_passed_to_mover() {
+    let item = |job: &Value| work(job)["operation"]["backup"]["items"][0].clone();
+    let fixture = Fixture::new(10);
+    fixture.server.put(
+        "/api/v1/namespaces/backup/persistentvolumeclaims/photos",
+        json!({ "metadata": { "name": "photos" } }),
+    );
+    let policy = json!({
+        "identity": { "username": "who", "hostname": "where" },
+        "sources": [{ "pvc": { "name": "photos" } }],
+    });
+    let job = fixture
+        .backup_job(
+            policy,
+            json!({ "tags": { "why": "upgrade" }, "description": "before 3.0" }),
+        )
+        .await;
+    let actual = item(&job);
+    assert_eq!(
+        actual["source"],
+        json!({ "username": "who", "hostname": "where", "path": "/pvc/photos" })
+    );
+    assert_eq!(actual["tags"], json!({ "why": "upgrade" }));
+    assert_eq!(actual["description"], "before 3.0");
+    assert!(volumes(&job).contains(r#""claimName":"photos""#), "{job}");
+
+    let defaults = json!({ "hostnameExpr": "'of-' + namespace", "usernameExpr": "policyName + '-x'" });
+    let actual = item(&backup(json!({ "identityDefaults": defaults })).await);
+    assert_eq!(
+        actual["source"],
+        json!({ "username": "p-x", "hostname": "of-backup", "path": "/pvc/data" })
+    );
+    let actual = item(&backup(json!({ "identityDefaults": { "cluster": "lab" } })).await);
+    assert_eq!(actual["source"]["hostname"], "backup.lab");
+}
+
+/// The backup options in the job spec for a policy with these fields.
+async fn backup_options(engine: &str, policy_spec: Value) -> Option<Value> {
+    let fixture = Fixture::new(10);
+    fixture
+        .server
+        .edit(&repository_path(), |r| r["spec"]["engine"] = json!(engine));
+    let job = fixture.maybe_backup_job(policy_spec, json!({})).await?;
+    Some(work(&job)["operation"]["backup"]["items"][0]["how"].clone())
+}
+
+#[tokio::test]
+async fn backup_options_are_passed_to_mover() {
+    let actual = backup_options("Kopia", json!({})).await.unwrap();
+    let usual = [
+        "/lost+found",
+        "/System Volume Information",
+        "/$RECYCLE.BIN",
+        "/@eaDir",
+        "/.snapshot",
+        "/.zfs",
+    ];
+    assert_eq!(actual, json!({ "ignore": usual }));
+    let policy = json!({
+        "compression": { "compressor": "s2-default", "neverCompress": ["*.jpg", ".gz"] },
+        "upload": { "forceHashPercent": 10 },
+        "files": { "ignoreRules": ["*.tmp"], "ignoreCacheDirs": false },
+        "errorHandling": { "ignoreFileErrors": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false },
+    });
+    assert_eq!(
+        backup_options("Kopia", policy).await.unwrap(),
+        json!({
+            "ignore": ["*.tmp"], "ignoreCacheDirs": false,
+            "ignoreFileErrors": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false,
+            "compressor": "s2-default", "neverCompress": [".jpg", ".gz"], "forceHashPercent": 10,
+        })
+    );
+    let actual = backup_options("Kopia", json!({ "files": { "ignoreRules": [] } }))
+        .await
+        .unwrap();
+    assert_eq!(actual, json!({ "ignore": [] }), "nothing is left out");
+}
+
+#[tokio::test]
+async fn unsupported_engine_option_is_rejected_by_field() {
+    let works = json!({ "compression": { "compressor": "zstd" }, "files": { "ignoreCacheDirs": true } });
+    assert!(backup_options("Restic", works).await.is_some());
+    for (field, value) in [
+        ("compression", json!({ "compressor": "gzip" })),
+        ("compression", json!({ "neverCompress": [".jpg"] })),
+        ("errorHandling", json!({ "ignoreFileErrors": true })),
+        ("errorHandling", json!({ "ignoreUnknownTypes": true })),
+    ] {
+        let fixture = Fixture::new(10);
+        let job = fixture.maybe_backup_job(json!({ field: value }), json!({})).await;
+        assert!(job.is_none(), "{field}");
+        let text = fixture.server.get(&snapshot_path("a")).unwrap()["status"].to_string();
+        assert!(text.contains(&format!("spec.{field}")), "{text}");
+        let key = ObjectKey::new("backup", "p");
+        let policy = fixture.ctx.cache.policy(&key).unwrap();
+        let facts = holdfast_operator::cache::retention::observe(&fixture.ctx.cache, &key, policy);
+        let decided = holdfast_operator::cache::retention::decide(&facts, Timestamp::now());
+        assert_eq!((decided.ready, decided.reason.as_str()), (false, "InvalidSpec"));
+        assert!(
+            decided.message.contains(&format!("spec.{field}")),
+            "{}",
+            decided.message
+        );
+    }
+}
+
+#[tokio::test]
+async fn kopia_create_options_and_parameters_are_passed_to_mover() {
+    let fixture = Fixture::new(10);
+    fixture.server.edit(&repository_path(), |r| {
+        r["metadata"]["uid"] = json!("r-uid");
+        r["spec"]["engine"] = json!("Kopia");
+        r["spec"]["create"] = json!({
+            "enabled": true, "encryption": "CHACHA20-POLY1305-HMAC-SHA256", "splitter": "FIXED-1M", "hash": "BLAKE3-256",
+            "ecc": { "algorithm": "REED-SOLOMON-CRC32", "overheadPercent": 5 },
+        });
+        r["spec"]["parameters"] = json!({ "epoch": { "minDuration": "6h" } });
+        r["status"] = json!({});
+    });
+    let key = RepositoryKey::Repository {
+        namespace: "backup".to_owned(),
+        name: "nas".to_owned(),
+    };
+    repository::reconcile(&fixture.ctx, &key).await.unwrap();
+    let (_, job) = fixture
+        .server
+        .under(JOBS)
+        .into_iter()
+        .next()
+        .expect("a Job that connects");
+    assert_eq!(
+        work(&job)["repository"]["kopia"],
+        json!({
+            "encryption": "CHACHA20-POLY1305-HMAC-SHA256", "splitter": "FIXED-1M", "hash": "BLAKE3-256",
+            "ecc": ["REED-SOLOMON-CRC32", 5], "epochMinSeconds": 21_600,
+        })
+    );
+}
+
+#[tokio::test]
+async fn description_is_recorded_in_status() {
+    let fixture = Fixture::new(10);
+    let text = json!({ "description": "before 3.0", "policyRef": { "namespace": "backup" } });
+    fixture.backup_job(json!({}), text).await;
+    let taken = json!({ "version": 1, "uniqueId": "id", "result": { "backedUp": { "taken": 1, "first": {
+        "uid": "u-a", "snapshotId": "s1", "startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-01T00:01:00Z",
+        "sizeBytes": 1, "filesNew": 1, "filesModified": 0, "filesUnchanged": 0,
+    } } } });
+    fixture.end(&format!("{JOBS}/a"), &taken.to_string(), true);
+    fixture.reconcile_snapshot("a").await;
+    let status = fixture.server.get(&snapshot_path("a")).unwrap()["status"].clone();
+    assert_eq!(status["snapshot"]["description"], "before 3.0", "{status}");
+    assert_eq!(status["resolved"]["description"], Value::Null);
+}
+
+#[tokio::test]
+async fn missing_policy_or_repository_creates_no_job() {
+    for (policy_spec, snapshot_spec) in [
+        (json!({}), json!({ "policyRef": { "name": "other" } })),
+        (
+            json!({}),
+            json!({ "policyRef": { "name": "p", "namespace": "elsewhere" } }),
+        ),
+        (json!({ "repository": { "name": "none" } }), json!({})),
+        (json!({ "repository": { "namespace": "elsewhere" } }), json!({})),
+        (
+            json!({ "repository": { "kind": "ClusterRepository" } }),
+            json!({}),
+        ),
+    ] {
+        let fixture = Fixture::new(10);
+        let job = fixture
+            .maybe_backup_job(policy_spec.clone(), snapshot_spec.clone())
+            .await;
+        assert!(job.is_none(), "{policy_spec} {snapshot_spec}");
+    }
+}
+
+const NIGHTLY: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/snapshotschedules/nightly";
+
+/// Reconciles a schedule whose slot was due `due` ago. Returns the number of Snapshots created and
+/// `nextSchedule`.
+async fn made(times: Value, due: Option<SignedDuration>) -> (usize, Value) {
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    fixture.server.remove(&snapshot_path("a"));
+    assert!(fixture.server.get(&policy_path()).is_some());
+    let mut status = json!({});
+    if let Some(ago) = due {
+        let at = (Timestamp::now() - ago)
+            .strftime("%Y-%m-%dT%H:%M:%SZ")
+            .to_string();
+        status["nextSchedule"] = json!({
+            "at": at, "cron": times["cron"], "timezone": times["timezone"], "jitter": times["jitter"],
+        });
+    }
+    fixture.server.put(
+        NIGHTLY,
+        json!({
+            "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotSchedule",
+            "metadata": {
+                "name": "nightly", "namespace": "backup", "uid": "sched", "generation": 1,
+                "creationTimestamp": "2026-01-01T00:00:00Z",
+                "finalizers": ["kopiur.home-operations.com/schedule-cleanup"],
+            },
+            "spec": { "policyRef": { "name": "p" }, "schedule": times },
+            "status": status,
+        }),
+    );
+    for _ in 0..2 {
+        let key = ObjectKey::new("backup", "nightly");
+        schedule::reconcile(&fixture.ctx, &key).await.expect("reconcile");
+    }
+    let of_schedule = |write: &&Write| write.path.ends_with("/snapshots");
+    let made = fixture.server.writes(&Method::POST, "/snapshots");
+    (
+        made.iter().filter(of_schedule).count(),
+        fixture.server.get(NIGHTLY).unwrap()["status"]["nextSchedule"].clone(),
+    )
+}
+
+#[tokio::test]
+async fn schedule_fields_take_effect() {
+    let minutes = SignedDuration::from_mins;
+    let times = |with: Value| {
+        let mut times = json!({ "cron": "0 3 1 * *" });
+        crate::pod_fields::merge(&mut times, &with);
+        times
+    };
+    assert_eq!(
+        made(times(json!({})), Some(minutes(30))).await.0,
+        1,
+        "a slot that is due"
+    );
+    let late = json!({ "startingDeadlineSeconds": 60 });
+    assert_eq!(
+        made(times(late), Some(minutes(30))).await.0,
+        0,
+        "too late for its deadline"
+    );
+    let suspended = json!({ "suspend": true });
+    assert_eq!(made(times(suspended), Some(minutes(30))).await.0, 0);
+    assert_eq!(
+        made(times(json!({})), None).await.0,
+        0,
+        "the first slot is to come"
+    );
+    assert_eq!(made(times(json!({ "runOnCreate": true })), None).await.0, 1);
+    let at = |next: &Value| next["at"].as_str().unwrap().to_owned();
+    let next = made(times(json!({})), None).await.1;
+    assert!(at(&next).ends_with("-01T03:00:00Z"), "{next}");
+    let next = made(json!({ "cron": "15 4 2 * *" }), None).await.1;
+    assert!(at(&next).ends_with("-02T04:15:00Z"), "{next}");
+    let next = made(times(json!({ "timezone": "Asia/Kolkata" })), None).await.1;
+    assert!(at(&next).ends_with("T21:30:00Z"), "{next}");
+    let with = made(times(json!({ "jitter": "24h" })), None).await.1;
+    assert!(!at(&with).ends_with("-01T03:00:00Z"), "{with}");
+}
+
+#[tokio::test]
+async fn maintenance_schedule_fields_take_effect() {
+    let path = snapshot_path("care").replace("/snapshots/", "/maintenances/");
+    let slots = async |schedule: Value| {
+        let fixture = Fixture::new(10);
+        fixture.server.put(
+            &path,
+            json!({
+                "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
+                "metadata": {
+                    "name": "care", "namespace": "backup", "uid": "u-care", "generation": 1,
+                    "creationTimestamp": Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+                },
+                "spec": { "repository": { "name": "nas" }, "schedule": schedule },
+            }),
+        );
+        for _ in 0..3 {
+            let key = ObjectKey::new("backup", "care");
+            maintenance::reconcile(&fixture.ctx, &key)
+                .await
+                .expect("reconcile");
+        }
+        assert!(fixture.server.under(JOBS).is_empty());
+        let status = fixture.server.get(&path).unwrap()["status"].clone();
+        let at = |effort: &str| status[effort]["nextScheduledAt"].as_str().unwrap().to_owned();
+        (at("quick"), at("full"))
+    };
+    let days = |quick: Value, full: Value| {
+        let mut both = json!({ "quick": { "cron": "0 3 1 * *" }, "full": { "cron": "0 4 2 * *" } });
+        crate::pod_fields::merge(&mut both["quick"], &quick);
+        crate::pod_fields::merge(&mut both["full"], &full);
+        both
+    };
+    let (quick, full) = slots(days(json!({}), json!({}))).await;
+    assert!(
+        quick.ends_with("-01T03:00:00Z") && full.ends_with("-02T04:00:00Z"),
+        "{quick} {full}"
+    );
+    let (quick, full) = slots(days(json!({ "jitter": "24h" }), json!({}))).await;
+    assert!(
+        !quick.ends_with("-01T03:00:00Z") && full.ends_with("-02T04:00:00Z"),
+        "{quick} {full}"
+    );
+    let (quick, full) = slots(days(json!({}), json!({ "jitter": "24h" }))).await;
+    assert!(
+        quick.ends_with("-01T03:00:00Z") && !full.ends_with("-02T04:00:00Z"),
+        "{quick} {full}"
+    );
+    let mut there = days(json!({}), json!({}));
+    there["timezone"] = json!("Asia/Kolkata");
+    let (quick, full) = slots(there).await;
+    assert!(
+        quick.ends_with("T21:30:00Z") && full.ends_with("T22:30:00Z"),
+        "{quick} {full}"
+    );
+}
+
+#[tokio::test]
+async fn maintenance_uses_referenced_repository() {
+    let path = snapshot_path("care").replace("/snapshots/", "/maintenances/");
+    for (repository, runs) in [
+        (json!({ "name": "nas" }), 1),
+        (json!({ "name": "other" }), 0),
+        (json!({ "name": "nas", "namespace": "elsewhere" }), 0),
+        (json!({ "name": "nas", "kind": "ClusterRepository" }), 0),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.server.put(
+            &path,
+            json!({
+                "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
+                "metadata": {
+                    "name": "care", "namespace": "backup", "uid": "u-care", "generation": 1,
+                    "creationTimestamp": "2026-01-01T00:00:00Z",
+                    "annotations": { "kopiur.home-operations.com/run-requested": "2026-01-31T12:00:00Z" },
+                },
+                "spec": { "repository": repository },
+            }),
+        );
+        for _ in 0..3 {
+            let key = ObjectKey::new("backup", "care");
+            maintenance::reconcile(&fixture.ctx, &key)
+                .await
+                .expect("reconcile");
+        }
+        assert_eq!(fixture.server.under(JOBS).len(), runs, "{repository}");
+    }
+}
+
+#[tokio::test]
+async fn partial_snapshot_sets_condition_and_event() {
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    fixture.runs("a").await;
+    let message = json!({
+        "version": 1, "uniqueId": "id",
+        "result": { "backedUp": { "taken": 1, "first": {
+            "uid": "u-a", "snapshotId": "id-a",
+            "startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-01T00:01:00Z",
+            "sizeBytes": 1, "filesNew": 1, "filesModified": 0, "filesUnchanged": 0, "filesFailed": 2,
+        } } },
+    });
+    fixture.end(&format!("{JOBS}/a"), &message.to_string(), true);
+    fixture.reconcile_snapshot("a").await;
+    let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+    assert_eq!(snapshot["status"]["phase"], "Succeeded");
+    assert_eq!(snapshot["status"]["stats"]["filesFailed"], 2);
+    let (status, reason, message) = fixture.condition(&snapshot, "SecurityContextCompatible");
+    assert_eq!(
+        (status.as_str(), reason.as_str()),
+        ("False", "SnapshotIncompleteUnreadableEntries")
+    );
+    assert!(message.contains("without 2 files"), "{message}");
+    assert_eq!(
+        fixture
+            .events_with_reason("SnapshotIncompleteUnreadableEntries")
+            .len(),
+        1
+    );
+}
