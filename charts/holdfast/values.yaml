@@ -16,6 +16,7 @@ leaderElection:
   renewDeadlineSeconds: 10
   retryPeriodSeconds: 2
 
+maxConcurrentJobs: 0
 maxConcurrentDeleteJobs: 0
 
 deletions:

@@ -42,6 +42,15 @@
       description: Snapshots reappeared after their deletion was confirmed. The storage may have been rolled back
         or may be serving stale data.
       runbook_url: docs/runbooks/snapshot-reappeared.md
+  - alert: ScheduleStalled
+    expr: max by (namespace, schedule) (kopiur_schedule_stalled) > 0
+    for: 1h
+    labels:
+      severity: warning
+    annotations:
+      summary: SnapshotSchedule {{ $labels.namespace }}/{{ $labels.schedule }} produces no backups
+      description: The schedule is not suspended, but its backups fail, are overdue or cannot start.
+      runbook_url: docs/runbooks/snapshots-failing.md
   - alert: SnapshotsFailing
     expr: sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="failed"}[1d])) > 0 unless
       sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="succeeded"}[1d])) > 0

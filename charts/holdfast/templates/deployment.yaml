@@ -126,6 +126,10 @@ spec:
               value: {{ .Values.logging.level | quote }}
             - name: KOPIUR_LOG_FORMAT
               value: {{ .Values.logging.format | quote }}
+            {{- with .Values.maxConcurrentJobs }}
+            - name: KOPIUR_MAX_CONCURRENT_JOBS
+              value: {{ . | quote }}
+            {{- end }}
             {{- with .Values.reconcileConcurrency }}
             - name: KOPIUR_RECONCILE_CONCURRENCY
               value: {{ . | quote }}

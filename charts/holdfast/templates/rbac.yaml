@@ -70,7 +70,20 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, patch]
-  # Read volumeBindingMode.
+  # Create and remove the temporary copies that backups read. Deletion is restricted by policies/volumes.yaml.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [get, create, delete]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [delete]
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [list]
+  # Read volumeBindingMode and the provisioner.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [get]
@@ -200,6 +213,12 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
+  {{- if not .Values.rbac.secrets }}
+  # Refresh the copy of a ClusterRepository's Secrets from other namespaces.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [patch]
+  {{- end }}
   # Point the selectorless Service at the leader. Delete is needed because addressType is immutable.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]

@@ -48,6 +48,8 @@ pub const STATUS_LOST: &str = "StatusLost";
 pub const CREDENTIALS_AVAILABLE: &str = "CredentialsAvailable";
 /// Snapshot: the source PVC exists.
 pub const SOURCE_PVC_AVAILABLE: &str = "SourcePvcAvailable";
+/// Snapshot: the temporary copy of the source has been created.
+pub const SOURCE_STAGED: &str = "SourceStaged";
 /// Snapshot and Restore: the namespace allows the requested privileged mover.
 pub const MOVER_PERMITTED: &str = "MoverPermitted";
 /// Restore: the referenced source and target exist.

@@ -54,6 +54,8 @@ pub const WRITES_TO: &str = "kopiur.home-operations.com/writes-to";
 /// Annotation on a backup Job while it is suspended to give a batch exclusive access: start of the
 /// suspension, RFC 3339.
 pub const SUSPENDED_AT: &str = "kopiur.home-operations.com/suspended-for-deletions-at";
+/// Annotation on a restore Job: unique ID of the repository, if that repository limits concurrent Jobs.
+pub const READS_FROM: &str = "kopiur.home-operations.com/reads-from";
 /// Annotation on a bootstrap Job: hash of the connection settings. The Job is replaced when they change.
 pub const CONNECTION_INPUTS: &str = "kopiur.home-operations.com/connection-inputs";
 /// Annotation on a listing Job: the [`SCAN_REQUESTED_AT`] value that it handles.
@@ -135,6 +137,12 @@ pub const RESTORE_FROM_CLUSTERS: &str = "kopiur.home-operations.com/restore-from
 pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-movers";
 /// Name prefix of the volume populator's temporary (prime) PVCs, followed by the target PVC's UID.
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
+/// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.
+pub const STAGE_PREFIX: &str = "holdfast-stage-";
+/// Job annotation: seconds within which the pod must start.
+pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
+/// Job annotation: hash of the pod settings that the Job was created with.
+pub const SETTINGS_HASH: &str = "kopiur.home-operations.com/settings-hash";
 /// Label on batch Jobs: repository name cut to 40 characters and a hash of its full key.
 pub const DELETE_REPO_LABEL: &str = "kopiur.home-operations.com/delete-repo";
 /// Label on a mover Job: UID of its owner.

@@ -35,7 +35,8 @@ pub struct SnapshotPolicySpec {
     /// Volumes to back up. Exactly one source is supported.
     #[schemars(length(min = 1, max = 100))]
     pub sources: Vec<PolicySource>,
-    /// How the source is read. Only Direct, which mounts the PVC read-only, is supported.
+    /// How the source is read. Snapshot and Clone read a point-in-time copy made by the CSI driver. Direct
+    /// reads the live volume.
     #[serde(default)]
     pub copy_method: CopyMethod,
     /// Successful snapshots to keep. A snapshot is kept if any rule selects it or it is pinned. Periods are
@@ -58,15 +59,17 @@ pub struct SnapshotPolicySpec {
     /// Username and hostname recorded with each snapshot. Overrides the repository's `identityDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<PolicyIdentity>,
-    /// Not supported yet.
+    /// VolumeSnapshotClass for `copyMethod: Snapshot`. Defaults to the CSI driver's only or default class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volume_snapshot_class_name: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(length(min = 1, max = 253))]
+    pub volume_snapshot_class_name: Option<String>,
+    /// Settings of the temporary PVC for `copyMethod: Snapshot` and `Clone`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub staging: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub staging: Option<Staging>,
+    /// Only None is supported: each source gets its own VolumeSnapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group_by: Option<UnsupportedValue>,
+    #[schemars(length(max = 32))]
+    pub group_by: Option<String>,
     /// Whether to adopt discovered snapshots with this policy's identity. Defaults to the repository's
     /// `spec.catalog.adoption`, then Adopt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,9 +137,10 @@ pub struct PolicySource {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<UnsupportedValue>,
-    /// Not supported yet.
+    /// Absolute path to record with the snapshots instead of `/pvc/<name>`. The whole PVC is still backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source_path_override: Option<UnsupportedValue>,
+    #[schemars(length(max = 4096))]
+    pub source_path_override: Option<String>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_path_strategy: Option<UnsupportedValue>,
@@ -148,15 +152,34 @@ pub struct PolicySource {
     pub acknowledge_live_mutation: Option<UnsupportedValue>,
 }
 
+/// Settings of the temporary PVC that a backup reads.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Staging {
+    /// Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. Defaults to
+    /// 10m; "0" is unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), pattern(r"^(0|([0-9]{1,6}(s|m|h))+)$"))]
+    pub timeout: Option<String>,
+    /// StorageClass, which must use the source's CSI driver. Defaults to the class of the source PVC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub storage_class_name: Option<String>,
+    /// Access modes. Default to those of the source PVC.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4))]
+    pub access_modes: Vec<String>,
+}
+
 /// How a source is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum CopyMethod {
     /// Mount the source PVC itself.
-    #[default]
     Direct,
-    /// Not supported yet.
+    /// Mount a temporary PVC restored from a CSI VolumeSnapshot.
+    #[default]
     Snapshot,
-    /// Not supported yet.
+    /// Mount a temporary CSI clone of the PVC.
     Clone,
     /// Written by a newer version.
     #[serde(other)]

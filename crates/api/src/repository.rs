@@ -76,12 +76,12 @@ pub struct RepositorySpec {
     /// Health check settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// Not supported yet.
+    /// Settings of the Job that connects to the repository and probes its health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bootstrap: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub bootstrap: Option<Bootstrap>,
+    /// Limits the Jobs that use the repository at the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concurrency: Option<UnsupportedValue>,
+    pub concurrency: Option<Concurrency>,
     /// kopia repository parameters. Unset parameters are left unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parameters: Option<Parameters>,
@@ -292,7 +292,7 @@ pub struct SecretRef {
     /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Must be the operator's namespace for a ClusterRepository, and unset for a Repository.
+    /// Namespace of the Secret. ClusterRepository only. Defaults to the password Secret's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -369,6 +369,42 @@ pub struct Create {
     /// Error correction. Off by default. Kopia only. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ecc: Option<Ecc>,
+}
+
+/// Settings of the Job that connects to a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Bootstrap {
+    /// Retry limit and deadline of the Job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_policy: Option<BootstrapFailurePolicy>,
+}
+
+/// Retry limit and deadline of the Job that connects to a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BootstrapFailurePolicy {
+    /// Pod retries within one Job. Defaults to 0, because the operator retries failed Jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 20))]
+    pub backoff_limit: Option<i32>,
+    /// Initial connection deadline in seconds, which is extended after a timeout. Defaults to 120.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 30, max = 86_400))]
+    pub active_deadline_seconds: Option<i64>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_startup_deadline_seconds: Option<UnsupportedValue>,
+}
+
+/// Limits on the Jobs that use a repository at the same time.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Concurrency {
+    /// New backups wait while this many backups and restores are running. Restores never wait. 0 means unlimited.
+    #[serde(default)]
+    #[schemars(range(max = 100_000))]
+    pub max_concurrent_jobs: u32,
 }
 
 /// Health check settings of a repository.

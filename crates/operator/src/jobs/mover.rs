@@ -38,17 +38,27 @@ pub struct Mover {
     pub project_credentials: bool,
     /// Whether to run as root. Call [`privileged::check`] first.
     pub privileged: bool,
+    /// The object that owns the cache PVC in `Persistent` mode. Without an owner, the cache is always ephemeral.
+    pub cache_owner: Option<Owner>,
     /// The PVC to restore into.
     pub target: Option<String>,
     /// PVCs to mount read-only, each with its mount path.
     pub(super) sources: Vec<(String, String)>,
+    /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
+    pub(super) mirror: Option<String>,
     pub(super) name: String,
     pub(super) owner: Owner,
     pub(super) repository: RepositoryView,
     pub(super) op: &'static str,
     pub(super) lock: Option<lock::Operation>,
     pub(super) settings: MoverDefaults,
-    backoff_limit: i32,
+    /// The Job's `backoffLimit`.
+    pub backoff_limit: i32,
+    /// Whether the pod is never replaced, not even after an eviction.
+    run_once: bool,
+    pub(super) startup_seconds: Option<i64>,
+    /// The object's own pod settings, before defaults are applied.
+    pub(super) overrides: Option<MoverSpec>,
     /// Container fields that come from the operator's settings.
     container: Value,
 }
@@ -97,6 +107,7 @@ impl Mover {
     ) -> Self {
         let settings = &ctx.settings;
         let mut mover = Self::base(repository, owner, name.into(), operation);
+        mover.mirror = super::mirror::name(ctx, repository, &mover.owner.key.namespace);
         mover.document.cluster.clone_from(&ctx.cluster);
         mover.container =
             json!({ "image": settings.mover_image, "imagePullPolicy": settings.mover_pull_policy });
@@ -124,8 +135,10 @@ impl Mover {
             active_deadline_seconds: access::deadline(repository),
             project_credentials: false,
             privileged: false,
+            cache_owner: (op == names::OP_MAINTENANCE).then(|| owner.clone()),
             target: None,
             sources: Vec::new(),
+            mirror: None,
             name,
             owner,
             repository: repository.clone(),
@@ -133,6 +146,9 @@ impl Mover {
             lock,
             settings: repository.mover_defaults(),
             backoff_limit: 0,
+            run_once: false,
+            startup_seconds: None,
+            overrides: None,
             container: Value::Null,
         }
     }
@@ -141,6 +157,17 @@ impl Mover {
     #[must_use]
     pub fn key(&self) -> ObjectKey {
         ObjectKey::new(&self.owner.key.namespace, &self.name)
+    }
+
+    /// Fails the Job when its first pod fails or is evicted.
+    pub fn run_once(&mut self) {
+        (self.backoff_limit, self.run_once) = (0, true);
+    }
+
+    /// Applies the result of [`super::security::backup_settings`], which is not part of the settings hash.
+    pub fn apply_inherited(&mut self, resolved: &MoverSpec) {
+        self.settings = resolved.over(&self.settings);
+        self.privileged = resolved.requests_privileges();
     }
 
     /// Adds a Job annotation.
@@ -153,6 +180,8 @@ impl Mover {
         if let Some(spec) = spec {
             self.settings = spec.over(&self.settings);
         }
+        self.overrides = spec.cloned();
+        self.startup_seconds = failure.and_then(|f| f.pod_startup_deadline_seconds);
         self.backoff_limit = failure.and_then(|f| f.backoff_limit).unwrap_or(2);
         self.active_deadline_seconds = failure
             .and_then(|f| f.active_deadline_seconds)
@@ -173,12 +202,16 @@ impl Mover {
     }
 
     pub(super) fn job(&self) -> Result<Job, BuildError> {
+        let on_eviction = if self.run_once { "Count" } else { "Ignore" };
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
         labels.insert(names::OP_LABEL.into(), self.op.into());
         labels.insert(names::OWNER_UID_LABEL.into(), self.owner.uid.clone());
         let mut annotations = json!(self.annotations);
         annotations[names::WORKS_FOR] = json!(self.owner.works_for);
+        if self.op == names::OP_RESTORE && self.repository.spec.concurrency.is_some() {
+            annotations[names::READS_FROM] = json!(self.repository.unique_id().unwrap_or_default());
+        }
         let kept_for_logs = [names::OP_BACKUP, names::OP_RESTORE].contains(&self.op);
         if let Some(seconds) = self.settings.ttl_seconds_after_finished.filter(|_| kept_for_logs) {
             annotations[names::KEEP_SECONDS] = json!(seconds.to_string());
@@ -205,9 +238,8 @@ impl Mover {
             "spec": {
                 "backoffLimit": self.backoff_limit,
                 "activeDeadlineSeconds": self.active_deadline_seconds,
-                // An eviction does not count as a failed attempt.
                 "podFailurePolicy": { "rules": [
-                    { "action": "Ignore", "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
+                    { "action": on_eviction, "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
                 ]},
                 "template": {
                     "metadata": { "labels": pod_labels, "annotations": pod_annotations },
@@ -231,7 +263,9 @@ impl Mover {
 
     fn projected_secret(&self) -> Option<String> {
         let secret = ProjectedSecret::new(&self.owner, &self.name);
-        self.project_credentials.then_some(secret.key.name)
+        self.project_credentials
+            .then_some(secret.key.name)
+            .or_else(|| self.mirror.clone())
     }
 
     /// The name and key of the Secret that holds the repository password.
@@ -244,7 +278,7 @@ impl Mover {
     }
 
     /// The cache settings, if the engine uses a local cache.
-    fn cache(&self) -> Option<&MoverCache> {
+    pub(super) fn cache(&self) -> Option<&MoverCache> {
         match self.document.repository.engine {
             EngineKind::Kopia => self.settings.cache.as_ref(),
             EngineKind::Restic => None,
@@ -307,7 +341,10 @@ impl Mover {
             read_only(mount(token, token_dir)),
             mount(json!({ "name": "tmp", "emptyDir": {} }), "/tmp"),
         ];
-        volumes.extend(self.cache().map(|c| mount(cache_volume::volume(c), CACHE_DIR)));
+        volumes.extend(
+            self.cache()
+                .map(|c| mount(cache_volume::pod_volume(self, c), CACHE_DIR)),
+        );
         volumes
     }
 
@@ -351,22 +388,7 @@ fn read_only((volume, mut mount): (Value, Value)) -> (Value, Value) {
 
 /// Applies user settings to the pod spec. `runAsNonRoot` stays set; only [`privileged`] lifts it.
 fn apply(settings: &MoverDefaults, pod: &mut Value) {
-    if let Some(context) = &settings.security_context {
-        let container = &mut pod["containers"][0]["securityContext"];
-        set(container, "runAsUser", context.run_as_user.as_ref());
-        set(container, "runAsGroup", context.run_as_group.as_ref());
-    }
-    if let Some(context) = &settings.pod_security_context {
-        let pod_context = &mut pod["securityContext"];
-        set(pod_context, "fsGroup", context.fs_group.as_ref());
-        set(
-            pod_context,
-            "supplementalGroups",
-            context.supplemental_groups.as_ref(),
-        );
-        let policy = context.fs_group_change_policy.as_ref();
-        set(pod_context, "fsGroupChangePolicy", policy);
-    }
+    super::security::apply(settings, pod);
     if let Some(resources) = &settings.resources {
         let requirements = &mut pod["containers"][0]["resources"];
         set(requirements, "limits", resources.limits.as_ref());

@@ -95,7 +95,15 @@ pub fn probe(view: &RepositoryView) -> Probe {
 #[must_use]
 pub fn deadline(view: &RepositoryView) -> i64 {
     let known = view.status.connection.as_ref().and_then(|c| c.deadline_seconds);
-    known.unwrap_or(health::FIRST_DEADLINE)
+    known.unwrap_or(0).max(initial_deadline(view))
+}
+
+/// The connection deadline before any timeout has extended it, in seconds.
+#[must_use]
+pub fn initial_deadline(view: &RepositoryView) -> i64 {
+    let bootstrap = view.spec.bootstrap.as_ref();
+    let configured = bootstrap.and_then(|b| b.failure_policy.as_ref()?.active_deadline_seconds);
+    configured.unwrap_or(health::FIRST_DEADLINE)
 }
 
 /// Extra seconds that a slow repository needs to connect, to be added to the deadline of other Jobs.

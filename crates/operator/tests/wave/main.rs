@@ -24,6 +24,7 @@ mod maintenance;
 mod managed_maintenance;
 mod manifests;
 mod many_prunes;
+mod mover_options;
 mod pins;
 mod pod_fields;
 mod policy_deleted;

@@ -95,6 +95,9 @@ fn normalize(mut object: Value) -> String {
     ] {
         object["metadata"].as_object_mut().unwrap().remove(field);
     }
+    if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
+        annotations.remove(holdfast_api::names::SETTINGS_HASH);
+    }
     let owners = object.pointer_mut("/metadata/ownerReferences");
     if let Some(owners) = owners.and_then(Value::as_array_mut) {
         for owner in owners.iter_mut().filter(|owner| owner["kind"] == "Job") {
@@ -148,9 +151,7 @@ async fn backup_to(object: Value) -> String {
 
 #[tokio::test]
 async fn backup_to_existing_nfs_export() {
-    // The manifest omits the Secret's required namespace.
-    let namespace = json!({ "encryption": { "passwordSecretRef": { "namespace": "backup-system" } } });
-    let job = backup_to(repository("01-clusterrepo-nfs-adopt", &namespace)).await;
+    let job = backup_to(repository("01-clusterrepo-nfs-adopt", &json!({}))).await;
     insta::assert_snapshot!("01-clusterrepo-nfs-adopt", job);
 }
 
@@ -201,7 +202,7 @@ async fn populator_restores_as_root_with_projected_credentials() {
             "metadata": { "name": "wiki", "namespace": "apps", "uid": "policy-uid", "generation": 1 },
             "spec": {
                 "repository": { "kind": "ClusterRepository", "name": "objects" },
-                "sources": [{ "pvc": { "name": "wiki" } }],
+                "copyMethod": "Direct", "sources": [{ "pvc": { "name": "wiki" } }],
             },
         }),
     );

@@ -79,14 +79,6 @@ pub const EVIDENCE: &[(&str, Evidence)] = &[
     ),
 ];
 
-/// Alternatives to Helm values that the chart rejects.
-const INSTEAD: &[(&str, &str)] = &[(
-    "maxConcurrentJobs",
-    "remove it. Spread backups with `jitter` in `spec.schedule` or the repository's \
-         `spec.scheduleDefaults`, or limit them with a ResourceQuota on `pods`. \
-         `maxConcurrentDeleteJobs` limits deletions",
-)];
-
 /// `docs/reference/manifests.md`.
 pub fn page(workspace: &Path) -> Result<Generated> {
     let mut text = format!(
@@ -233,13 +225,8 @@ fn unknown_values(workspace: &Path, values: &Value) -> Result<Vec<String>> {
     collect_unknown(&schema, values, "", &mut unknown);
     Ok(unknown
         .iter()
-        .map(|path| format!("`{path}` is not a chart value: {}", instead(path)))
+        .map(|path| format!("`{path}` is not a chart value: remove it"))
         .collect())
-}
-
-fn instead(path: &str) -> &'static str {
-    let known = INSTEAD.iter().find(|(value, _)| *value == path);
-    known.map_or("remove it", |(_, instead)| instead)
 }
 
 fn collect_unknown(schema: &Value, values: &Value, path: &str, unknown: &mut Vec<String>) {
@@ -319,7 +306,7 @@ mod tests {
         assert_eq!(with_evidence(&stored).expect("a verdict"), "Accepted.");
         assert!(with_evidence(&[]).is_err(), "accepted without evidence");
         let jobs = verdict_for(json!({ "maxConcurrentJobs": 6 }));
-        assert!(jobs.contains("ResourceQuota on `pods`"), "{jobs}");
+        assert_eq!(jobs, "Accepted by the chart.");
         let mut bad = good;
         bad["paused"] = json!(true);
         assert_eq!(

@@ -266,6 +266,7 @@ impl Fixture {
                     "snapshots", "snapshots/status", "repositories", "repositories/status",
                     "clusterrepositories", "clusterrepositories/status", "snapshotpolicies"] },
                 { "apiGroups": ["batch"], "verbs": edit, "resources": ["jobs"] },
+                { "apiGroups": [""], "verbs": ["get"], "resources": ["secrets"], "resourceNames": ["none"] },
             ]),
         )
         .await?;

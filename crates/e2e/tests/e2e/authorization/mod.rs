@@ -623,3 +623,22 @@ async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test]
+async fn cluster_repository_secrets_require_get() -> Result<()> {
+    with("reference", async |fixture| {
+let (editor, ns) = (fixture.editor.dry(), &fixture.namespace);
+let password = |reference: Value| json!({ "encryption": { "passwordSecretRef": reference } });
+let keys = |reference: Value| json!({ "backend": { "s3": { "bucket": "b", "auth": { "secretRef": reference } } } });
+let (local, remote) = (json!({ "name": "x" }), json!({ "name": "x", "namespace": "vault" }));
+for (spec, namespace) in [(password(local.clone()), names::OPERATOR_NAMESPACE), (password(remote.clone()), "vault"), (keys(local.clone()), ns.as_str()), (keys(remote), "vault")] {
+let response = editor.create(fixture.repository("ClusterRepository", "new", &spec)).await;
+rejected("an unreadable Secret", response, &[&format!("Secret {namespace}/x"), "verb get"])?;
+}
+fixture.admin.patch("ClusterRepository", ns, json!({ "spec": password(local) })).await?;
+let change = async |spec: Value| editor.patch("ClusterRepository", ns, json!({ "spec": spec })).await;
+allowed("an unrelated edit", change(json!({ "suspend": true })).await)?;
+let response = change(json!({ "credentialProjection": { "allowed": true } })).await;
+rejected("projecting an unreadable Secret", response, &["verb get"])
+}).await
+}

@@ -60,6 +60,10 @@ fn mover(ctx: &Context, view: &RepositoryView, op: &str, operation: Operation) -
 async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> Result<Next, Error> {
     let view = &facts.view;
     let mut mover = mover(ctx, view, names::OP_BOOTSTRAP, Operation::Bootstrap { create });
+    let bootstrap = view.spec.bootstrap.as_ref();
+    mover.backoff_limit = bootstrap
+        .and_then(|b| b.failure_policy.as_ref()?.backoff_limit)
+        .unwrap_or(0);
     mover.annotate(names::CONNECTION_INPUTS, &facts.inputs);
     mover.document.repository.kopia = kopia_format(view);
     let connecting = format!("Job {} is connecting to the repository.", mover.key());
@@ -162,7 +166,7 @@ async fn record_failure(
         status.connection = Some(ConnectionStatus {
             failures,
             next_attempt_at: Some(retry_at),
-            deadline_seconds: (deadline != core_health::FIRST_DEADLINE).then_some(deadline),
+            deadline_seconds: (deadline > access::initial_deadline(view)).then_some(deadline),
             inputs: Some(facts.inputs.clone()),
         });
         health::not_reached(status, view, (reason, message), now);

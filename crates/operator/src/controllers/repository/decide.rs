@@ -113,7 +113,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
 }
 
 fn check_spec(facts: &Facts) -> Option<Step> {
-    let (view, namespace) = (&facts.view, &facts.namespace);
+    let view = &facts.view;
     let stop = |reason, message: &str| Some(Step::Report(reason, message.to_owned(), None));
     if !view.spec_errors.is_empty() {
         return stop(Reason::InvalidSpec, &view.spec_errors.join("; "));
@@ -127,22 +127,6 @@ fn check_spec(facts: &Facts) -> Option<Step> {
     if view.spec.suspend {
         let message = "spec.suspend is set, so backups, probes and deletions are paused. Unset it to resume.";
         return stop(Reason::Suspended, message);
-    }
-    let password = view.spec.encryption.password_secret_ref.namespace.as_ref();
-    let keys = view
-        .s3()
-        .and_then(|s3| s3.auth.secret_ref.as_ref()?.namespace.as_ref());
-    for (field, actual) in [
-        ("encryption.passwordSecretRef", password),
-        ("backend.s3.auth.secretRef", keys),
-    ] {
-        if let Some(actual) = actual.filter(|actual| *actual != namespace) {
-            let message = format!(
-                "spec.{field}.namespace is {actual}, but this repository's Jobs run in \
-                 {namespace}. Move the Secret to that namespace and update the field."
-            );
-            return stop(Reason::InvalidSpec, &message);
-        }
     }
     let overlap = facts.overlap_message().filter(|_| view.unique_id().is_none())?;
     Some(Step::Report(Reason::InvalidSpec, overlap, Some(MISSING_RECHECK)))
@@ -268,7 +252,10 @@ fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<String
 /// Handles an exceeded deadline, which does not prove that the backend is down.
 fn timed_out(facts: &Facts, at: Timestamp) -> Step {
     let view = &facts.view;
-    let (seconds, longer) = (deadline(view), health::extended_deadline(deadline(view)));
+    let (seconds, longer) = (
+        deadline(view),
+        health::extended_deadline(deadline(view)).max(deadline(view)),
+    );
     let message = format!(
         "Connecting to the repository timed out after {seconds} s. The backend may be \
      slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \
@@ -287,7 +274,8 @@ fn decide_list(facts: &Facts, now: Timestamp) -> Step {
     let settled = |delay| Step::Report(Reason::Connected, CONNECTED.into(), delay);
     if let Some(job) = &facts.list {
         return match job.state {
-            JobState::Waiting | JobState::Active => settled(None),
+            // A sidecar can keep the Job from changing when the mover exits.
+            JobState::Waiting | JobState::Active => settled(Some(SignedDuration::from_secs(30))),
             JobState::Succeeded | JobState::Failed => Step::Listed(Box::new(job.clone())),
         };
     }

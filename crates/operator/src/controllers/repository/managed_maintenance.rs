@@ -219,7 +219,7 @@ fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
                 takeover_policy,
             }),
         failure_policy: spec.and_then(|s| s.failure_policy.clone()),
-        mover: None,
+        mover: spec.and_then(|s| s.mover.clone()),
         credential_projection: None,
     }
 }

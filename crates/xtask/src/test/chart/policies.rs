@@ -12,7 +12,7 @@ const POLICY: &str = "ValidatingAdmissionPolicy";
 const BINDING: &str = "ValidatingAdmissionPolicyBinding";
 
 /// Each policy, with strings that it must contain.
-fn wanted() -> [(&'static str, Vec<String>); 10] {
+fn wanted() -> [(&'static str, Vec<String>); 11] {
     let operator = format!(
         "'system:serviceaccount:{}:holdfast-operator'",
         names::OPERATOR_NAMESPACE
@@ -61,7 +61,8 @@ fn wanted() -> [(&'static str, Vec<String>); 10] {
                 format!("check('{}')", names::WRITE_OFF_VERB),
             ],
         ),
-        ("holdfast-artifact-deletion", vec![operator.clone()]),
+        ("holdfast-secret-references", vec![quoted(names::OPERATOR_NAMESPACE), "check('get')".to_owned()]),
+("holdfast-artifact-deletion", vec![operator.clone()]),
         (
             "holdfast-backup-stores",
             vec![
