@@ -6,6 +6,8 @@ metadata:
 spec:
   repository:
     name: backups
+  # Reads the live volume. Remove this line to back up from a CSI VolumeSnapshot.
+  copyMethod: Direct
   sources:
     - pvc:
         name: photos

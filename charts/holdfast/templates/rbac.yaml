@@ -6,6 +6,20 @@ metadata:
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 rules:
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
+  # Check that a repository's Secrets exist and have the required keys. The operator cannot list Secrets. If
+  # rbac.secrets is set, the Roles below replace this rule.
+  {{- if not .Values.rbac.secrets }}
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get]
+  {{- end }}
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
+  {{- if .Values.backup.enabled }}
   - apiGroups: [kopiur.home-operations.com]
     resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules]
     verbs: [get, list, watch, patch]
@@ -42,16 +56,6 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [list]
-  - apiGroups: [""]
-    resources: [namespaces]
-    verbs: [get, list, watch]
-  # Check that a repository's Secrets exist and have the required keys. The operator cannot list Secrets. If
-  # rbac.secrets is set, the Roles below replace this rule.
-  {{- if not .Values.rbac.secrets }}
-  - apiGroups: [""]
-    resources: [secrets]
-    verbs: [get]
-  {{- end }}
   {{- if .Values.features.credentialProjection.enabled }}
   # Copy a ClusterRepository's Secrets for each Job. policies/secrets.yaml prevents writing any other Secret.
   - apiGroups: [""]
@@ -91,9 +95,6 @@ rules:
   - apiGroups: [""]
     resources: [serviceaccounts]
     verbs: [get, create]
-  - apiGroups: [events.k8s.io]
-    resources: [events]
-    verbs: [create, patch]
   # Authenticate movers that upload results.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
@@ -115,7 +116,8 @@ rules:
     resources: [leases]
     resourceNames: [holdfast-leader, kopiur-leader]
     verbs: [list]
-  {{- if or .Values.quota.accounting .Values.quota.enforcement }}
+  {{- end }}
+  {{- if and .Values.quota.enabled (or .Values.quota.accounting .Values.quota.enforcement) }}
   # Backup quota: maintain the accounting records.
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts]

@@ -20,6 +20,8 @@ pub const MASS_DELETION_HELD: &str = "MassDeletionHeld";
 pub const DELETED_SNAPSHOTS_REAPPEARED: &str = "DeletedSnapshotsReappeared";
 /// Repository: its delete Jobs cannot start or connect.
 pub const DELETION_JOBS_FAILING: &str = "DeletionJobsFailing";
+/// Repository: deleting the namespace would delete the volume that stores the backups.
+pub const STORAGE_AT_RISK: &str = "StorageAtRisk";
 /// Repository: other objects point to the same physical repository.
 pub const SHARED_REPOSITORY: &str = "SharedRepository";
 /// SnapshotPolicy: retention would prune at least the deletion threshold and awaits approval.

@@ -159,7 +159,7 @@ pub struct Staging {
     /// Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. Defaults to
     /// 10m; "0" is unlimited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 16), pattern(r"^(0|([0-9]{1,6}(s|m|h))+)$"))]
+    #[schemars(length(max = 16), regex(pattern = r"^(0|([0-9]{1,6}(s|m|h))+)$"))]
     pub timeout: Option<String>,
     /// StorageClass, which must use the source's CSI driver. Defaults to the class of the source PVC.
     #[serde(default, skip_serializing_if = "Option::is_none")]

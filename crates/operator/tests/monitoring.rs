@@ -48,6 +48,10 @@ fn exported() -> Exported {
     metrics.restored(BackupResult::Failed, 1.0);
     metrics.last_backup("a", "b", Some(jiff::Timestamp::UNIX_EPOCH));
     metrics.scheduled();
+    metrics.schedule_stalled(
+        &holdfast_operator::cache::keys::ObjectKey::new("a", "b"),
+        Some(true),
+    );
     metrics.probe_failed(RepositoryKind::Repository, "a", ProbeOutcome::Slow, 1, true);
     metrics.maintained(
         RepositoryKind::Repository,

@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The volume populator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
 # policy limits the operator's patch permission to those volumes, within one namespace, and to reclaiming the volumes
 # that were provisioned for the temporary PVCs of backups.
@@ -68,7 +68,7 @@ spec:
         resources: [persistentvolumeclaims]
         scope: Namespaced
       - apiGroups: [snapshot.storage.k8s.io]
-        apiVersions: ["*"]
+        apiVersions: [v1]
         operations: [DELETE]
         resources: [volumesnapshots]
         scope: Namespaced

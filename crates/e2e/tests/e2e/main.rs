@@ -8,6 +8,7 @@ mod backup;
 mod catalog_scan;
 mod cli;
 mod credential_projection;
+mod csi;
 mod deletion;
 mod maintenance;
 mod manifests;

@@ -151,6 +151,9 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
         if !ctx.leadership.is_leader() {
             continue;
         }
+        if let Err(error) = crate::jobs::reclaim_staged_volumes(&ctx).await {
+            tracing::warn!(%error, "cannot reclaim temporary volumes; retrying in an hour");
+        }
         match deletion::gc::collect_garbage(&ctx, ctx.clock.now()).await {
             Ok(()) | Err(Error::Conflict | Error::NotLeader) => {}
             Err(error @ (Error::Api(_) | Error::Build(_))) => {

@@ -57,8 +57,8 @@ pub struct Mover {
     /// Whether the pod is never replaced, not even after an eviction.
     run_once: bool,
     pub(super) startup_seconds: Option<i64>,
-    /// The object's own pod settings, before defaults are applied.
-    pub(super) overrides: Option<MoverSpec>,
+    /// The object's own pod settings, without defaults or inherited values. Used to detect edits.
+    pub overrides: Option<MoverSpec>,
     /// Container fields that come from the operator's settings.
     container: Value,
 }

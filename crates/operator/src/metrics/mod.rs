@@ -54,6 +54,12 @@ impl ByRepository {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct BySchedule {
+    namespace: String,
+    schedule: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByPolicy {
     namespace: String,
     policy: String,
@@ -109,6 +115,7 @@ pub struct BackupMetrics {
     last_backup: Family<ByPolicy, Gauge>,
     restores: Family<ByResult, Histogram, fn() -> Histogram>,
     scheduled: Counter,
+    schedule_stalled: Family<BySchedule, Gauge>,
     probe_failures: Family<ByProbeOutcome, Counter>,
     backend_failures: Family<ByRepository, Gauge>,
     backend_unavailable: Family<ByRepository, Gauge>,
@@ -168,6 +175,10 @@ impl BackupMetrics {
                 "kopiur_restore_duration_seconds",
                 "Duration of restores, by result",
                 Family::new_with_constructor(restore_durations as fn() -> _),
+            ),
+            schedule_stalled: runtime.leader_gauge(
+                "kopiur_schedule_stalled",
+                "1 while a schedule that is not suspended produces no successful backups",
             ),
             scheduled: runtime.metric(
                 "kopiur_schedule_snapshots_created",
@@ -354,6 +365,18 @@ impl BackupMetrics {
     /// Records the duration of a finished restore.
     pub fn restored(&self, result: BackupResult, seconds: f64) {
         self.restores.get_or_create(&ByResult { result }).observe(seconds);
+    }
+
+    /// Sets whether a schedule has stopped producing backups. `None` removes the series.
+    pub fn schedule_stalled(&self, key: &crate::cache::keys::ObjectKey, stalled: Option<bool>) {
+        let labels = BySchedule {
+            namespace: key.namespace.clone(),
+            schedule: key.name.clone(),
+        };
+        match stalled {
+            Some(stalled) => _ = self.schedule_stalled.get_or_create(&labels).set(stalled.into()),
+            None => _ = self.schedule_stalled.remove(&labels),
+        }
     }
 
     /// A schedule created a Snapshot.

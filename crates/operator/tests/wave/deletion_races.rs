@@ -235,7 +235,7 @@ impl Fixture {
             json!({
                 "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
                 "metadata": { "name": "p", "namespace": "backup" },
-                "spec": { "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] },
+                "spec": { "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] },
             }),
         );
         self.snapshot(name, json!({}));

@@ -157,7 +157,7 @@ impl Fixture {
             json!({
                 "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
                 "metadata": { "name": "p", "namespace": "backup", "uid": "policy", "generation": 1 },
-                "spec": { "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] },
+                "spec": { "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] },
             }),
         );
         self.server.put(

@@ -308,7 +308,7 @@ impl Fixture {
                     "finalizers": ["kopiur.home-operations.com/policy-cleanup"],
                 },
                 "spec": {
-                    "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }],
+                    "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }],
                     "retention": { "keepLatest": keep },
                 },
             }),

@@ -576,6 +576,7 @@ async fn policy_expressions_pass_type_checking() -> Result<()> {
             "batch-jobs",
             "artifacts",
             "backup-stores",
+            "staging",
             "secrets",
         ] {
             let name = format!("holdfast-{name}");

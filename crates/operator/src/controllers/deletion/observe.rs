@@ -127,12 +127,13 @@ async fn delete_jobs(
 }
 
 async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, Error> {
+    let (job, not_started) = diagnose(ctx, job).await?;
     let annotation = |name| job.annotation(name).unwrap_or_default();
     let Some(repository) = parse_repository(annotation(names::WORKS_FOR)) else {
         tracing::warn!(job = %job.key(), "ignoring a delete Job that names no repository");
         return Ok(None);
     };
-    let not_started = why_not_started(ctx, &job).await?;
+
     let uids = annotation(names::DELETE_MEMBERS).split(',');
     Ok(Some(BatchJob {
         members: uids.filter(|uid| !uid.is_empty()).map(str::to_owned).collect(),
@@ -145,17 +146,24 @@ async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, E
     }))
 }
 
-/// Explains why no container of the Job has started, or returns `None` if one may have.
-async fn why_not_started(ctx: &Context, job: &Arc<JobView>) -> Result<Option<String>, Error> {
+/// Returns the Job, marked as finished if only sidecars are left, and the cause if no container can have started.
+async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Option<String>), Error> {
     if job.is_terminal() {
-        return Ok(None);
+        return Ok((job, None));
     }
-    let pods = lock::pods(&ctx.client, job).await?;
-    if facts::started(job, &pods) {
-        return Ok(None);
+    let pods = lock::pods(&ctx.client, &job).await?;
+    let started = facts::started(&job, &pods);
+    if started && pods.is_empty() {
+        return Ok((job, None));
     }
-    let output = jobs::output::diagnose(ctx, Arc::clone(job), pods).await?.output;
-    Ok(output.outcome().err().map(ToString::to_string))
+    let observed = jobs::output::diagnose(ctx, job, pods).await?;
+    let cause = observed
+        .output
+        .outcome()
+        .err()
+        .filter(|_| !started)
+        .map(ToString::to_string);
+    Ok((observed.job, cause))
 }
 
 /// Asks the API server, once per object, for everything that the Snapshots refer to and the cache does not have.

@@ -218,6 +218,7 @@ async fn start(
     let mut mover = Mover::new(ctx, repository, owner, name, Operation::Backup { items });
     let failure_policy = spec.failure_policy.as_ref();
     mover.configure(policy.mover.as_ref(), failure_policy, DEFAULT_DEADLINE_SECONDS);
+    mover.overrides.clone_from(&policy.mover);
     mover.apply_inherited(&inputs.mover);
 
     mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
