@@ -35,7 +35,11 @@ crds:
   enabled: true
   keep: true
 
+backup:
+  enabled: true
+
 quota:
+  enabled: true
   accounting: true
   enforcement: false
   failurePolicy: Fail

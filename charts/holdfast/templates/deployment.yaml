@@ -111,7 +111,7 @@ spec:
             - name: KOPIUR_RETRY_PERIOD_SECONDS
               value: {{ .Values.leaderElection.retryPeriodSeconds | quote }}
             - name: HOLDFAST_QUOTA_ACCOUNTING
-              value: {{ or .Values.quota.accounting .Values.quota.enforcement | quote }}
+              value: {{ and .Values.quota.enabled (or .Values.quota.accounting .Values.quota.enforcement) | quote }}
             - name: HOLDFAST_QUOTA_ENFORCEMENT
               value: {{ .Values.quota.enforcement | quote }}
             - name: HOLDFAST_QUOTA_TOUCH_PLANS
@@ -133,6 +133,10 @@ spec:
             {{- with .Values.reconcileConcurrency }}
             - name: KOPIUR_RECONCILE_CONCURRENCY
               value: {{ . | quote }}
+            {{- end }}
+            {{- if not .Values.backup.enabled }}
+            - name: HOLDFAST_BACKUP_ENABLED
+              value: "false"
             {{- end }}
             {{- if .Values.streamingLists }}
             - name: KOPIUR_STREAMING_LISTS

@@ -17,6 +17,9 @@ pub struct Settings {
     /// Address of this pod; the leader writes it into the EndpointSlice of its Service.
     #[arg(long, env = "POD_IP")]
     pub pod_ip: Option<IpAddr>,
+    /// Runs the backup controllers. Disable to run only the storage quota.
+    #[arg(long, env = "HOLDFAST_BACKUP_ENABLED", default_value_t = true, action = clap::ArgAction::Set)]
+    pub backup_enabled: bool,
     /// Container image for backup, restore and other repository Jobs (movers).
     #[arg(long, env = "HOLDFAST_MOVER_IMAGE", default_value = "holdfast-mover:dev")]
     pub mover_image: String,

@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # If a SnapshotPolicy edit would prune many snapshots, retention waits for approval. Approving needs the verb
 # acknowledge on the policy; other edits, including withdrawing the approval, do not.
 apiVersion: admissionregistration.k8s.io/v1

@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # Approving a mass deletion or weakening deletion protection needs the verb acknowledge on the repository. A new
 # repository is compared with the defaults, so recreating one does not bypass the check.
 apiVersion: admissionregistration.k8s.io/v1

@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The operator reads a ClusterRepository's Secrets from any namespace. A user who chooses those Secrets, or where they
 # are sent, must be able to read them.
 apiVersion: admissionregistration.k8s.io/v1

@@ -174,6 +174,9 @@ fn with_validations(
             add_rule(schema, r.at, json!({ "rule": r.rule, "message": r.message }));
         }
         bound_maps(schema);
+        if crd.spec.group == crate::names::GROUP {
+            bound_scalars(&mut schema["properties"]["spec"]);
+        }
         compact_security_contexts(schema);
         drop_unknown_formats(schema);
     }
@@ -239,6 +242,24 @@ fn drop_descriptions(schema: &mut Value) {
         map.remove("description");
         map.values_mut().for_each(drop_descriptions);
     }
+}
+
+/// RFC 3339 before the year 9000. The API server's `date-time` format also accepts times that `jiff` cannot represent.
+const TIME_PATTERN: &str = r"^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$";
+
+/// Limits numbers and times to the range of their Rust types, so that an accepted spec can be decoded.
+fn bound_scalars(node: &mut Value) {
+    let Value::Object(map) = node else { return };
+    let bounds = match map.get("format").and_then(Value::as_str) {
+        Some("uint32") => vec![("maximum", json!(u32::MAX))],
+        Some("int32") => vec![("minimum", json!(i32::MIN)), ("maximum", json!(i32::MAX))],
+        Some("date-time") => vec![("pattern", json!(TIME_PATTERN))],
+        _ => Vec::new(),
+    };
+    for (keyword, bound) in bounds {
+        map.entry(keyword).or_insert(bound);
+    }
+    map.values_mut().for_each(bound_scalars);
 }
 
 /// Removes the `uint*` formats, which the API server warns about. `minimum: 0` is equivalent.

@@ -3,27 +3,16 @@
 use crate::cache::Cache;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
+pub use crate::cache::views::allows;
 use crate::context::{Context, Error};
 use crate::runtime::write::{WriteError, ignore_gone};
-use holdfast_api::repository::{AllowedNamespaces, OnProbeFailure, RepositoryPhase};
+use holdfast_api::repository::{OnProbeFailure, RepositoryPhase};
 use holdfast_api::{ClusterRepository, Repository, names};
 use holdfast_core::health::{self, Probe};
 use jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Whether `spec.allowedNamespaces` matches a namespace. Matches nothing unless exactly one field is set.
-#[must_use]
-pub fn allows(allowed: &AllowedNamespaces, name: &str, labels: &BTreeMap<String, String>) -> bool {
-    match (&allowed.list, &allowed.selector, allowed.all) {
-        (Some(list), None, None) => list.iter().any(|n| n == name),
-        (None, Some(selector), None) => selector.selects(labels),
-        (None, None, Some(all)) => all,
-        _ => false,
-    }
-}
 
 /// Checks that `namespace` may use the repository. The error is a message for a condition.
 pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) -> Result<(), String> {

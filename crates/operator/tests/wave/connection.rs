@@ -99,7 +99,7 @@ async fn failed_mount_is_unreachable_but_slow_pull_is_not() {
             json!({
                 "metadata": {
                     "name": "nas-bootstrap-x", "namespace": "backup", "uid": "of-pod",
-                    "labels": { "batch.kubernetes.io/controller-uid": uid },
+                    "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": uid },
                     "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "nas-bootstrap", "uid": uid, "controller": true }],
                 },
                 "status": { "phase": "Pending", "containerStatuses": [{
@@ -233,5 +233,27 @@ async fn periodic_refresh_scans_after_interval() {
         });
         fixture.reconcile_repository().await;
         assert_eq!(fixture.listings_begun(), listed, "{catalog}");
+    }
+}
+
+#[tokio::test]
+async fn volume_that_is_deleted_with_its_namespace_is_reported() {
+    let fixture = Fixture::new(10);
+    fixture
+        .server
+        .edit("/api/v1/namespaces/backup/persistentvolumeclaims/store", |pvc| {
+            pvc["spec"] = json!({ "volumeName": "pv" })
+        });
+    for (policy, at_risk) in [("Delete", true), ("Retain", false)] {
+        let volume =
+            json!({ "metadata": { "name": "pv" }, "spec": { "persistentVolumeReclaimPolicy": policy } });
+        fixture.server.put("/api/v1/persistentvolumes/pv", volume);
+        fixture.reconcile_repository().await;
+        let conditions = fixture.nas()["status"]["conditions"].to_string();
+        assert_eq!(
+            conditions.contains("kubectl patch pv pv"),
+            at_risk,
+            "{conditions}"
+        );
     }
 }

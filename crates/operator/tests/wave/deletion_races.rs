@@ -149,7 +149,7 @@ async fn pod_of_previous_job_with_same_name_is_ignored() {
             json!({
                 "metadata": { "name": name, "labels": {
                     "batch.kubernetes.io/job-name": "nas-bootstrap",
-                    "batch.kubernetes.io/controller-uid": uid,
+                    "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": uid,
                 }},
                 "status": { "containerStatuses": [{
                     "name": "mover", "image": "", "imageID": "", "ready": false, "restartCount": 0,

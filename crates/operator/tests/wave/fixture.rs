@@ -266,7 +266,7 @@ impl Fixture {
                     "namespace": namespace,
                     "labels": {
                         "batch.kubernetes.io/job-name": name,
-                        "batch.kubernetes.io/controller-uid": job["metadata"]["uid"],
+                        "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": job["metadata"]["uid"],
                     },
                     "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": job["metadata"]["uid"], "controller": true }],
                 },

@@ -419,7 +419,7 @@ async fn end_time_is_clamped_between_creation_and_now() {
                 "apiVersion": "v1", "kind": "Pod",
                 "metadata": {
                     "name": "nightly-x", "namespace": "backup",
-                    "labels": { "batch.kubernetes.io/controller-uid": "j-nightly" },
+                    "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": "j-nightly" },
                     "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "nightly", "uid": "j-nightly", "controller": true }],
                 },
                 "status": { "phase": "Succeeded", "containerStatuses": [{

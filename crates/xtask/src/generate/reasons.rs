@@ -139,6 +139,12 @@ const CONDITIONS: [(&str, &str, &str); 30] = [
          unmanaged snapshots or a user runs the command in the message.",
     ),
     (
+        conditions::STORAGE_AT_RISK,
+        REPOSITORIES,
+        "The repository's PersistentVolume has the reclaim policy Delete (ReclaimPolicyDelete), so deleting \
+         its PVC or namespace destroys all backups. Set the reclaim policy to Retain.",
+    ),
+    (
         conditions::SHARED_REPOSITORY,
         REPOSITORIES,
         "Other objects point to the same physical repository, so their deletions are counted together \

@@ -5,6 +5,7 @@
 mod fixture;
 mod ledger;
 mod secrets;
+mod tenants;
 
 use anyhow::{Result, ensure};
 use holdfast_api::names;
@@ -499,7 +500,7 @@ async fn only_the_operator_manages_delete_jobs() -> Result<()> {
 
         allowed(
             "the operator's Job",
-            operator.create(batch_job("snapdel-one")).await,
+            operator.create(fixture.mover_job("snapdel-one").await?).await,
         )?;
         for (description, change) in [
             ("editing the job spec", work.clone()),
@@ -573,7 +574,10 @@ async fn policy_expressions_pass_type_checking() -> Result<()> {
             "protection",
             "repository-records",
             "snapshot-records",
-            "batch-jobs",
+            "mover-jobs",
+            "mover-pods",
+            "workloads",
+            "approver",
             "artifacts",
             "backup-stores",
             "staging",

@@ -41,6 +41,7 @@ fn facts(spec: Value, status: Value) -> Facts {
         mounting: false,
         list: None,
         shared_with: Vec::new(),
+        volume_at_risk: None,
         overlaps: Vec::new(),
         maintenance: MaintenanceCondition {
             reason: managed::Reason::MaintenanceDisabled,
