@@ -44,6 +44,7 @@ quota:
   enforcement: false
   failurePolicy: Fail
   touchPlans: true
+  floorDays: 7
   strategies: []
   platformCRDs:
     install: false

@@ -116,6 +116,8 @@ spec:
               value: {{ .Values.quota.enforcement | quote }}
             - name: HOLDFAST_QUOTA_TOUCH_PLANS
               value: {{ .Values.quota.touchPlans | quote }}
+            - name: HOLDFAST_QUOTA_FLOOR_DAYS
+              value: {{ .Values.quota.floorDays | quote }}
             {{- $groups := list }}
             {{- range .Values.quota.strategies }}
             {{- $groups = append $groups .apiGroup }}

@@ -4,7 +4,7 @@
 //! - A started run keeps counting after its BackupJob is deleted, because the driver may still be writing.
 //! - A job that no controller starts stops counting after 24 hours.
 //! - A run and its Backup are never both counted.
-//! - A run that wrote data, or was deleted midway with no known outcome, is charged even without a Backup.
+//! - A run that may have written data is charged even without a Backup.
 //!
 //! A Backup has its BackupJob's name and is created before the job succeeds, but the two watches may deliver
 //! them in either order (`docs/design.md` 4.1).
@@ -13,6 +13,7 @@ use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
 use super::identity::{ArtifactId, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
+use super::transitions::released;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
@@ -97,9 +98,15 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
         .get(&fact.job.uid)
         .filter(|record| record.state == State::InFlight);
     if ledger.has_backup_for(&fact.namespace, &fact.job.name, fact.job.created_at) {
+        // A run that outlasted its deadline was charged as failed.
+        let timed_out = artifact_of(&seen(recorded, fact, now))
+            .and_then(|identity| ledger.get(&identity.record_name()))
+            .filter(|record| record.reason == Reason::FailedRun)
+            .map(|record| Change::Write(Box::new(released(record, Reason::Superseded, now))));
         return recorded
             .map(|run| remove(run, RemoveReason::Recorded))
             .into_iter()
+            .chain(timed_out)
             .collect();
     }
     let seen = seen(recorded, fact, now);
@@ -128,7 +135,7 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
         (_, DriverRun::Unobserved | DriverRun::Running) => deadline_passed(group, &seen, now),
     };
     match (recorded, ended) {
-        (Some(run), Some(reason)) => vec![remove(run, reason)],
+        (Some(_), Some(reason)) => end_failed(ledger, &seen, reason, now),
         (None, Some(_)) => Vec::new(),
         (Some(run), None) if *run == seen => Vec::new(),
         (_, None) => vec![Change::Write(Box::new(seen))],
@@ -217,11 +224,7 @@ fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp)
     if overwrote_charged {
         return None;
     }
-    let identity = Identity {
-        namespace: run.namespace().to_owned(),
-        strategy,
-        artifact_id: ArtifactId::BackupUid(run.name.clone()),
-    };
+    let identity = artifact_of(run)?;
     Some(Record {
         name: identity.record_name(),
         subject: Subject::Artifact(identity),
@@ -232,6 +235,24 @@ fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp)
         },
         ..run.moved(State::Retained, Reason::NoBackupRecorded)
     })
+}
+
+fn artifact_of(run: &Record) -> Option<Identity> {
+    Some(Identity {
+        namespace: run.namespace().to_owned(),
+        strategy: run.subject.strategy()?.clone(),
+        artifact_id: ArtifactId::BackupUid(run.name.clone()),
+    })
+}
+
+/// Ends a failed or timed-out run. A run that had started may have left data, so it stays charged.
+fn end_failed(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
+    retained_record(ledger, run, RunData::MayOverwrite, now)
+        .filter(|record| run.times.started_at.is_some() && ledger.get(&record.name).is_none())
+        .map(|record| Change::Write(Box::new(record.moved(State::Retained, Reason::FailedRun))))
+        .into_iter()
+        .chain([remove(run, reason)])
+        .collect()
 }
 
 /// Whether a deleted BackupJob had started.
@@ -305,7 +326,7 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
     match end {
         RunEnd::Completed if has_result => vec![remove(run, RemoveReason::Recorded)],
         RunEnd::Completed => charge_without_backup(ledger, run, Some(run), RunData::Separate, now),
-        RunEnd::Failed => vec![remove(run, RemoveReason::RunOver)],
+        RunEnd::Failed => end_failed(ledger, run, RemoveReason::RunOver, now),
     }
 }
 
@@ -332,7 +353,7 @@ pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, run: &Record, now: Tim
             Change::Write(Box::new(retained)),
             remove(run, RemoveReason::DeadlinePassed),
         ],
-        None => vec![remove(run, reason)],
+        None => end_failed(ledger, run, reason, now),
     }
 }
 

@@ -206,6 +206,7 @@ fn restricted(objects: &[Value]) -> Result<()> {
         "HOLDFAST_QUOTA_ACCOUNTING",
         "HOLDFAST_QUOTA_ENFORCEMENT",
         "HOLDFAST_QUOTA_TOUCH_PLANS",
+        "HOLDFAST_QUOTA_FLOOR_DAYS",
         "HOLDFAST_QUOTA_STRATEGY_GROUPS",
         "RUST_LOG",
         "KOPIUR_LOG_FORMAT",

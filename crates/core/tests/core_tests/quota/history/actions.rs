@@ -135,7 +135,7 @@ impl Simulation {
             if !whole && n == 1 {
                 return;
             }
-            fold.object(key, *bytes);
+            fold.object(key, *bytes, t(0));
         }
         let complete = fold.finish(t(self.now));
         let outcome = evaluate(&self.ledger, &complete, t(self.now));
