@@ -12,4 +12,5 @@ spec:
     - pvc:
         name: photos
   retention:
-    keepLatest: 14
+    keepLatest: 3
+    keepDaily: 14

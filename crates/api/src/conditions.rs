@@ -24,8 +24,10 @@ pub const DELETION_JOBS_FAILING: &str = "DeletionJobsFailing";
 pub const STORAGE_AT_RISK: &str = "StorageAtRisk";
 /// Repository: other objects point to the same physical repository.
 pub const SHARED_REPOSITORY: &str = "SharedRepository";
-/// SnapshotPolicy: retention would prune at least the deletion threshold and awaits approval.
+/// SnapshotPolicy: retention would delete too much history within a day and awaits approval.
 pub const MASS_PRUNE_HELD: &str = "MassPruneHeld";
+/// SnapshotPolicy: retention keeps a snapshot because a later backup was much smaller.
+pub const SOURCE_SHRANK: &str = "SourceShrank";
 /// SnapshotPolicy: a change of username, hostname or path awaits approval.
 pub const IDENTITY_CHANGE_HELD: &str = "IdentityChangeHeld";
 /// Repository: adoption is paused because the journal of retained snapshots is incomplete.

@@ -17,7 +17,7 @@ pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
 /// Annotation on a pruned Snapshot: comma-separated IDs of the snapshots that retention kept instead.
 pub const PRUNED_KEPT: &str = "kopiur.home-operations.com/pruned-kept";
-/// Annotation on a SnapshotPolicy: the `metadata.generation` for which a mass prune is approved.
+/// Annotation on a SnapshotPolicy: approves the held prune whose `MassPruneHeld` condition shows this value.
 pub const ALLOW_MASS_PRUNE: &str = "kopiur.home-operations.com/allow-mass-prune";
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of snapshot identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
@@ -39,6 +39,12 @@ pub const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 /// Annotation on a deletion queue's Lease during a hold: JSON with the newest held deletion time and the
 /// threshold of each repository object, including deleted ones.
 pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/lane-latch";
+/// Annotation on a deletion queue's Lease: comma-separated future-dated acknowledgements that cannot be used again.
+pub const QUEUE_USED_ACKNOWLEDGEMENTS: &str = "kopiur.home-operations.com/used-acknowledgements";
+/// Name prefix of the ConfigMaps that store a source's recent prunes and backup sizes.
+pub const HISTORY_PREFIX: &str = "holdfast-history-";
+/// Label on the ConfigMaps named [`HISTORY_PREFIX`].
+pub const HISTORY_LABEL: &str = "kopiur.home-operations.com/retention-history";
 /// Annotation on a deletion queue's Lease: when recording a retained snapshot last failed, RFC 3339.
 pub const QUEUE_KEPT_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
 /// Annotation on a batch's journal ConfigMap: when it was written, RFC 3339.

@@ -2,7 +2,7 @@
 //! protection against mass deletion.
 
 pub use crate::catalog::{Catalog, CatalogRetain, CatalogStatus, ScanDue, ScanProgress};
-use crate::format::{Ecc, Parameters};
+use crate::format::{BlobRetentionStatus, Ecc, Parameters};
 use crate::maintenance::RepositoryMaintenance;
 use crate::mover::MoverDefaults;
 use crate::shared::{LabelSelector, NamespaceDeletePolicy, SecretKeyRef, UnsupportedValue};
@@ -216,7 +216,7 @@ pub struct S3Backend {
     /// Name of an existing bucket.
     #[schemars(length(min = 1, max = 255))]
     pub bucket: String,
-    /// Object key prefix. Must end with `/` for Kopia. Defaults to the bucket root.
+    /// Object key prefix. Kopia uses it exactly as written, so end it with `/`. Defaults to the bucket root.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 512))]
     pub prefix: String,
@@ -233,6 +233,9 @@ pub struct S3Backend {
     pub tls: Option<S3Tls>,
     /// S3 credentials.
     pub auth: S3Auth,
+    /// Opens a versioned bucket read-only, as it was at this time. Kopia only. Use a new object for each time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<Timestamp>,
 }
 
 /// TLS options of an S3 backend. At most one may be set.
@@ -465,6 +468,10 @@ pub struct DeletionProtection {
     /// Also counts recently completed deletions, to catch slow mass deletions. Off by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sliding_window: Option<SlidingWindow>,
+    /// Age, such as `168h`, below which retention keeps a snapshot and a deletion of its data waits. Off by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub minimum_age: Option<String>,
 }
 
 /// Limit on pending plus recently completed, unacknowledged deletions.
@@ -537,6 +544,9 @@ pub struct RepositoryStatus {
     /// Results of recent health probes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
+    /// State of the S3 object locks. Unset until all existing data has been locked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blob_retention: Option<BlobRetentionStatus>,
     /// Status of connection attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionStatus>,
@@ -595,7 +605,7 @@ pub struct DeletionProtectionStatus {
     /// The `allow-mass-deletion` annotation as first observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledgement: Option<AcknowledgementRecord>,
-    /// Last annotation value rejected as malformed or too far in the future.
+    /// Last annotation value rejected as malformed, or as future-dated and not usable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invalid_acknowledgement: Option<String>,
     /// Snapshots that reappeared after their deletion was confirmed.

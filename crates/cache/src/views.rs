@@ -64,8 +64,8 @@ pub struct SnapshotStatusView {
     pub snapshot: Option<RecordedSnapshot>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
-    /// Sizes and file counts. Write-only: not cached.
-    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    /// Sizes and file counts.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub stats: Option<Stats>,
     /// Why the backup failed. Write-only: not cached.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]

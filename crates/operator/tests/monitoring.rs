@@ -46,6 +46,7 @@ fn exported() -> Exported {
     metrics.wave(RepositoryKind::Repository, "a", 1, 1);
     metrics.backup(BackupResult::Failed, "a", "b");
     metrics.restored(BackupResult::Failed, 1.0);
+    metrics.prune_held("a", "b", true);
     metrics.last_backup("a", "b", Some(jiff::Timestamp::UNIX_EPOCH));
     metrics.scheduled();
     metrics.schedule_stalled(

@@ -80,6 +80,11 @@ pub const REPOSITORY: &[Rule] = with_mover!(
     ),
     rule(
         "spec.deletionProtection",
+        r"!has(self.minimumAge) || self.minimumAge.matches('^([0-9]{1,5}(h|m|s)){1,3}$')",
+        "spec.deletionProtection.minimumAge must be a duration such as 90m or 168h"
+    ),
+    rule(
+        "spec.deletionProtection",
         "!has(self.slidingWindow) || !has(self.threshold) || self.threshold != 0",
         "spec.deletionProtection.slidingWindow has no effect with threshold: 0, which disables \
          deletion protection: remove one of them",
@@ -237,10 +242,28 @@ pub const REPOSITORY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
-        "self.engine != 'Kopia' || !has(self.backend.s3) || !has(self.backend.s3.prefix) || self.backend.s3.prefix == '' || self.backend.s3.prefix.endsWith('/')",
-        "spec.backend.s3.prefix must be empty or end with '/' for engine Kopia, whose maintenance could \
- otherwise delete unrelated objects with similar names: add the '/' and copy any existing \
- repository data to the new prefix",
+        "!has(self.backend.s3) || !has(self.backend.s3.pointInTime) || (self.engine == 'Kopia' && !has(self.parameters) && (!has(self.create) || !self.create.enabled))",
+        "spec.backend.s3.pointInTime requires engine Kopia and is read-only: remove spec.parameters and spec.create",
+    ),
+    rule(
+        "spec.parameters.blobRetention",
+        "(has(self.governance) ? 1 : 0) + (has(self.compliance) ? 1 : 0) + (has(self.disabled) && self.disabled ? 1 : 0) == 1",
+        "spec.parameters.blobRetention needs exactly one of governance, compliance and disabled: true",
+    ),
+    rule(
+        "spec.parameters.blobRetention.governance",
+        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')",
+        "spec.parameters.blobRetention.governance.period must be between 24h and 87600h, such as 720h",
+    ),
+    rule(
+        "spec.parameters.blobRetention.compliance",
+        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')",
+        "spec.parameters.blobRetention.compliance.period must be between 24h and 87600h, such as 720h",
+    ),
+    rule(
+        "spec",
+        "!has(self.parameters) || !has(self.parameters.blobRetention) || has(self.backend.s3)",
+        "spec.parameters.blobRetention requires spec.backend.s3: remove the field",
     ),
     rule(
         "spec.backend.s3.tls",

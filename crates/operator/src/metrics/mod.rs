@@ -112,6 +112,7 @@ pub struct BackupMetrics {
     pending: Family<ByRepository, Gauge>,
     held: Family<ByRepository, Gauge>,
     completed: Family<Completed, Counter>,
+    prune_held: Family<ByPolicy, Gauge>,
     last_backup: Family<ByPolicy, Gauge>,
     restores: Family<ByResult, Histogram, fn() -> Histogram>,
     scheduled: Counter,
@@ -122,6 +123,16 @@ pub struct BackupMetrics {
     maintenance_runs: Family<MaintenanceRun, Counter>,
     maintenance_reclaimed: Family<ByRepository, Gauge>,
     maintenance_configured: Family<ByRepository, Gauge>,
+    locked_until: Family<LockLabels, Gauge>,
+    lock_period: Family<LockLabels, Gauge>,
+}
+
+/// Includes the namespace, so that a Repository with the same name elsewhere cannot hide a lapsing lock.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, prometheus_client::encoding::EncodeLabelSet)]
+struct LockLabels {
+    namespace: String,
+    #[prometheus(flatten)]
+    repository: ByRepository,
 }
 
 impl BackupMetrics {
@@ -167,7 +178,8 @@ impl BackupMetrics {
                 "Snapshot deletions held by mass-deletion protection",
             ),
             completed: runtime.metric("kopiur_snapshots_completed", "Finished backups, by result"),
-            last_backup: runtime.leader_gauge(
+            prune_held: runtime.leader_gauge("kopiur_policy_prune_held", "1 while a policy's pruning awaits approval"),
+last_backup: runtime.leader_gauge(
                 "kopiur_policy_last_backup_success_timestamp_seconds",
                 "Unix time at which a policy's last successful backup finished",
             ),
@@ -201,7 +213,9 @@ impl BackupMetrics {
                 "kopiur_maintenance_last_reclaimed_bytes",
                 "Bytes of storage that the last maintenance run freed",
             ),
-            maintenance_configured: runtime.leader_gauge(
+            locked_until: runtime.leader_gauge("kopiur_repository_protected_until_timestamp_seconds", "Time until which S3 object locks protect all of the repository's data, or 0 if not locked yet"),
+lock_period: runtime.leader_gauge("kopiur_repository_lock_period_seconds", "Period of spec.parameters.blobRetention"),
+maintenance_configured: runtime.leader_gauge(
                 "kopiur_repository_maintenance_configured",
                 "1 if a Maintenance object covers the repository",
             ),
@@ -330,6 +344,27 @@ impl BackupMetrics {
         }
     }
 
+    /// Sets the Unix time until which data is locked and the lock period in seconds, or removes both gauges.
+    pub fn object_lock(
+        &self,
+        kind: RepositoryKind,
+        namespace: Option<&str>,
+        name: &str,
+        lock: Option<(i64, i64)>,
+    ) {
+        let labels = LockLabels {
+            namespace: namespace.unwrap_or_default().to_owned(),
+            repository: ByRepository::of(kind, name),
+        };
+        if let Some((until, period)) = lock {
+            self.locked_until.get_or_create(&labels).set(until);
+            self.lock_period.get_or_create(&labels).set(period);
+        } else {
+            self.locked_until.remove(&labels);
+            self.lock_period.remove(&labels);
+        }
+    }
+
     /// Sets whether a Maintenance covers the repository object.
     pub fn maintenance_configured(&self, kind: RepositoryKind, name: &str, configured: bool) {
         let labels = ByRepository::of(kind, name);
@@ -347,6 +382,19 @@ impl BackupMetrics {
                 policy: policy.to_owned(),
             })
             .inc();
+    }
+
+    /// Reports whether a policy's pruning awaits approval. The series exists only while it does.
+    pub fn prune_held(&self, namespace: &str, policy: &str, held: bool) {
+        let labels = ByPolicy {
+            namespace: namespace.to_owned(),
+            policy: policy.to_owned(),
+        };
+        if held {
+            self.prune_held.get_or_create(&labels).set(1);
+        } else {
+            self.prune_held.remove(&labels);
+        }
     }
 
     /// Sets the time of a policy's last successful backup. `None` removes the series.

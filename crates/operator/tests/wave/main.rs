@@ -17,6 +17,7 @@ mod deletion_reporting;
 mod exclusive_deletes;
 mod fixture;
 mod foreign;
+mod history;
 mod identity;
 mod identity_migration;
 mod interrupted;

@@ -351,13 +351,14 @@ async fn mass_prune_after_edit_needs_approval_but_routine_prune_does_not() {
     let (status, reason, message) = fixture.condition(&policy, "MassPruneHeld");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
     assert!(
-        message.contains("20 Snapshots") && message.contains("allow-mass-prune=\"2\""),
+        message.contains("20 Snapshots") && message.contains("allow-mass-prune="),
         "{message}"
     );
     assert_eq!(policy["status"]["retention"]["completedGeneration"], 1);
     assert_eq!(fixture.events_with_reason("MassPruneHeld").len(), 1);
     fixture.server.edit(&policy_path(), |p| {
-        p["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-prune"] = json!("2");
+        p["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-prune"] =
+            json!(message.split('"').nth(1));
     });
     fixture.retention().await;
     assert_eq!(fixture.pruned_count(), 20);
@@ -367,7 +368,7 @@ async fn mass_prune_after_edit_needs_approval_but_routine_prune_does_not() {
     let one = fixture.server.writes(&Method::PATCH, "/snapshots/").remove(0);
     let kept = one.body["metadata"]["annotations"][KEPT].as_str().unwrap();
     assert_eq!(kept.split(',').count(), 10);
-    // Later prunes are routine, regardless of their number.
+    // Prunes that new backups replace are routine, regardless of their number.
     fixture.server.edit(&policy_path(), |p| {
         p["metadata"]["annotations"] = json!({});
     });

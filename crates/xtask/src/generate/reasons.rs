@@ -165,8 +165,13 @@ const CONDITIONS: [(&str, &str, &str); 30] = [
     (
         conditions::MASS_PRUNE_HELD,
         "SnapshotPolicy",
-        "After a policy edit or an adoption, retention would prune at least as many snapshots as the \
-         threshold. The message has the approval command.",
+        "Within 24 hours, prunes would exceed new backups by the threshold, or leave that many past days \
+         without a snapshot. The message has the approval command.",
+    ),
+    (
+        conditions::SOURCE_SHRANK,
+        "SnapshotPolicy",
+        "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps.",
     ),
     (
         conditions::IDENTITY_CHANGE_HELD,
@@ -422,7 +427,8 @@ fn after(wait: Wait, then: Timestamp) -> Option<Wait> {
         Wait::DeletionsPaused => Wait::RepositoryBackingOff(then),
         Wait::RepositoryBackingOff(_) => Wait::BackingOff(then),
         Wait::BackingOff(_) => Wait::MemberTooLarge,
-        Wait::MemberTooLarge => Wait::QuietWindow(then),
+        Wait::MemberTooLarge => Wait::MinimumAge(then),
+        Wait::MinimumAge(_) => Wait::QuietWindow(then),
         Wait::QuietWindow(_) => Wait::BatchLive,
         Wait::BatchLive => Wait::JobNotStarted,
         Wait::JobNotStarted => Wait::Withdrawing,

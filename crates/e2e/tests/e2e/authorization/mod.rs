@@ -122,6 +122,16 @@ async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
                 "the same threshold",
                 editor.patch(kind, name, threshold(json!(3))).await,
             )?;
+            let age = |age: Option<&str>| json!({ "spec": { "deletionProtection": { "minimumAge": age } } });
+            allowed("a minimum age", editor.patch(kind, name, age(Some("2h"))).await)?;
+            for weak in [age(Some("119m")), age(None)] {
+                let response = editor.patch(kind, name, weak.clone()).await;
+                rejected(&format!("from 2h to {weak}"), response, &["remove or lower"])?;
+            }
+            allowed(
+                "a higher minimum age",
+                editor.patch(kind, name, age(Some("3h"))).await,
+            )?;
             let window = |duration: &str, threshold: u32| {
                 let window = json!({ "duration": duration, "threshold": threshold });
                 json!({ "spec": { "deletionProtection": { "slidingWindow": window } } })

@@ -7,16 +7,17 @@ use super::snapshot_status::assigned_job;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::naming::parse_repository;
 use crate::cache::queue::{BatchJob, CacheMisses, Uncached, missing_job, queue};
-use crate::cache::views::JobView;
+use crate::cache::views::{JobView, RepositoryView};
 use crate::cache::{Pending, ResolvedTo, facts};
 use crate::context::{Context, Error};
 use crate::jobs;
 use crate::repository::backups::Backups;
 use crate::repository::batch_log::BatchLog;
 use crate::repository::lease::DeletionLease;
-use crate::repository::lock;
+use crate::repository::{acknowledgement, lock};
 use crate::runtime::read;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
+use holdfast_core::deletion::ack;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use kube::api::Api;
@@ -31,10 +32,10 @@ impl<'a> Reconciler<'a> {
         let pending = ctx.cache.pending(key);
         let repositories = ctx.cache.repositories_of(key);
         let has_deletions = !pending.is_empty() || lock::has_pending_deletions(ctx, key);
-        let held = repositories.iter().any(|r| r.protection().held_through.is_some());
+        let has_state = repositories.iter().any(|view| needs_lease(view));
         let mut lease = None;
         if let QueueKey::Physical(id) = key
-            && (has_deletions || held || !ctx.cache.batch_jobs().is_empty())
+            && (has_deletions || has_state || !ctx.cache.batch_jobs().is_empty())
         {
             // First, so that a former leader cannot submit anything from here on.
             lease = Some(DeletionLease::acquire(ctx, id).await?);
@@ -70,7 +71,7 @@ impl<'a> Reconciler<'a> {
                 uncached.writers = Some(backups.summarize(backups.cached(), lease).await?);
             }
         }
-        let observed = queue(
+        let mut observed = queue(
             &ctx.cache,
             &ctx.settings.namespace,
             key,
@@ -78,6 +79,16 @@ impl<'a> Reconciler<'a> {
             &proven,
             &uncached,
         );
+        match (&mut lease, key) {
+            (Some(lease), _) => {
+                acknowledgement::reject_reused(ctx, lease, &mut observed.queue.repositories).await?
+            }
+            // The annotation reached the cache during this reconcile.
+            (None, QueueKey::Physical(_)) if observed.repositories.values().any(|view| needs_lease(view)) => {
+                return Err(Error::Conflict);
+            }
+            (None, _) => {}
+        }
         Ok(Some(Self {
             ctx,
             key,
@@ -88,6 +99,12 @@ impl<'a> Reconciler<'a> {
             requeue: None,
         }))
     }
+}
+
+/// Whether the repository has a hold or an acknowledgement, which the Lease also tracks.
+fn needs_lease(view: &RepositoryView) -> bool {
+    let facts = facts::repository(view);
+    facts.held_through.is_some() || facts.acknowledgement.is_some() || ack::used_values(&facts).count() > 0
 }
 
 /// Returns the queue's delete Jobs, including any that are not in the cache yet.

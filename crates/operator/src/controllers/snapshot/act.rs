@@ -2,6 +2,7 @@
 
 use super::decide::Step;
 use super::observe::BackupInputs;
+use crate::cache::retention::missing_deletion_policy;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::cache::{identity, keys};
 use crate::context::{Context, Error};
@@ -90,6 +91,10 @@ pub async fn apply(
         Step::Blocked(blocked) => {
             cleanup_abandoned_start(ctx, view).await?;
             next = report_blocked(ctx, view, blocked, now).await?;
+        }
+        Step::Start(inputs) if let Some(default) = missing_deletion_policy(&inputs.policy, view) => {
+            let patch = serde_json::json!({ "spec": { "deletionPolicy": default } });
+            ctx.writer.update(view, patch).await?;
         }
         Step::Start(inputs) => {
             if let Err(blocked) = StartError::split(start(ctx, view, &inputs, now).await)? {
@@ -321,6 +326,7 @@ fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {
         ignore_dir_errors: errors.ignore_dir_errors,
         ignore_unknown_types: errors.ignore_unknown_types,
         compressor: compression.compressor,
+        parallel_reads: policy.upload.as_ref().and_then(|u| u.max_parallel_file_reads),
         force_hash_percent: policy.upload.as_ref().and_then(|u| u.force_hash_percent),
         never_compress: never
             .map(|end| source_options::extension(end).to_owned())
