@@ -83,7 +83,7 @@ pub struct SnapshotPolicySpec {
     /// Read errors to tolerate. By default, any unreadable file fails the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_handling: Option<ErrorHandling>,
-    /// How changed files are detected.
+    /// How files are read and checked for changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upload: Option<Upload>,
     /// Not supported yet.

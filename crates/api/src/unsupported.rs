@@ -121,7 +121,6 @@ pub const REPOSITORY: &[Unsupported] = with_mover!(
         "podStartupDeadlineSeconds",
         REMOVE
     ),
-    object("spec.parameters", "blobRetention", REMOVE),
     typed(Shape::String, "spec.parameters.epoch", "refreshFrequency", EPOCH),
     typed(Shape::Integer, "spec.parameters.epoch", "advanceOnCount", EPOCH),
     typed(Shape::Integer, "spec.parameters.epoch", "advanceOnSizeMiB", EPOCH),
@@ -176,9 +175,18 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "failFast",
         "remove the field; a backup always stops at the first fatal error",
     ),
-    typed(Shape::Integer, "spec.upload", "maxParallelSnapshots", REMOVE),
-    typed(Shape::Integer, "spec.upload", "maxParallelFileReads", REMOVE),
-    typed(Shape::Integer, "spec.upload", "limitMb", REMOVE),
+    typed(
+        Shape::Integer,
+        "spec.upload",
+        "maxParallelSnapshots",
+        "remove the field; each Job takes one snapshot"
+    ),
+    typed(
+        Shape::Integer,
+        "spec.upload",
+        "limitMb",
+        "remove the field; kopia would stop and leave an incomplete snapshot"
+    ),
     object("spec", "verification", REMOVE),
     object("spec", "preflight", REMOVE),
     object("spec", "hooks", REMOVE),

@@ -15,6 +15,7 @@ pub mod kopia;
 mod request;
 pub mod restic;
 mod restore;
+mod selection;
 
 pub use backend::{Bucket, Location, S3Credentials};
 pub use error::{EngineError, ErrorClass};
@@ -127,6 +128,8 @@ pub struct BackupOptions {
     /// Chance, from 0 to 100, that a file is read again although its metadata is unchanged. Kopia draws per
     /// file, Restic once per backup.
     pub force_hash_percent: Option<u8>,
+    /// Number of files read at the same time. Kopia only.
+    pub parallel_reads: Option<u32>,
 }
 
 /// Sizes and counts as recorded when a snapshot was taken.
@@ -339,6 +342,12 @@ pub trait Repository: Send {
     /// Applies the engine's configured repository parameters where they differ.
     fn apply_parameters(&self) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    /// Locks all data for the configured retention period from now, and returns the end of that period. `None` if
+    /// no object locks are configured. After an error or timeout, only some locks may have been extended.
+    fn extend_locks(&self, _timeout: std::time::Duration) -> Result<Option<Timestamp>, EngineError> {
+        Ok(None)
     }
 
     /// The sources whose kopia policy expires snapshots, so that a backup by another client would delete

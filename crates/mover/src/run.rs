@@ -151,13 +151,17 @@ fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine>
                 hash,
                 ecc,
                 epoch_min_seconds,
+                blob_retention,
+                extend_locks_seconds: _,
             } = repository.kopia.clone().unwrap_or_default();
-            Box::new(kopia.with_format(Format {
+            let point_in_time = repository.bucket.as_ref().and_then(|bucket| bucket.point_in_time);
+            Box::new(kopia.with_point_in_time(point_in_time).with_format(Format {
                 encryption,
                 splitter,
                 hash,
                 ecc,
                 epoch_min: epoch_min_seconds.map(Duration::from_secs),
+                blob_retention: blob_retention.map(|(mode, seconds)| (mode, Duration::from_secs(seconds))),
             }))
         }
         EngineKind::Restic => Box::new(Restic),
@@ -191,7 +195,7 @@ fn dispatch(
         return Err(replaced(&spec.operation, recorded, repository));
     }
     match &spec.operation {
-        Operation::Bootstrap { create: _ } => bootstrap::run(repository, &spec.cluster, created),
+        Operation::Bootstrap { create: _ } => bootstrap::run(repository, spec, created),
         Operation::Backup { items } => backup::run(repository, &spec.cluster, items),
         Operation::DeleteBatch {
             members,

@@ -62,6 +62,7 @@ fn exported() -> Exported {
         Some(1),
     );
     metrics.maintenance_configured(RepositoryKind::Repository, "a", true);
+    metrics.object_lock(RepositoryKind::Repository, Some("a"), "a", Some((1, 1)));
     metrics.runtime.leader(true);
     metrics.runtime.foreign(true);
     let quota = &exported.quota;

@@ -99,6 +99,9 @@ pub enum OperationResult {
         /// Why the requested parameters could not be set, in at most [`REASON_LIMIT`] characters.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         parameters_refused: Option<String>,
+        /// Time until which this run locked all data. Absent unless an extension was requested and succeeded.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        protected_until: Option<Timestamp>,
     },
     /// Snapshots were taken. Only the first is included; all are logged as JSON lines.
     BackedUp {
@@ -314,6 +317,7 @@ mod tests {
                     first: "€".repeat(SOURCE_LIMIT),
                 }),
                 parameters_refused: Some("€".repeat(REASON_LIMIT)),
+                protected_until: Some(Timestamp::MAX),
             },
         };
         let text = outcome.encode();

@@ -93,6 +93,12 @@ pub struct KopiaFormat {
     /// Minimum epoch duration in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch_min_seconds: Option<u64>,
+    /// Object lock mode (`GOVERNANCE`, `COMPLIANCE` or `none`) and period in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blob_retention: Option<(String, u64)>,
+    /// Also lock all existing data for a full period from now, spending at most this many seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extend_locks_seconds: Option<u32>,
 }
 
 /// An S3 bucket. The credentials are files in [`crate::BACKEND_DIR`], named after the Secret's keys.
@@ -119,6 +125,9 @@ pub struct BucketAccess {
     /// Trust the CA bundle in [`crate::BACKEND_CA`].
     #[serde(default)]
     pub private_ca: bool,
+    /// Open the bucket read-only, as it was at this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<Timestamp>,
 }
 
 /// The supported backup engines.
@@ -253,6 +262,9 @@ pub struct BackupOptions {
     /// Chance, from 0 to 100, that a file with unchanged metadata is read again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force_hash_percent: Option<u8>,
+    /// Number of files read at the same time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel_reads: Option<u32>,
 }
 
 /// Identity of a snapshot's source inside a repository.

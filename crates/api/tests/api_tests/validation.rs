@@ -252,6 +252,30 @@ fn unknown_engine_is_rejected() {
 }
 
 #[test]
+fn object_lock_is_validated() {
+    let is_valid = |retention: &Value| {
+        let spec = json!({
+            "backend": { "s3": { "bucket": "b", "prefix": "no-slash", "auth": { "secretRef": { "name": "k" } } } },
+            "encryption": { "passwordSecretRef": { "name": "s" } }, "parameters": { "blobRetention": retention },
+        });
+        repository(&serde_json::from_value(spec).expect("decodes")).is_empty()
+    };
+    for (retention, valid) in [
+        (json!({ "compliance": { "period": "720h" } }), true),
+        (json!({ "disabled": true }), true),
+        (json!({ "governance": { "period": "23h" } }), false),
+        (json!({ "compliance": { "period": "30d" } }), false),
+        (
+            json!({ "compliance": { "period": "720h" }, "disabled": true }),
+            false,
+        ),
+        (json!({}), false),
+    ] {
+        assert_eq!(is_valid(&retention), valid, "{retention}");
+    }
+}
+
+#[test]
 fn s3_backend_is_validated() {
     let errors = |change: &dyn Fn(&mut Value)| {
         let mut s3 = json!({
@@ -285,10 +309,6 @@ fn s3_backend_is_validated() {
         ("spec.backend.s3.prefix", json!({ "prefix": "/a" })),
         ("spec.backend.s3.prefix", json!({ "prefix": "a//b" })),
         ("spec.backend.s3.prefix", json!({ "prefix": "a/../b" })),
-        (
-            "spec.backend.s3.prefix must be empty or end with '/' for engine Kopia",
-            json!({ "prefix": "prod" }),
-        ),
         (
             "spec.backend.s3.auth.secretRef is required",
             json!({ "auth": {} }),

@@ -225,6 +225,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
                 "spec.parameters",
                 Some(json!({ "epoch": { "minDuration": "59m" } })),
             ),
+(kind, "spec.parameters", Some(json!({ "blobRetention": { "governance": { "period": "1h" }, "compliance": { "period": "30d" } } }))),
             (kind, "spec.identityDefaults", Some(json!({ "cluster": "La.b" }))),
             (kind, "spec.backend.filesystem", None),
             (kind, "spec.backend.filesystem.volume.pvc", None),
@@ -242,7 +243,8 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             _ => objects::repository(NS, "r", "claim", "secret", None),
         };
         kopia["spec"]["engine"] = json!("Kopia");
-        kopia["spec"]["backend"] = bucket(kind, json!({ "prefix": "prod" }));
+        kopia["spec"]["backend"] = bucket(kind, json!({ "pointInTime": "2026-01-01T00:00:00Z" }));
+        kopia["spec"]["create"] = json!({ "enabled": true });
         list.push((kind, "spec", Some(kopia["spec"].clone())));
         // Only a ClusterRepository may name the Secret's namespace.
         if kind == "Repository" {

@@ -319,6 +319,7 @@ fn exclusions(
         compressor,
         never_compress,
         force_hash_percent: _,
+        parallel_reads: _,
     } = &request.options;
     let other = compressor.as_deref().is_some_and(|name| name != "zstd") || !never_compress.is_empty();
     if *ignore_file_errors || *ignore_dir_errors || ignore_unknown_types.is_some() || other {

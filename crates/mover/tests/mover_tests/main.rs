@@ -4,6 +4,7 @@
 mod batch_of_200;
 mod kopia;
 mod listing;
+mod object_lock;
 mod operations;
 mod pins;
 mod privileged;

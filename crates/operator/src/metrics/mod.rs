@@ -128,11 +128,11 @@ pub struct BackupMetrics {
 }
 
 /// Includes the namespace, so that a Repository with the same name elsewhere cannot hide a lapsing lock.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, prometheus_client::encoding::EncodeLabelSet)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct LockLabels {
     namespace: String,
-    #[prometheus(flatten)]
-    repository: ByRepository,
+    repo_kind: RepositoryKind,
+    repo_name: String,
 }
 
 impl BackupMetrics {
@@ -354,7 +354,8 @@ maintenance_configured: runtime.leader_gauge(
     ) {
         let labels = LockLabels {
             namespace: namespace.unwrap_or_default().to_owned(),
-            repository: ByRepository::of(kind, name),
+            repo_kind: kind,
+            repo_name: name.to_owned(),
         };
         if let Some((until, period)) = lock {
             self.locked_until.get_or_create(&labels).set(until);

@@ -472,3 +472,11 @@ async fn restore_repository_namespace_is_used_for_lookup() {
         .2;
     assert!(fragment.contains("elsewhere"), "{fragment}");
 }
+
+#[tokio::test]
+async fn selection_is_passed_to_mover() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({ "selection": { "paths": ["a", "b/c"] } }));
+    let spec = work(&fixture.writing_job().await);
+    assert_eq!(spec["operation"]["restore"]["item"]["paths"], json!(["a", "b/c"]));
+}

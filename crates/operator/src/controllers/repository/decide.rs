@@ -1,5 +1,6 @@
 //! Chooses the next step for a repository: connect, probe, scan or wait. Performs no I/O.
 
+use super::object_lock;
 use super::observe::Facts;
 use crate::cache::views::{JobState, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
@@ -80,6 +81,8 @@ pub struct Connection {
     /// The sources to which kopia's own retention policies apply.
     pub expiring: Option<Expiring>,
     pub parameters_error: Option<String>,
+    /// Set if the Job extended the object locks.
+    pub protected_until: Option<Timestamp>,
 }
 
 pub const CONNECTED: &str = "The repository is connected.";
@@ -168,7 +171,12 @@ fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
     let known = view.status.health.clone().unwrap_or_default();
     let requested = view.annotation(names::REVERIFY_REQUESTED_AT);
     let requested = requested.is_some() && requested != known.reverify_honored.as_deref();
-    health::due(probe, known.last_probe_at, requested, now)
+    health::due(
+        object_lock::ensure_probes(view, probe),
+        known.last_probe_at,
+        requested,
+        now,
+    )
 }
 
 fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp) -> Step {
@@ -209,6 +217,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
             snapshots,
             expiring,
             parameters_refused,
+            protected_until,
         },
         Some(unique_id),
     ) = (outcome.result, outcome.unique_id)
@@ -228,6 +237,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
         created,
         expiring,
         parameters_error: parameters_refused,
+        protected_until,
     })
 }
 

@@ -71,6 +71,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
             snapshots: 3,
             expiring: None,
             parameters_refused: None,
+            protected_until: None,
         },
         Some(_) => OperationResult::None,
     };

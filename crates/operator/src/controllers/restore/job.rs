@@ -177,6 +177,12 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
         },
         start_time: resolved.start_time,
         to: RESTORE_DIR.to_owned(),
+        paths: restore
+            .spec
+            .selection
+            .clone()
+            .map(|s| s.paths)
+            .unwrap_or_default(),
         options: write_options(restore.spec.options.as_ref()),
     }
 }
