@@ -286,7 +286,7 @@ async fn object_locks_are_extended_when_due_even_during_a_hold() {
     let probe = async |hours: Option<i64>| {
         fixture.server.edit(&repository_path(), |r| {
             r["status"]["health"] = json!({ "lastProbeAt": LONG_AGO });
-            r["status"]["catalog"] = json!({});
+            r["status"]["catalog"] = json!({ "lastRefreshAt": jiff::Timestamp::now() });
         });
         fixture.reconcile_repository().await;
         let spec = crate::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
