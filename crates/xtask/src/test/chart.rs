@@ -185,10 +185,11 @@ fn crd_switches(chart: &Chart) -> Result<()> {
 
 /// The pod meets the restricted Pod Security Standard and has the expected probes and environment.
 fn restricted(objects: &[Value]) -> Result<()> {
-    const ENVIRONMENT: [&str; 17] = [
+    const ENVIRONMENT: [&str; 18] = [
         "POD_NAME",
         "POD_IP",
         "HOLDFAST_NAMESPACE",
+        "HOLDFAST_TRUSTED_LEASE_NAMESPACES",
         "HOLDFAST_MOVER_IMAGE",
         "HOLDFAST_MOVER_PULL_POLICY",
         "HOLDFAST_DELETIONS_PAUSED",
