@@ -28,14 +28,14 @@ async fn mover_progress_appears_in_restore_status() {
     let work: Value = serde_json::from_str(work.as_str().unwrap()).unwrap();
     let run = work["results"]["scan"].as_str().expect("progress report ID");
 
-    let board = fixture.ctx.results.progress();
+    let tracker = fixture.ctx.results.progress();
     for done in [0, 40, 90] {
         let progress = Progress {
             bytes_done: done,
             bytes_total: 100,
         };
         assert!(
-            board.hear(run, "backup", progress),
+            tracker.record(run, "backup", progress),
             "the report should be accepted"
         );
         restores(&fixture).await;
@@ -44,7 +44,7 @@ async fn mover_progress_appears_in_restore_status() {
         assert_eq!(status["progress"]["bytesTotal"], 100, "{status}");
         assert_eq!(status["phase"], "Restoring");
     }
-    assert!(!board.hear(
+    assert!(!tracker.record(
         run,
         "elsewhere",
         Progress {

@@ -60,7 +60,7 @@ pub fn all() -> Vec<Scenario> {
         ),
         Scenario {
             exclusive_deletes: true,
-            ..events_with_reason("a batch waits for a writer", with_writer, || {
+            ..with_steps("a batch waits for a writer", with_writer, || {
                 vec![Step {
                     when: Box::new(|o| {
                         o.by_path.iter().any(|(path, lease)| {

@@ -28,11 +28,7 @@ pub struct Scenario {
 }
 
 /// Returns a scenario with user actions.
-pub const fn events_with_reason(
-    name: &'static str,
-    setup: fn(&mut Setup<'_>),
-    steps: fn() -> Vec<Step>,
-) -> Scenario {
+pub const fn with_steps(name: &'static str, setup: fn(&mut Setup<'_>), steps: fn() -> Vec<Step>) -> Scenario {
     Scenario {
         name,
         setup,
