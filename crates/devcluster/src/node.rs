@@ -106,8 +106,7 @@ fn start_containerd(running: &mut Running, programs: &Path) -> Result<()> {
             r#"{{"cniVersion": "1.0.0", "name": "holdfast", "plugins": [
   {{"type": "bridge", "bridge": "cni0", "isGateway": true, "ipMasq": false, "hairpinMode": true,
    "ipam": {{"type": "host-local", "dataDir": "{}", "ranges": [[{{"subnet": "{POD_RANGE}"}}]],
-            "routes": [{{"dst": "0.0.0.0/0"}}]}}}},
-  {{"type": "portmap", "capabilities": {{"portMappings": true}}}}
+            "routes": [{{"dst": "0.0.0.0/0"}}]}}}}
 ]}}
 "#,
             data.join("ipam").display()

@@ -125,6 +125,8 @@ pub fn spawn(
     command.arg(inner.get_program()).args(inner.get_args()).args(args);
     let mut child = command
         .env("PATH", sh::path())
+        // Trade memory for CPU time, which limits the speed of the tests.
+        .env("GOGC", "300")
         .stdin(Stdio::null())
         .stdout(out.try_clone()?)
         .stderr(out)

@@ -17,40 +17,25 @@ use std::time::Duration;
 
 /// Counts the files in restic's `snapshots` directory, or the entries of `kopia snapshot list`.
 pub async fn files(lab: &Lab, namespace: &str, claim: &str) -> Result<u64> {
-    let name = format!("count-{}", crate::scenario::suffix());
-    match objects::engine() {
-        Engine::Kopia => return Ok(listed_by_kopia(lab, namespace, claim, &name).await?.len() as u64),
-        Engine::Restic | Engine::Unknown => {}
-    }
-    Ok(records(lab, namespace, claim, &name).await?.0)
+    Ok(ids(lab, namespace, claim).await?.len() as u64)
 }
 
 /// Ids of the snapshots on the repository's volume, seen the same way as by [`files`].
 pub async fn ids(lab: &Lab, namespace: &str, claim: &str) -> Result<BTreeSet<String>> {
-    let name = format!("look-{}", crate::scenario::suffix());
+    let name = format!("count-{}", crate::scenario::suffix());
     match objects::engine() {
         Engine::Kopia => return listed_by_kopia(lab, namespace, claim, &name).await,
         Engine::Restic | Engine::Unknown => {}
     }
-    let (count, ids) = records(lab, namespace, claim, &name).await?;
+    // The final marker detects a truncated pod log.
+    let script = "{ test ! -e snapshots || ls snapshots; } && echo END";
+    let output = pods::run_on_pvc(lab, namespace, claim, script).await?;
+    let mut ids: BTreeSet<String> = output.lines().map(str::to_owned).collect();
     ensure!(
-        ids.len() as u64 == count,
-        "the Job counted {count} snapshots but listed {}",
-        ids.len()
+        ids.remove("END"),
+        "the list of snapshots is incomplete: {output:?}"
     );
     Ok(ids)
-}
-
-/// Returns the count separately from the names, because the pod log may be truncated.
-async fn records(lab: &Lab, namespace: &str, claim: &str, name: &str) -> Result<(u64, BTreeSet<String>)> {
-    let script = format!("ls /volumes/{claim}/snapshots | tee /dev/stderr | wc -l > /dev/termination-log");
-    let job = objects::shell_job(namespace, name, &lab.tools_image, &[claim.to_owned()], &script);
-    let ended = pods::run(lab, job, Duration::from_secs(120)).await?;
-    let text = ended.message.trim();
-    let count = text
-        .parse()
-        .with_context(|| format!("unexpected output of the counting Job: {text:?}"))?;
-    Ok((count, ended.log.lines().map(str::to_owned).collect()))
 }
 
 /// An entry of `kopia snapshot list`.

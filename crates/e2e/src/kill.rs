@@ -80,13 +80,18 @@ impl Leaders {
 
     /// Waits for a leader other than `old`.
     pub async fn other_than(&self, old: Option<&Leader>) -> Result<Leader> {
-        until("another replica to lead", Duration::from_secs(90), || async {
-            Ok(match self.now() {
-                Some(leader) if Some(&leader.identity) != old.map(|l| &l.identity) => Poll::Ready(leader),
-                Some(leader) => Poll::Pending(format!("{} leads", leader.pod)),
-                None => Poll::Pending("no leader".into()),
-            })
-        })
+        crate::until_every(
+            Duration::from_millis(50),
+            "another replica to lead",
+            Duration::from_secs(90),
+            || async {
+                Ok(match self.now() {
+                    Some(leader) if Some(&leader.identity) != old.map(|l| &l.identity) => Poll::Ready(leader),
+                    Some(leader) => Poll::Pending(format!("{} leads", leader.pod)),
+                    None => Poll::Pending("no leader".into()),
+                })
+            },
+        )
         .await
     }
 }

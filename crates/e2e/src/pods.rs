@@ -2,11 +2,13 @@
 
 use crate::lab::Lab;
 use crate::wait::{Poll, until};
-use anyhow::{Context, Result, bail};
+use crate::{objects, restores, scenario, tier};
+use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::batch::v1::Job;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{Api, DeleteParams, ListParams, LogParams};
 use serde_json::Value;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// The output of a finished Job.
@@ -67,4 +69,47 @@ pub fn message(pod: &Pod) -> String {
         .flat_map(|s| s.container_statuses.as_deref().unwrap_or_default())
         .find_map(|c| c.state.as_ref()?.terminated.as_ref()?.message.clone())
         .unwrap_or_default()
+}
+
+/// Runs a shell script in the root directory of a PVC as the movers' user, and returns its output.
+///
+/// On a local cluster the script runs directly on the host, which avoids a third of all test pods.
+/// The full tier and other clusters use a Job.
+pub async fn run_on_pvc(lab: &Lab, namespace: &str, pvc: &str, script: &str) -> Result<String> {
+    let Some(directory) = local_directory(lab, namespace, pvc).await? else {
+        let name = format!("script-{}", scenario::suffix());
+        let script = format!("cd /volumes/{pvc} && {script}");
+        let job = objects::shell_job(namespace, &name, &lab.tools_image, &[pvc.to_owned()], &script);
+        return Ok(run(lab, job, Duration::from_secs(120)).await?.log);
+    };
+    let user = objects::USER.to_string();
+    let output = tokio::process::Command::new("setpriv")
+        .args(["--reuid", &user, "--regid", &user, "--clear-groups", "sh", "-c"])
+        .arg(format!("umask 022 && {script}"))
+        .env_clear()
+        .env("PATH", "/usr/bin:/bin")
+        .current_dir(directory)
+        .output()
+        .await
+        .context("cannot start setpriv: install util-linux")?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(
+        output.status.success() && stderr.is_empty(),
+        "the script failed on PVC {namespace}/{pvc}: {stderr}"
+    );
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+async fn local_directory(lab: &Lab, namespace: &str, pvc: &str) -> Result<Option<PathBuf>> {
+    let spec = lab
+        .api::<PersistentVolumeClaim>(namespace)
+        .get(pvc)
+        .await?
+        .spec
+        .unwrap_or_default();
+    let is_local = spec.storage_class_name.as_deref() == Some("holdfast-hostpath");
+    if !is_local || tier::is_full() || !rustix::process::geteuid().is_root() {
+        return Ok(None);
+    }
+    restores::directory(lab, namespace, pvc).await
 }

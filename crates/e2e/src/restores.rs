@@ -1,7 +1,7 @@
 //! Test helpers that create Restores and inspect the files on a PVC.
 
 use crate::lab::Lab;
-use crate::scenario::{describe_condition, remove_namespace, suffix};
+use crate::scenario::{describe_condition, remove_namespace};
 use crate::wait::{Poll, until};
 use crate::{objects, pods};
 use anyhow::{Context, Result, bail};
@@ -88,8 +88,7 @@ pub async fn wait_for_reason(lab: &Lab, namespace: &str, name: &str, reason: &st
 
 /// Lists the files on a PVC with their metadata and checksums.
 pub async fn content(lab: &Lab, namespace: &str, claim: &str) -> Result<Content> {
-    let script = format!(
-        r#"cd /volumes/{claim} && find . -mindepth 1 | grep -v -x ./lost+found | sort | while read -r f; do
+    let script = r#"find . -mindepth 1 | grep -v -x ./lost+found | sort | while read -r f; do
   what=-
   if [ -L "$f" ]; then what=$(readlink "$f"); mode=link
   else mode=$(stat -c %a "$f"); fi
@@ -99,13 +98,10 @@ pub async fn content(lab: &Lab, namespace: &str, claim: &str) -> Result<Content>
   echo "ENTRY $(stat -c %F "$f" | tr ' ' _) $mode $size $links $time $what $f"
   echo "OWNER $(stat -c %u:%g "$f") $f"
   echo "BLOCKS $(stat -c %b "$f") $f"
-done"#
-    );
-    let name = format!("look-{}", suffix());
-    let job = objects::shell_job(namespace, &name, &lab.tools_image, &[claim.to_owned()], &script);
-    let ended = pods::run(lab, job, Duration::from_secs(120)).await?;
+done"#;
+    let output = pods::run_on_pvc(lab, namespace, claim, script).await?;
     let lines_with = |prefix: &str| -> Vec<String> {
-        let lines = ended.log.lines().filter_map(|line| line.strip_prefix(prefix));
+        let lines = output.lines().filter_map(|line| line.strip_prefix(prefix));
         lines.map(str::to_owned).collect()
     };
     Ok(Content {

@@ -73,12 +73,8 @@ impl Scenario {
 
     /// Writes a few small files to a PVC.
     pub async fn fill(lab: &Lab, namespace: &str, claim: &str) -> Result<()> {
-        let script = format!(
-            "cd /volumes/{claim} && mkdir -p notes && for i in 1 2 3 4; do seq $i 400 > notes/$i.txt; done && head -c 20000 /dev/urandom > blob"
-        );
-        let name = format!("fill-{}", suffix());
-        let job = objects::shell_job(namespace, &name, &lab.tools_image, &[claim.to_owned()], &script);
-        pods::run(lab, job, Duration::from_secs(120)).await?;
+        let script = "mkdir -p notes && for i in 1 2 3 4; do seq $i 400 > notes/$i.txt; done && head -c 20000 /dev/urandom > blob";
+        pods::run_on_pvc(lab, namespace, claim, script).await?;
         Ok(())
     }
 

@@ -19,14 +19,16 @@ pub const SHORT_TIMERS: [(&str, &str); 3] = [
     (SCAN_DELAY, "6"),
 ];
 
+/// Whether the full tier is running.
+#[must_use]
+pub fn is_full() -> bool {
+    std::env::var_os(FULL).is_some()
+}
+
 /// Returns `full` in the full tier and `default` otherwise.
 #[must_use]
 pub fn size(default: usize, full: usize) -> usize {
-    if std::env::var_os(FULL).is_some() {
-        full
-    } else {
-        default
-    }
+    if is_full() { full } else { default }
 }
 
 /// The operator timers that scenarios wait for or assert on.

@@ -17,12 +17,13 @@ pub enum Poll<T> {
     Pending(String),
 }
 
-/// Polls four times a second for up to `limit`. `description` completes "waited for …".
+/// Polls every 750 ms for up to `limit`. `description` completes "waited for …".
 pub async fn until<T, F>(description: &str, limit: Duration, poll: impl FnMut() -> F) -> Result<T>
 where
     F: Future<Output = Result<Poll<T>>>,
 {
-    until_every(Duration::from_millis(250), description, limit, poll).await
+    // Faster polling by parallel tests dominates the load on the API server.
+    until_every(Duration::from_millis(750), description, limit, poll).await
 }
 
 /// Like [`until`], with a custom interval.

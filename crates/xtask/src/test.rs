@@ -184,7 +184,7 @@ impl Context<'_> {
                 }
                 run(Phase::Background);
             });
-            run(Phase::Parallel);
+
             let serial = scope.spawn(|| run(Phase::Serial));
             if self.args.full {
                 join(serial);

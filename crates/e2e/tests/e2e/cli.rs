@@ -196,7 +196,8 @@ async fn forecast_matches_hold_and_release_deletes() -> Result<()> {
     assert!(reported.err.contains("holdfast-approver"), "{}", reported.err);
     assert_eq!(acknowledged(&scenario).await?, None);
 
-    let reported = admin.run(&["release", "--yes", "-o", "json"]).await?;
+    // Name the repository: an administrator also sees the ClusterRepositories of parallel tests.
+    let reported = admin.run(&["release", &object, "--yes", "-o", "json"]).await?;
     assert_eq!(reported.code, Some(0), "{}", reported.err);
     let value = acknowledged(&scenario).await?.context("no acknowledgement")?;
     assert_eq!(reported.json()?["value"], value);

@@ -47,13 +47,12 @@ pub enum Needs {
 /// When a stage runs. Stages of the same phase run in sequence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Before the background stages, which would hold cargo's lock.
+    /// With nothing else running, because these stages use every core.
     First,
-    /// At the lowest CPU priority, during the next three phases.
+    /// At the lowest CPU priority, during the next two phases.
     Background,
-    /// Keeps the test cluster busy.
-    Parallel,
-    /// After `Parallel`; mostly waits.
+
+    /// Mostly waits for the test cluster.
     Serial,
     /// Concurrently with `Serial`; after it in the full tier, which compiles Kubernetes.
     ControlPlane,
@@ -81,7 +80,7 @@ pub const STAGES: &[Stage] = &[
     stage("exhaustive",     Tier::Default, Needs::Binaries,   Phase::Background,   exhaustive),
     stage("crates",         Tier::Full,    Needs::Source,     Phase::Background,   crates),
     stage(INSTALL,          Tier::Default, Needs::Cluster,    Phase::First,        install),
-    stage("e2e",            Tier::Default, Needs::Holdfast,   Phase::Parallel,     e2e),
+    stage("e2e",            Tier::Default, Needs::Holdfast,   Phase::First,        e2e),
     stage("e2e-serial",     Tier::Default, Needs::Holdfast,   Phase::Serial,       e2e_serial),
     stage("control-plane",  Tier::Default, Needs::OwnCluster, Phase::ControlPlane, control_planes::run),
     stage("e2e-kopia",      Tier::Default, Needs::Holdfast,   Phase::Exclusive,    e2e_kopia),

@@ -103,7 +103,7 @@ async fn round(
         let mut wanted = Vec::new();
         for run in 1..=BACKUPS {
             if run > BEFORE {
-                until("the delete Job", LIMIT, || async {
+                until_every(Duration::from_millis(100), "the delete Job", LIMIT, || async {
                     Ok(match watch.with_member_of(&ours).len() {
                         0 => Poll::Pending("none yet".into()),
                         _ => Poll::Ready(()),
