@@ -8,7 +8,7 @@ use holdfast_api::backups::{Backup, RestoreJob};
 use holdfast_api::names;
 use holdfast_operator::quota::admission::publish_bundle;
 use holdfast_operator::runtime::leader::Leadership;
-use holdfast_operator::runtime::tls::{AUTHORITY_LIFE, AUTHORITY_RENEW, Material, OVERLAP, settle};
+use holdfast_operator::runtime::tls::{CA_RENEW_BEFORE, CA_VALIDITY, Material, OVERLAP, renew};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
@@ -347,10 +347,10 @@ fn rotation() -> [Material; 3] {
     // Backdate the rotation so that the next CA has just started signing.
     let promoted = now - SignedDuration::from_hours(1);
     let introduced = promoted - OVERLAP;
-    let created = introduced - (AUTHORITY_LIFE - AUTHORITY_RENEW);
+    let created = introduced - (CA_VALIDITY - CA_RENEW_BEFORE);
     let mut then: Option<Material> = None;
     for at in [created, introduced, promoted - SignedDuration::from_hours(1)] {
-        let (changed, _) = settle(then.clone(), &names, at).expect("made");
+        let (changed, _) = renew(then.clone(), &names, at).expect("made");
         then = changed.or(then);
     }
     let published = then.expect("made");
@@ -359,7 +359,7 @@ fn rotation() -> [Material; 3] {
         next: None,
         ..published.clone()
     };
-    let (rotated, _) = settle(Some(published.clone()), &names, now).expect("made");
+    let (rotated, _) = renew(Some(published.clone()), &names, now).expect("made");
     let rotated = rotated.expect("the next CA signs");
     assert_ne!(rotated.leaf.issuer, published.leaf.issuer);
     [alone, published, rotated]

@@ -9,7 +9,7 @@ use holdfast_operator::quota::admission::{
 use holdfast_operator::runtime::certs::Certs;
 use holdfast_operator::runtime::leader::Leadership;
 use holdfast_operator::runtime::server;
-use holdfast_operator::runtime::tls::{Material, settle};
+use holdfast_operator::runtime::tls::{Material, renew};
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
@@ -55,7 +55,7 @@ pub struct Webhook {
 
 /// Generates fresh certificates.
 pub fn material() -> Material {
-    let (generated, _) = settle(None, &server_names(), Timestamp::now()).expect("made");
+    let (generated, _) = renew(None, &server_names(), Timestamp::now()).expect("made");
     generated.expect("new")
 }
 
