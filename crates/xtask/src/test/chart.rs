@@ -191,7 +191,7 @@ fn crd_switches(chart: &Chart) -> Result<()> {
 
 /// The pod meets the restricted Pod Security Standard and has the expected probes and environment.
 fn restricted(objects: &[Value]) -> Result<()> {
-    const ENVIRONMENT: [&str; 18] = [
+    const ENVIRONMENT: [&str; 19] = [
         "POD_NAME",
         "POD_IP",
         "HOLDFAST_NAMESPACE",
