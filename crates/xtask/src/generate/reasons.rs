@@ -94,7 +94,7 @@ pub(super) fn section(
 
 const REPOSITORIES: &str = "Repository, ClusterRepository";
 
-const CONDITIONS: [(&str, &str, &str); 30] = [
+const CONDITIONS: &[(&str, &str, &str)] = &[
     (
         conditions::READY,
         "all kinds",
