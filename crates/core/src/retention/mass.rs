@@ -7,6 +7,7 @@
 use crate::hash::fnv1a;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a loss counts.
@@ -115,10 +116,13 @@ impl PruneBudget {
             {
                 self.held.clone_from(&due);
             }
-            let value = format!(
-                "{:016x}",
-                fnv1a(self.held.iter().flat_map(|key| key.to_be_bytes()))
-            );
+            // A tenant chooses the held set, and with a weak hash could make it match an earlier approval.
+            let keys: Vec<u8> = self.held.iter().flat_map(|key| key.to_be_bytes()).collect();
+            let value: String = Sha256::digest(keys)
+                .iter()
+                .take(12)
+                .map(|b| format!("{b:02x}"))
+                .collect();
             if approval != Some(value.as_str()) {
                 return Some(Hold {
                     prunes: due.len(),
