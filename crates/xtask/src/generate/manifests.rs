@@ -58,6 +58,10 @@ pub const EVIDENCE: &[(&str, Evidence)] = &[
         Evidence::Stored("wave__manifests__05-clusterrepo-s3-ca-deletion-guards.snap"),
     ),
     (
+        "07",
+        Evidence::Stored("wave__manifests__07-policy-full-gfs-retain-default.snap"),
+    ),
+    (
         "11",
         Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::schedule_with_jitter_runs"),
     ),
