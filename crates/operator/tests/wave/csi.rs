@@ -18,17 +18,17 @@ const NAME: &str = "holdfast-stage-u-a";
 const SNAPSHOT: &str =
     "/apis/snapshot.storage.k8s.io/v1/namespaces/backup/volumesnapshots/holdfast-stage-u-a";
 const PVC: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/holdfast-stage-u-a";
-const SOURCE: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
+pub const SOURCE: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
-const CLASSES: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotclasses";
+pub const CLASSES: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotclasses";
 
-fn put(fixture: &Fixture, collection: &str, name: &str, mut object: Value) {
+pub fn put(fixture: &Fixture, collection: &str, name: &str, mut object: Value) {
     object["metadata"]["name"] = json!(name);
     fixture.server.put(&format!("{collection}/{name}"), object);
 }
 
 /// A pending backup of a CSI volume. The policy has `spec` and no explicit `copyMethod`.
-fn csi(spec: Value) -> Fixture {
+pub fn csi(spec: Value) -> Fixture {
     let fixture = Fixture::new(10);
     fixture.run("a");
     fixture.server.edit(&policy_path(), |policy| {
@@ -85,7 +85,7 @@ fn run_driver(fixture: &Fixture) {
     }
 }
 
-async fn advance(fixture: &Fixture) {
+pub async fn advance(fixture: &Fixture) {
     for _ in 0..4 {
         fixture.reconcile_snapshot("a").await;
         run_driver(fixture);
