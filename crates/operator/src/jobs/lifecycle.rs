@@ -188,7 +188,7 @@ pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
 pub(super) async fn set_ttl_or(ctx: &Context, job: &JobView, default: i32) -> Result<(), Error> {
     let configured = job.annotation(names::KEEP_SECONDS).and_then(|s| s.parse().ok());
     let mut change = json!({ "spec": { "ttlSecondsAfterFinished": configured.unwrap_or(default) } });
-    if stuck::ended_early(job) {
+    if stuck::ended_early(job) || !job.is_terminal() {
         // Makes the Job controller stop the pod and finish the Job.
         change["spec"]["activeDeadlineSeconds"] = json!(1);
     }

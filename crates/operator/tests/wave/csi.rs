@@ -317,6 +317,7 @@ async fn back_up_with_fault(at: usize, fault: Handling, result: &str) -> usize {
     assert_eq!(snapshot(&fixture)["status"]["phase"], phase, "{fault:?} at {at}");
     assert_eq!(fixture.server.writes(&Method::POST, "/volumesnapshots").len(), 1);
     assert_no_leak(&fixture);
+    assert!(fixture.job_of("a").unwrap()["spec"]["ttlSecondsAfterFinished"].is_number());
     writes.load(Ordering::SeqCst)
 }
 

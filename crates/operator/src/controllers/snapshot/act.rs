@@ -75,7 +75,7 @@ pub async fn apply(
         }
         Step::Done {
             status_restored: false,
-        } => return Ok(None),
+        } => return backup::expire_job(ctx, view).await.map(|()| None),
         Step::Done {
             status_restored: true,
         } => {

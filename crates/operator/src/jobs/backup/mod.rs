@@ -56,6 +56,28 @@ pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
     Source::cleanup(ctx, view).await
 }
 
+/// Sets the TTL of a finished backup's Job, and stops the Job, if [`record`] was interrupted before it did.
+pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    let owner = Owner::of(view);
+    let is_left = |job: &JobView| {
+        job.label(names::OP_LABEL) == Some(names::OP_BACKUP) && job.spec.ttl_seconds_after_finished.is_none()
+    };
+    for cached in owner.jobs(ctx) {
+        if is_left(&cached)
+            && matches!(
+                view.phase(),
+                Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
+            )
+            && let Some(job) = crate::repository::lock::get_job(ctx, &cached.key()).await?
+            && is_left(&job)
+            && owner.owns(&job)
+        {
+            super::set_ttl(ctx, &job).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Fails a backup that has no Job.
 pub async fn fail(
     ctx: &Context,
