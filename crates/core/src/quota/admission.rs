@@ -27,6 +27,8 @@ pub struct Request {
     pub uid: String,
     /// The application to back up.
     pub application: Application,
+    /// `spec.backupClassName`.
+    pub class: String,
     /// Result of an uncached lookup of the name.
     pub name_exists: NameExists,
     /// The requested operation.

@@ -5,13 +5,20 @@
 
 use super::admission::{AdmitReason, Decision, InFlight, Operation, RejectReason, Request};
 use super::capability::Pruning;
+use super::identity::StrategyKind;
 use super::ledger::Ledger;
 use jiff::{SignedDuration, Timestamp};
 
-/// Whether the application has charged backups of such a driver and no run within `period`. Zero disables
-/// the floor.
+/// Whether the application has charged backups of such a driver and no run within `period`. `strategy` is the
+/// driver of the new job, which must be the same. A zero period disables the floor.
 #[must_use]
-pub fn is_due(ledger: &Ledger, request: &Request, period: SignedDuration, now: Timestamp) -> bool {
+pub fn is_due(
+    ledger: &Ledger,
+    request: &Request,
+    strategy: &StrategyKind,
+    period: SignedDuration,
+    now: Timestamp,
+) -> bool {
     let records = || {
         ledger
             .of_namespace(&request.namespace)
@@ -19,6 +26,7 @@ pub fn is_due(ledger: &Ledger, request: &Request, period: SignedDuration, now: T
     };
     let needs_run = records().any(|record| {
         record.state.is_charged()
+            && record.subject.strategy() == Some(strategy)
             && record.times.attributed_at.is_some()
             && matches!(
                 record.effective.capabilities.pruning,

@@ -13,7 +13,7 @@ use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
 use super::identity::{ArtifactId, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
-use super::transitions::released;
+use super::transitions::{RELEASED_TTL, released};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
@@ -123,6 +123,9 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
             // The Backup was deleted before tracking began.
             (None, ResultLookup::Absent) => Vec::new(),
         };
+    }
+    if recorded.is_none() && is_missed_failure(ledger, fact, now) {
+        return charge_failed(ledger, &seen, now).into_iter().collect();
     }
     let ended = match (fact.phase, fact.driver) {
         (_, DriverRun::Completed) => {
@@ -245,11 +248,32 @@ fn artifact_of(run: &Record) -> Option<Identity> {
     })
 }
 
-/// Ends a failed or timed-out run. A run that had started may have left data, so it stays charged.
-fn end_failed(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
+/// Whether a job failed without ever being observed as running. An older record in the namespace shows that the
+/// job does not predate the ledger. The age limit prevents a second charge after the first is garbage collected.
+fn is_missed_failure(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> bool {
+    let is_older = |record: &Record| {
+        record
+            .times
+            .recorded_at
+            .is_some_and(|at| Some(at) < fact.job.created_at)
+    };
+    fact.phase == Phase::Failed
+        && fact.driver != DriverRun::Running
+        && fact
+            .started_at
+            .is_some_and(|at| now.duration_since(at) < RELEASED_TTL)
+        && ledger.of_namespace(&fact.namespace).any(is_older)
+}
+
+/// Charges a failed or timed-out run that had started, because it may have left data.
+fn charge_failed(ledger: &Ledger, run: &Record, now: Timestamp) -> Option<Change> {
     retained_record(ledger, run, RunData::MayOverwrite, now)
         .filter(|record| run.times.started_at.is_some() && ledger.get(&record.name).is_none())
         .map(|record| Change::Write(Box::new(record.moved(State::Retained, Reason::FailedRun))))
+}
+
+fn end_failed(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
+    charge_failed(ledger, run, now)
         .into_iter()
         .chain([remove(run, reason)])
         .collect()

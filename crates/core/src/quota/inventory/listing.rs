@@ -50,6 +50,7 @@ struct KeyOwner {
     namespace: String,
     /// The key was derived from a name that tenants choose, so it can collide across namespaces.
     derived: bool,
+    released: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -81,8 +82,15 @@ impl ListingAccumulator {
                 keys.entry(key).or_default().push(KeyOwner {
                     record: record.name.clone(),
                     namespace: record.namespace().to_owned(),
+                    released: record.state == State::Released,
                     derived: record.location().is_some_and(|at| !scope.contains(at)),
                 });
+            }
+        }
+        // A released backup has no claim on a name that another backup has since reused.
+        for owners in keys.values_mut() {
+            if owners.iter().any(|owner| !owner.released) {
+                owners.retain(|owner| !(owner.derived && owner.released));
             }
         }
         let tenants = scope

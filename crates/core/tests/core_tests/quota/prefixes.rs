@@ -45,6 +45,7 @@ fn request(namespace: &str, kind: &str) -> Request {
         namespace: namespace.into(),
         uid: "new".into(),
         application: application(kind),
+        class: String::new(),
         name_exists: NameExists::Unobserved,
         operation: Operation::Create,
         dry_run: false,
@@ -360,6 +361,7 @@ fn floor_is_due_one_period_after_last_run_for_drivers_that_need_a_run_to_prune()
         floor::is_due(
             &store.ledger,
             &request(NS, kind),
+            &strategy(kind),
             SignedDuration::from_hours(24 * days),
             t(at),
         )
@@ -374,10 +376,51 @@ fn floor_is_due_one_period_after_last_run_for_drivers_that_need_a_run_to_prune()
         );
         assert!(!due(&store, kind, 7, 7 * DAY) && !due(&store, kind, 0, 8 * DAY));
     }
+    let other_driver = floor::is_due(
+        &store.ledger,
+        &request(NS, "MariaDB"),
+        &strategy("Job"),
+        SignedDuration::from_hours(1),
+        t(8 * DAY),
+    );
+    assert!(!other_driver);
     store.now = 8 * DAY;
     store.see_run("r", "MariaDB", Phase::Running);
     store.see_run("r", "MariaDB", Phase::Failed);
     assert!(!due(&store, "MariaDB", 7, 15 * DAY - 1) && due(&store, "MariaDB", 7, 15 * DAY));
+}
+
+#[test]
+fn failure_during_downtime_is_charged_once_unless_it_predates_the_ledger() {
+    let mut store = Store::new();
+    store.see_run("before", "MariaDB", Phase::Failed);
+    store.back_up(NS, "Etcd");
+    store.now += 1;
+    for _ in 0..2 {
+        store.see_run("missed", "MariaDB", Phase::Failed);
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 2));
+    }
+}
+
+#[test]
+fn name_of_released_backup_can_be_reused_by_another_namespace() {
+    let mut store = Store::new();
+    store.scope.threshold.percent = 100;
+    let fact = store.back_up(NS, "FoundationDB");
+    store.list();
+    let objects = std::mem::take(&mut store.objects);
+    store.put("unrelated", 1);
+    store.list_twice();
+    store.objects = objects;
+    let reused = BackupFact {
+        uid: "reused".into(),
+        namespace: OTHER.into(),
+        ..fact
+    };
+    observe(&mut store.ledger, &reused, store.now);
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 0, 0));
+    assert_eq!(store.ledger.usage(OTHER).used_size(), 8 * MI);
 }
 
 /// Daily backups with 30-day driver retention under a count limit of 60. No Backup object is ever deleted.

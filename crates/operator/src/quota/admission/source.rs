@@ -29,8 +29,18 @@ impl QuotaSource for QuotaContext {
     }
 
     fn is_floor_due(&self, request: &Request) -> bool {
-        self.ledger
-            .read(|ledger| floor::is_due(ledger, request, self.settings.floor, self.clock.now()))
+        let Some(strategy) = self.cache.strategy_of(&request.class, &request.application) else {
+            return false;
+        };
+        self.ledger.read(|ledger| {
+            floor::is_due(
+                ledger,
+                request,
+                &strategy.kind,
+                self.settings.floor,
+                self.clock.now(),
+            )
+        })
     }
 
     fn has_job_named(&self, namespace: &str, name: &str) -> bool {

@@ -141,6 +141,7 @@ fn request(uid: &str) -> Request {
         namespace: "tenant-acme".into(),
         uid: uid.into(),
         application: application(uid),
+        class: String::new(),
         name_exists: NameExists::Unobserved,
         operation: Operation::Create,
         dry_run: false,

@@ -28,6 +28,7 @@ impl Simulation {
             namespace: namespace_name.into(),
             uid: uid.clone(),
             application: app(&format!("app-{application}")),
+            class: String::new(),
             name_exists: NameExists::Unobserved,
             operation: Operation::Create,
             dry_run,
