@@ -201,6 +201,15 @@ impl Listing {
     }
 }
 
+/// A snapshot that cannot be restored completely.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// Full snapshot id.
+    pub id: String,
+    /// The first problem found, naming the file if possible.
+    pub reason: String,
+}
+
 /// How much a check reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Depth {
@@ -325,6 +334,20 @@ pub trait Repository: Send {
 
     /// Verifies the data of all snapshots. The first problem found is returned as [`ErrorClass::Failed`].
     fn check(&self, depth: Depth) -> Result<(), EngineError>;
+
+    /// Checks that the data of these snapshots exists and reads a random `read_percent` of it. Returns every
+    /// snapshot that references data found to be damaged, in the given order.
+    ///
+    /// # Errors
+    /// A backend failure is an error, never damage.
+    fn verify(&self, _snapshots: &[SnapshotInfo], _read_percent: u8) -> Result<Vec<Damage>, EngineError> {
+        Err(EngineError::new(
+            ErrorClass::Failed,
+            "cannot verify snapshots",
+            "the engine does not support it",
+            "Use Kopia or Restic",
+        ))
+    }
 
     /// Frees unreferenced data, within the safety margins that concurrent backups need.
     ///

@@ -182,6 +182,17 @@ pub enum Operation {
         /// The snapshot and the target.
         item: RestoreItem,
     },
+    /// Check that the snapshots of a source are intact. The repository is only read.
+    #[serde(rename_all = "camelCase")]
+    Verify {
+        /// The source whose snapshots are checked.
+        source: Source,
+        /// Share of the data to download and decrypt, from 0 to 100.
+        read_percent: u8,
+        /// Also restore the newest snapshot into this empty directory.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restore_to: Option<String>,
+    },
     /// Run maintenance to free unreferenced data.
     Maintain {
         /// Quick or full maintenance.

@@ -25,11 +25,12 @@ mod restore;
 mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
+mod verify;
 
 use crate::{
-    BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
-    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
-    TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
+    BackupRequest, Damage, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer,
+    PIN, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
+    SourceIdentity, TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::{Cache, CacheLimits};
 use classify::Phase;
@@ -621,6 +622,10 @@ impl Repository for Connection {
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         self.restore_to(id, to, options, meter)
+    }
+
+    fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
+        self.find_damage(snapshots, read_percent)
     }
 
     fn check(&self, depth: Depth) -> Result<(), EngineError> {

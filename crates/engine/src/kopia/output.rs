@@ -23,6 +23,11 @@ pub(super) fn is_manifest_id(text: &str) -> bool {
     text.len() == ID_LENGTH && is_hex(text)
 }
 
+/// Directory object ids start with `k`, after the markers for indirection and compression.
+pub(super) fn is_directory_id(id: &str) -> bool {
+    id.trim_start_matches(['I', 'Z']).starts_with('k')
+}
+
 /// Whether `text` is lowercase hexadecimal.
 pub(super) fn is_hex(text: &str) -> bool {
     text.bytes()

@@ -195,11 +195,7 @@ impl Connection {
         let bytes = snapshot.sizes.map_or(0, |sizes| sizes.size_bytes);
 
         let mut to = std::path::absolute(to).map_err(|cause| EngineError::target(to, cause))?;
-        // Directory object ids start with `k`, after the markers for indirection and compression.
-        let root = snapshot
-            .root
-            .as_deref()
-            .filter(|id| id.trim_start_matches(['I', 'Z']).starts_with('k'));
+        let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         options.check_deletion(root.is_some())?;
         if !options.paths.is_empty() {
             return self.restore_selected(id, root, &to, options, progress);
@@ -330,9 +326,9 @@ impl Connection {
         Ok(stderr)
     }
 
-    fn check_reachable(&self) -> Result<(), EngineError> {
+    pub(super) fn check_reachable(&self) -> Result<(), EngineError> {
         self.require_repository()?;
-        self.verify_identity(CONTEXT)
+        self.verify_identity("cannot read the repository")
     }
 
     /// Makes read-only entries writable if they are in the snapshot, from which kopia then restores their modes.

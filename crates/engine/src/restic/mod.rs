@@ -15,9 +15,10 @@ mod s3;
 mod source_errors;
 mod storage;
 mod tree;
+mod verify;
 
 use crate::{
-    BackupOptions, BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location,
+    BackupOptions, BackupRequest, Damage, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location,
     Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
     request,
 };
@@ -490,6 +491,10 @@ impl Repository for Connection {
         const CONTEXT: &str = "cannot restore the snapshot";
         let id = parse_id(CONTEXT, id)?;
         catch_panic(CONTEXT, || self.restore_to(id, to, options, meter))
+    }
+
+    fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
+        catch_panic(verify::CONTEXT, || self.find_damage(snapshots, read_percent))
     }
 
     fn check(&self, depth: Depth) -> Result<(), EngineError> {

@@ -10,4 +10,5 @@ mod pins;
 mod privileged;
 mod restores;
 mod support;
+mod verify;
 mod volumes;
