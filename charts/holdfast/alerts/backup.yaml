@@ -72,6 +72,15 @@
       summary: SnapshotSchedule {{ $labels.namespace }}/{{ $labels.schedule }} produces no backups
       description: The schedule is not suspended, but its backups fail, are overdue or cannot start.
       runbook_url: docs/runbooks/snapshots-failing.md
+  - alert: VerificationFailing
+    expr: max by (namespace, policy) (kopiur_policy_verification_failed) > 0
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: Verification of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} is failing
+      description: Verification found damaged snapshots or could not run.
+      runbook_url: docs/runbooks/verification-failing.md
   - alert: SnapshotsFailing
     expr: sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="failed"}[1d])) > 0 unless
       sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="succeeded"}[1d])) > 0

@@ -54,6 +54,8 @@ pub const CREDENTIALS_AVAILABLE: &str = "CredentialsAvailable";
 pub const SOURCE_PVC_AVAILABLE: &str = "SourcePvcAvailable";
 /// Snapshot: the temporary copy of the source has been created.
 pub const SOURCE_STAGED: &str = "SourceStaged";
+/// SnapshotPolicy: the last verification completed and found no damage.
+pub const VERIFIED: &str = "Verified";
 /// Snapshot and Restore: the namespace allows the requested privileged mover.
 pub const MOVER_PERMITTED: &str = "MoverPermitted";
 /// Restore: the referenced source and target exist.

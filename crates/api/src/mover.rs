@@ -35,9 +35,9 @@ pub struct MoverDefaults {
     /// Local cache of repository data. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<MoverCache>,
-    /// Not supported yet.
+    /// Volume for deep verification. Only in a repository's `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scratch: Option<UnsupportedValue>,
+    pub scratch: Option<crate::verification::Scratch>,
     /// Affinity of the pod, as in a PodSpec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<MoverAffinity>,

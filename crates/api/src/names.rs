@@ -117,6 +117,8 @@ pub const OP_LIST: &str = "repository-list";
 pub const OP_RESTORE: &str = "restore";
 /// Value of [`OP_LABEL`] on Jobs that select the snapshot to restore.
 pub const OP_RESOLVE: &str = "restore-resolve";
+/// Value of [`OP_LABEL`] on verification Jobs.
+pub const OP_VERIFY: &str = "verify";
 /// Value of [`OP_LABEL`] on maintenance Jobs.
 pub const OP_MAINTENANCE: &str = "repository-maintenance";
 /// Annotation on a maintenance Job: unique id of the physical repository it maintains.

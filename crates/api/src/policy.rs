@@ -3,6 +3,7 @@
 use crate::mover::MoverSpec;
 use crate::shared::{AdoptionMode, DeletionPolicy, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
 use crate::source_options::{Compression, ErrorHandling, Files, Upload};
+use crate::verification::{Verification, VerificationRun};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
     derive = "PartialEq",
     printcolumn = r#"{"name":"Repository","type":"string","jsonPath":".spec.repository.name"}"#,
     printcolumn = r#"{"name":"Last-Snapshot","type":"date","jsonPath":".status.lastSuccessfulSnapshot"}"#,
+    printcolumn = r#"{"name":"Last-Verified","type":"date","jsonPath":".status.lastVerified"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type=='Ready')].status"}"#,
     printcolumn = r#"{"name":"Suspended","type":"boolean","jsonPath":".spec.suspend"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
@@ -86,9 +88,9 @@ pub struct SnapshotPolicySpec {
     /// How files are read and checked for changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upload: Option<Upload>,
-    /// Not supported yet.
+    /// Scheduled checks that the backups are readable. Off by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verification: Option<UnsupportedValue>,
+    pub verification: Option<Verification>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<UnsupportedValue>,
@@ -267,6 +269,15 @@ pub struct SnapshotPolicyStatus {
     /// Time the last successful backup finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_snapshot: Option<Timestamp>,
+    /// Time of the last successful verification.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_verified: Option<Timestamp>,
+    /// Last quick verification.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quick_verification: Option<VerificationRun>,
+    /// Last deep verification.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deep_verification: Option<VerificationRun>,
     /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,

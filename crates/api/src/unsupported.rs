@@ -79,14 +79,13 @@ const ZONE: &str = "set the schedule's timezone, which applies to both quick and
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
 const EPOCH: &str = "remove the field; only minDuration can be set";
 
-const SCRATCH: &str = "remove the field; temporary files go to an emptyDir";
+const SCRATCH: &str = "set it in the repository's spec.moverDefaults";
 
 /// The given fields, followed by the unsupported mover settings at path `$at`.
 macro_rules! with_mover {
     ($($at:literal)|+, $($row:expr),* $(,)?) => {
         &[
             $($row,)* $(
-            object($at, "scratch", SCRATCH),
             object($at, "throttle", REMOVE),
             typed(Shape::Objects, concat!($at, ".resources"), "claims", REMOVE),
         )+
@@ -97,6 +96,7 @@ macro_rules! with_mover {
 /// Unsupported fields of Repository and ClusterRepository.
 pub const REPOSITORY: &[Unsupported] = with_mover!(
     "spec.moverDefaults" | "spec.maintenance.mover",
+    object("spec.maintenance.mover", "scratch", SCRATCH),
     typed(Shape::String, "spec.catalog", "foreignSnapshots", REMOVE),
     typed(Shape::String, "spec.maintenance.schedule.quick", "timezone", ZONE),
     typed(Shape::String, "spec.maintenance.schedule.full", "timezone", ZONE),
@@ -157,6 +157,7 @@ pub const CLUSTER_REPOSITORY: &[Unsupported] = &[];
 /// Unsupported fields of SnapshotPolicy.
 pub const POLICY: &[Unsupported] = with_mover!(
     "spec.mover",
+    object("spec.mover", "scratch", SCRATCH),
     typed(
         Shape::Objects,
         "spec",
@@ -187,7 +188,34 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "limitMb",
         "remove the field; kopia would stop and leave an incomplete snapshot"
     ),
-    object("spec", "verification", REMOVE),
+    typed(Shape::String, "spec.verification", "successExpr", REMOVE),
+    typed(Shape::Integer, "spec.verification.deep", "parallel", ENGINE),
+    typed(
+        Shape::String,
+        "spec.verification.quick",
+        "cron",
+        "move it under quick.schedule"
+    ),
+    typed(
+        Shape::String,
+        "spec.verification.quick",
+        "jitter",
+        "move it under quick.schedule"
+    ),
+    typed(Shape::Integer, "spec.verification.quick", "parallel", ENGINE),
+    typed(
+        Shape::Integer,
+        "spec.verification.quick",
+        "fileParallelism",
+        ENGINE
+    ),
+    typed(
+        Shape::Integer,
+        "spec.verification.quick",
+        "fileQueueLength",
+        ENGINE
+    ),
+    typed(Shape::Integer, "spec.verification.quick", "maxErrors", ENGINE),
     object("spec", "preflight", REMOVE),
     object("spec", "hooks", REMOVE),
     typed(Shape::Strings, "spec", "extraArgs", REMOVE),
@@ -226,6 +254,7 @@ pub const SNAPSHOT: &[Unsupported] = &[object(
 /// Unsupported fields of Maintenance.
 pub const MAINTENANCE: &[Unsupported] = with_mover!(
     "spec.mover",
+    object("spec.mover", "scratch", SCRATCH),
     typed(Shape::String, "spec.schedule.quick", "timezone", ZONE),
     typed(Shape::String, "spec.schedule.full", "timezone", ZONE),
     typed(
@@ -256,6 +285,7 @@ pub const MAINTENANCE: &[Unsupported] = with_mover!(
 /// Unsupported fields of Restore.
 pub const RESTORE: &[Unsupported] = with_mover!(
     "spec.mover",
+    object("spec.mover", "scratch", SCRATCH),
     object("spec.mover", "sourceColocation", BACKUPS_ONLY),
     object(
         "spec.mover",

@@ -661,6 +661,9 @@ impl State {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
             }
+            Some(names::OP_VERIFY) => {
+                dirty.insert(Dirty::Policy(ObjectKey::new(&key.namespace, named)));
+            }
             Some(names::OP_RESTORE | names::OP_RESOLVE) => {
                 dirty.insert(Dirty::Restore(ObjectKey::new(&key.namespace, named)));
             }

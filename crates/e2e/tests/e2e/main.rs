@@ -22,3 +22,4 @@ mod schedule;
 mod serial;
 mod source_volume;
 mod validation;
+mod verification;

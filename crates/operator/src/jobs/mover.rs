@@ -42,6 +42,8 @@ pub struct Mover {
     pub cache_owner: Option<Owner>,
     /// The PVC to restore into.
     pub target: Option<String>,
+    /// A volume source to mount in place of `target`, for a test restore.
+    pub scratch: Option<Value>,
     /// PVCs to mount read-only, each with its mount path.
     pub(super) sources: Vec<(String, String)>,
     /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
@@ -67,6 +69,7 @@ pub struct Mover {
 fn classify(operation: &Operation) -> (&'static str, Option<lock::Operation>) {
     match operation {
         Operation::Bootstrap { .. } => (names::OP_BOOTSTRAP, None),
+        Operation::Verify { .. } => (names::OP_VERIFY, None),
         Operation::List {} => (names::OP_LIST, None),
         Operation::Resolve { .. } => (names::OP_RESOLVE, None),
         Operation::Restore { .. } => (names::OP_RESTORE, None),
@@ -137,6 +140,7 @@ impl Mover {
             privileged: false,
             cache_owner: (op == names::OP_MAINTENANCE).then(|| owner.clone()),
             target: None,
+            scratch: None,
             sources: Vec::new(),
             mirror: None,
             name,
@@ -355,7 +359,7 @@ impl Mover {
             remote.secret = name;
         }
         let mut repository = backend.volume();
-        if self.target.is_some() || self.op == names::OP_RESOLVE {
+        if self.target.is_some() || matches!(self.op, names::OP_RESOLVE | names::OP_VERIFY) {
             repository = read_only(repository);
         }
         let mut volumes = vec![repository];
@@ -365,11 +369,15 @@ impl Mover {
             let volume = json!({ "name": format!("source-{n}"), "persistentVolumeClaim": pvc });
             volumes.push(read_only(mount(volume, path)));
         }
-        if let Some(pvc) = &self.target {
+        let target = self
+            .target
+            .as_ref()
+            .map(|pvc| json!({ "persistentVolumeClaim": { "claimName": pvc } }));
+        if let Some(mut volume) = target.or_else(|| self.scratch.clone()) {
             // kopia needs a writable parent directory.
             let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();
             volumes.push(mount(json!({ "name": "beside-target", "emptyDir": {} }), parent));
-            let volume = json!({ "name": "target", "persistentVolumeClaim": { "claimName": pvc } });
+            volume["name"] = json!("target");
             volumes.push(mount(volume, RESTORE_DIR));
         }
         volumes

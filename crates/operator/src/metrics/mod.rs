@@ -116,6 +116,8 @@ pub struct BackupMetrics {
     last_backup: Family<ByPolicy, Gauge>,
     restores: Family<ByResult, Histogram, fn() -> Histogram>,
     scheduled: Counter,
+    last_verified: Family<ByPolicy, Gauge>,
+    verification_failed: Family<ByPolicy, Gauge>,
     schedule_stalled: Family<BySchedule, Gauge>,
     probe_failures: Family<ByProbeOutcome, Counter>,
     backend_failures: Family<ByRepository, Gauge>,
@@ -192,7 +194,9 @@ last_backup: runtime.leader_gauge(
                 "kopiur_schedule_stalled",
                 "1 while a schedule that is not suspended produces no successful backups",
             ),
-            scheduled: runtime.metric(
+            last_verified: runtime.leader_gauge("kopiur_snapshot_verified_timestamp_seconds", "Unix time of a policy's last successful verification"),
+verification_failed: runtime.leader_gauge("kopiur_policy_verification_failed", "1 while a policy's verification reports damage or cannot run"),
+scheduled: runtime.metric(
                 "kopiur_schedule_snapshots_created",
                 "Snapshots created by schedules",
             ),
@@ -425,6 +429,23 @@ maintenance_configured: runtime.leader_gauge(
         match stalled {
             Some(stalled) => _ = self.schedule_stalled.get_or_create(&labels).set(stalled.into()),
             None => _ = self.schedule_stalled.remove(&labels),
+        }
+    }
+
+    /// Sets a policy's verification gauges. `None` and `false` remove the respective series.
+    pub fn verification(&self, namespace: &str, policy: &str, at: Option<jiff::Timestamp>, failed: bool) {
+        let labels = ByPolicy {
+            namespace: namespace.to_owned(),
+            policy: policy.to_owned(),
+        };
+        for (gauge, value) in [
+            (&self.last_verified, at.map(|at| at.as_second())),
+            (&self.verification_failed, failed.then_some(1)),
+        ] {
+            match value {
+                Some(value) => _ = gauge.get_or_create(&labels).set(value),
+                None => _ = gauge.remove(&labels),
+            }
         }
     }
 

@@ -46,6 +46,7 @@ mod sweep;
 mod tenant_faults;
 mod uninstalled;
 mod upgrade;
+mod verification;
 
 use axum::http::{Method, StatusCode};
 use fixture::{Fixture, JOBS, repository_path, snapshot_path};
