@@ -73,7 +73,10 @@ pub(super) fn class(phase: Phase, stderr: &str) -> ErrorClass {
     let has = |pattern: &str| stderr.contains(pattern);
     // Checked first, because a restored file's name could match the patterns below.
     if phase == Phase::Restoring {
-        // Before copying starts, "not found" means that the snapshot was deleted.
+        // kopia retries the id of a deleted snapshot as the id of a single file.
+        if has("error copying: copy file: ") && has("object not found") {
+            return ErrorClass::Failed;
+        }
         let is_copying = has("restore error: ");
         if is_copying && DAMAGE.into_iter().any(has) {
             return ErrorClass::Damaged;
