@@ -81,7 +81,8 @@ pub async fn reconcile(ctx: &Context, key: &QueueKey) -> Result<Next, Error> {
     }
     let plan = reconciler.plan();
     let remaining = reconciler.apply(&plan).await?;
-    let submitted = reconciler.submit(&plan).await;
+    // Boxed because the future is large enough to overflow the stack in debug builds.
+    let submitted = Box::pin(reconciler.submit(&plan)).await;
     // Update statuses even if Job creation failed.
     reconciler.write_statuses(remaining).await?;
     submitted?;

@@ -89,7 +89,7 @@ impl Reconciler<'_> {
             return Ok(());
         };
         if self.prepare(&submission.repository, &uncached).await? {
-            self.create_job(submission, uncached.others).await?;
+            Box::pin(self.create_job(submission, uncached.others)).await?;
         }
         Ok(())
     }
@@ -263,7 +263,7 @@ impl Reconciler<'_> {
             let message = format!(
                 "Cannot start a delete Job: pod {} of an earlier delete Job has not terminated. If its node is \
                  lost, force-delete the pod.",
-                ObjectKey::of(&pod)
+                ObjectKey::new(view.job_namespace(&self.ctx.settings.namespace), pod.name_any())
             );
             let since = pod
                 .metadata
