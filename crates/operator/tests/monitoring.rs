@@ -310,7 +310,7 @@ fn quota_docs_list_exactly_the_quota_metrics() {
     let prefix = "cozystack_backup_quota_";
     let text = std::fs::read_to_string(checkout().join("docs/quota.md")).expect("the page");
     let (_, rest) = text
-        .split_once(&format!("Metrics begin with `{prefix}`."))
+        .split_once(&format!("Metrics have the prefix `{prefix}`:\n\n"))
         .expect("the list of metrics");
     let (list, _) = rest.split_once("\n\n").expect("its end");
     let listed: BTreeSet<String> = identifiers_after(list, "`")
