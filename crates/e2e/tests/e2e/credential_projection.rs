@@ -112,7 +112,7 @@ impl Shared {
             let left = self.copies().await?;
             Ok(match left.as_slice() {
                 [] => Poll::Ready(()),
-                _ => Poll::Pending(format!("{} are there", left.len())),
+                _ => Poll::Pending(format!("{} remain", left.len())),
             })
         })
         .await
@@ -210,7 +210,7 @@ async fn projection_requires_every_opt_in_and_ends_with_the_job() -> Result<()> 
 
     // Restore finds the snapshot by the policy's identity.
     let status = shared.restored("back").await?;
-    let resolved = status.resolved.context("what was restored")?;
+    let resolved = status.resolved.context("status.resolved")?;
     assert_eq!(resolved.kopia_snapshot_id, Some(recorded.kopia_snapshot_id));
     shared.no_copies().await?;
     let (original, actual) = (

@@ -24,7 +24,7 @@ async fn wait_for_reason(scenario: &Scenario, name: &str, reason: &str) -> Resul
     scenario
         .snapshot_condition(name, conditions::PINNED, |c| c.reason == reason)
         .await?;
-    let snapshot = scenario.snapshot(name).await?.context("it is there")?;
+    let snapshot = scenario.snapshot(name).await?.context("not found")?;
     snapshot.status.context("a status")
 }
 

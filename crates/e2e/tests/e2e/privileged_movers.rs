@@ -281,7 +281,7 @@ async fn privileged_restore_preserves_all_metadata() -> Result<()> {
     assert_eq!(
         had.len(),
         5,
-        "four were set, one of them on a file of two names: {had:?}"
+        "four attributes, one of them on a hard-linked file: {had:?}"
     );
     let original = list_as_root(&lab, &host, DATA_PVC).await?;
     let blocks = content_blocks(&lab, &host, DATA_PVC).await?;
@@ -324,7 +324,7 @@ async fn privileged_restore_preserves_all_metadata() -> Result<()> {
     let given = ["CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "SETFCAP"];
     assert_security_context(&pod(&lab, &ns, &job).await?, &given);
 
-    let not_restored = status.not_restored.context("what could not be set")?;
+    let not_restored = status.not_restored.context("status.notRestored")?;
     assert_eq!(
         (
             not_restored.owners,

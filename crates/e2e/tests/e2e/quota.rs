@@ -37,7 +37,7 @@ async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<(
     );
 
     ensure!(tenant.delete_backups().await? == 3, "three Backups were recorded");
-    until("the records to be retained", SOON, || async {
+    until("the Artifacts to be retained", SOON, || async {
         let records = tenant.records().await?;
         let states: Vec<ArtifactState> = records
             .iter()

@@ -61,7 +61,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
     assert_eq!(
         had.len(),
         if local { 3 } else { 0 },
-        "two names are of one file: {had:?}"
+        "one file is hard-linked: {had:?}"
     );
     let original = content(&lab, &old.namespace, DATA_PVC).await?;
     let snapshot = old.back_up("kept", POLICY).await?;
@@ -88,7 +88,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
         (reason(&status), status.source_kind.as_deref()),
         ("RestoreSucceeded", Some("identity"))
     );
-    let resolved = status.resolved.context("what was restored")?;
+    let resolved = status.resolved.context("status.resolved")?;
     assert_eq!(resolved.kopia_snapshot_id.as_deref(), Some(id.as_str()));
 
     let actual = content(&lab, &ns, "back").await?;
@@ -114,7 +114,7 @@ async fn restores_into_a_new_namespace() -> Result<()> {
 
     // An unprivileged mover cannot restore ownership and reports that. Kopia stores no extended attributes.
     let local = local && objects::keeps_every_kind_of_file();
-    let not_restored = status.not_restored.context("what could not be set")?;
+    let not_restored = status.not_restored.context("status.notRestored")?;
     assert_eq!(
         (
             not_restored.owners,
@@ -231,7 +231,10 @@ async fn created_pvc_outlives_the_restore() -> Result<()> {
         assert_eq!(status.not_restored.unwrap_or_default().examples, [""; 0]);
         assert_eq!(content(&lab, ns, name).await?.entries, expected.entries, "{name}");
         let created = claim(&lab, ns, name).await?;
-        assert_eq!(created.metadata.owner_references, None, "it belongs to nobody");
+        assert_eq!(
+            created.metadata.owner_references, None,
+            "the PVC must have no owner"
+        );
     }
     let api: Api<Restore> = lab.api(ns);
     api.delete("named", &DeleteParams::default()).await?;
@@ -391,7 +394,7 @@ async fn populator_fills_new_and_recreated_pvcs() -> Result<()> {
     let now = content(&lab, ns, DATA_PVC).await?;
     let claims: Api<PersistentVolumeClaim> = lab.api(ns);
     claims.delete("app", &DeleteParams::default()).await?;
-    until("the claim to be gone", Duration::from_secs(60), || async {
+    until("the PVC to be gone", Duration::from_secs(60), || async {
         let left = claims.get_opt("app").await?.is_some();
         Ok(if left {
             Poll::Pending("still exists".into())

@@ -180,7 +180,7 @@ async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
             asked += 1;
         }
     }
-    assert!(asked > 80, "only {asked} fields were asked for");
+    assert!(asked > 80, "only {asked} fields were checked");
     Ok(())
 }
 
@@ -491,7 +491,7 @@ async fn every_rule_is_enforced_with_its_message() -> Result<()> {
                 .collect();
             assert!(
                 !hit.is_empty(),
-                "{kind} {path} was refused by no rule of its own: {reported}"
+                "{kind} {path} was rejected by no rule of its own: {reported}"
             );
             for message in hit {
                 unbroken.remove(message);
@@ -500,7 +500,7 @@ async fn every_rule_is_enforced_with_its_message() -> Result<()> {
         assert_eq!(
             unbroken,
             BTreeSet::new(),
-            "{kind}: rules that no breach was refused by"
+            "{kind}: rules that no test case violates"
         );
     }
     Ok(())
@@ -614,7 +614,11 @@ async fn example_manifests_match_documented_validation() -> Result<()> {
                 accepted += 1;
                 continue;
             };
-            assert!(!foreseen.is_empty(), "{} was refused: {reported}", path.display());
+            assert!(
+                !foreseen.is_empty(),
+                "{} was rejected: {reported}",
+                path.display()
+            );
             for sentence in foreseen {
                 assert!(
                     reported.contains(&sentence.0),
@@ -627,7 +631,7 @@ async fn example_manifests_match_documented_validation() -> Result<()> {
     }
     assert!(
         accepted + rejected >= 10,
-        "{accepted} accepted, {rejected} refused"
+        "{accepted} accepted, {rejected} rejected"
     );
     Ok(())
 }
@@ -670,7 +674,7 @@ async fn invalid_schedule_is_stalled() -> Result<()> {
     }
     assert!(
         scenario.snapshots().await?.is_empty(),
-        "an unreadable schedule made a Snapshot"
+        "an invalid schedule created a Snapshot"
     );
     scenario.end().await
 }

@@ -55,7 +55,7 @@ pub async fn acknowledge(stage: &mut Stage, seeded: &Seeded, wave: &Wave) -> Res
         carried.len() - unrelated
     );
     let peak = stage.watch.peak_since_mark();
-    ensure!(peak <= 1, "{peak} batch delete Jobs were alive at once");
+    ensure!(peak <= 1, "{peak} delete Jobs ran concurrently");
     let after = stage.count().await?;
     let (backups, prunes) = (0, unrelated as u64);
     let expected = wave.count - total as u64 - prunes + backups;
@@ -112,7 +112,7 @@ async fn drained(stage: &Stage, lab: &Lab, seeded: &Seeded) -> Result<()> {
 /// Waits until every batch Job with one of these members is removed.
 async fn reaped(stage: &Stage, uids: &BTreeSet<String>) -> Result<()> {
     until(
-        "every batch Job to be reaped",
+        "every delete Job to be cleaned up",
         Duration::from_secs(60),
         || async {
             let left: Vec<String> = stage
@@ -159,7 +159,7 @@ pub async fn delete_single(stage: &mut Stage) -> Result<()> {
             Poll::Ready(())
         })
     });
-    stage.during("waiting for it to be gone", deleting).await?;
+    stage.during("waiting for the deletion", deleting).await?;
     let took = started.elapsed();
     stage
         .during("waiting for Job cleanup", reaped(stage, &uids))

@@ -156,7 +156,7 @@ impl Stage {
         ));
         ensure!(
             self.watch.peak() <= 1,
-            "{} batch delete Jobs were alive at once on the repository",
+            "{} delete Jobs ran concurrently on the repository",
             self.watch.peak()
         );
         let mut table = Table::new();

@@ -90,8 +90,8 @@ async fn delete_all(progress: &Progress, tenant: &Tenant) -> Result<()> {
     let deleted = tenant.delete_backups().await?;
     ensure!(deleted == 5, "{deleted} Backups were recorded, not 5");
     progress
-        .during("waiting until their records are retained", async {
-            until("five retained records", SOON, || async {
+        .during("waiting until the Artifacts are retained", async {
+            until("five retained Artifacts", SOON, || async {
                 let states = states(tenant).await?;
                 Ok(if states == [ArtifactState::Retained; 5] {
                     Poll::Ready(())
@@ -154,11 +154,11 @@ async fn write_off(progress: &Progress, tenant: &Tenant, kubectl: Option<&Path>)
                 .as_deref()
                 .is_some_and(|key| key.ends_with("control-2.db"))
         })
-        .context("there is no record of control-2")?
+        .context("control-2 has no Artifact")?
         .name_any();
     let command = format!("kubectl holdfast quota write-off {record} --yes");
     let output = progress
-        .during("writing a record off", holdfast(tenant, &record, kubectl))
+        .during("writing off an Artifact", holdfast(tenant, &record, kubectl))
         .await?;
     progress
         .during("waiting for the quota usage", tenant.until_used("2Mi", "3", SOON))
@@ -183,7 +183,7 @@ async fn holdfast(tenant: &Tenant, record: &str, kubectl: Option<&Path>) -> Resu
         build_binaries(&workspace()?, &step, &["kubectl-holdfast"], &[])
     })
     .await??;
-    let mut command = Command::new(programs.first().context("there is a program")?);
+    let mut command = Command::new(programs.first().context("cargo built no plugin")?);
     command
         .args(["quota", "write-off", record, "--yes"])
         .env("KUBECONFIG", &tenant.lab.kubeconfig);
@@ -234,7 +234,7 @@ async fn admitted(tenant: &Tenant, name: &str, kind: &str, application: &str, by
 async fn rejected(tenant: &Tenant, name: &str) -> Result<String> {
     match tenant.request(name, SIZED, DATABASE, MIB).await? {
         Admission::Rejected(message) if message.contains("exceeded quota") => Ok(message),
-        Admission::Rejected(message) => bail!("{name} was refused for another reason: {message}"),
+        Admission::Rejected(message) => bail!("{name} was rejected for another reason: {message}"),
         Admission::Admitted(_) => bail!("{name} was admitted over the limit"),
     }
 }

@@ -52,9 +52,9 @@ async fn clerk(fixture: &Fixture) -> Result<User> {
         .await?;
     let forged = record(fixture, &format!("forged-{}", fixture.namespace));
     fixture
-        .until("the policy on records, and the clerk's right", async || {
+        .until("the Artifact policy and the clerk's permissions", async || {
             let response = clerk.dry().create(forged.clone()).await;
-            rejected("a record", response, &["only Holdfast writes"]).is_ok()
+            rejected("creating an Artifact", response, &["only Holdfast writes"]).is_ok()
         })
         .await?;
     Ok(clerk)
@@ -67,7 +67,7 @@ async fn accountant(fixture: &Fixture, of: &str) -> Result<User> {
         .bind(&user.name, "ClusterRoleBinding", "holdfast-accountant", "wide")
         .await?;
     fixture
-        .until("the accountant's right", async || {
+        .until("the accountant's permissions", async || {
             user.dry()
                 .patch_status("Artifact", of, written_off(&user))
                 .await
@@ -81,7 +81,7 @@ async fn accountant(fixture: &Fixture, of: &str) -> Result<User> {
 async fn recorded(fixture: &Fixture, name: &str, state: &str, reason: &str) -> Result<String> {
     let name = format!("{name}-{}", fixture.namespace);
     allowed(
-        "the operator's record",
+        "creation by the operator",
         fixture.operator.create(record(fixture, &name)).await,
     )?;
     let updated = fixture
@@ -112,8 +112,12 @@ async fn only_the_operator_writes_artifacts() -> Result<()> {
                 "No RBAC role allows this",
             ];
             let forged = record(fixture, &format!("forged-{}", fixture.namespace));
-            rejected("a record", user.create(forged.clone()).await, fragments)?;
-            rejected("one that is applied", user.apply(forged).await, fragments)?;
+            rejected(
+                "creating an Artifact",
+                user.create(forged.clone()).await,
+                fragments,
+            )?;
+            rejected("applying an Artifact", user.apply(forged).await, fragments)?;
             for smaller in [
                 json!({ "sizeBytes": 0 }),
                 json!({ "sizeBytes": null, "size": null }),
@@ -136,7 +140,10 @@ async fn only_the_operator_writes_artifacts() -> Result<()> {
             ensure!(response.is_err(), "{} charged another namespace", user.name);
         }
         let now = fixture.admin.api("Artifact").get(&name).await?;
-        ensure!(now.data["status"]["sizeBytes"] == 1000, "it is another: {now:?}");
+        ensure!(
+            now.data["status"]["sizeBytes"] == 1000,
+            "the Artifact changed: {now:?}"
+        );
 
         // Metadata is not protected.
         let meta =
@@ -152,7 +159,7 @@ async fn only_the_operator_writes_artifacts() -> Result<()> {
         for user in [&clerk, &fixture.admin] {
             let response = user.api("Artifact").delete(&name, &dry).await;
             rejected(
-                &format!("a record's deletion by {}", user.name),
+                &format!("Artifact deletion by {}", user.name),
                 response.map(|_| DynamicObject {
                     types: None,
                     metadata: Default::default(),
@@ -205,7 +212,7 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
         };
         for (description, wrong) in [
             ("in another's name", with(json!({ "writtenOffBy": clerk.name }))),
-            ("in nobody's name", with(json!({ "writtenOffBy": null }))),
+            ("without writtenOffBy", with(json!({ "writtenOffBy": null }))),
             ("with another size", with(json!({ "sizeBytes": 1 }))),
             ("with another reason", with(json!({ "reason": "PurgeProven" }))),
             ("with another past", with(json!({ "times": { "recordedAt": "2020-01-01T00:00:00Z" } }))),
@@ -215,7 +222,7 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
             rejected(description, response, &[&accountant.name, "nothing else may change"])?;
         }
         let response = accountant.patch_status("Artifact", &live, written_off(&accountant)).await;
-        rejected("what a Backup refers to", response, &["it is Attributed"])?;
+        rejected("an Artifact with a Backup", response, &["it is Attributed"])?;
         let released = json!({ "state": "Released", "reason": "PurgeProven" });
         rejected(
             "releasing",
@@ -229,19 +236,19 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
             ensure!(done.data["status"]["writtenOffBy"] == accountant.name.as_str(), "{done:?}");
             ensure!(done.data["status"]["sizeBytes"] == 1000, "{done:?}");
             let back = accountant.patch_status("Artifact", name, status("Retained", "NotPurged")).await;
-            rejected("taking it back", back, &["only Holdfast writes quota accounting records"])?;
+            rejected("undoing a write-off", back, &["only Holdfast writes quota accounting records"])?;
         }
 
         // The role grants nothing else.
         let forged = record(fixture, &format!("forged-{}", fixture.namespace));
-        forbidden("a record", accountant.create(forged).await)?;
+        forbidden("creating an Artifact", accountant.create(forged).await)?;
         let spec = json!({ "spec": { "backupUid": "another" } });
-        forbidden("a record's spec", accountant.patch("Artifact", &live, spec).await)?;
+        forbidden("editing the spec", accountant.patch("Artifact", &live, spec).await)?;
         allowed("reading", accountant.api("Artifact").get(&live).await)?;
         let deleted = accountant.api("Artifact").delete(&live, &DeleteParams::default()).await;
-        ensure!(deleted.is_err(), "the accountant deleted a record");
+        ensure!(deleted.is_err(), "the accountant deleted an Artifact");
         let whole = accountant.api("Artifact").delete_collection(&DeleteParams::default(), &ListParams::default()).await;
-        ensure!(whole.is_err(), "the accountant deleted records");
+        ensure!(whole.is_err(), "the accountant deleted Artifacts");
 
         // The verb can be limited by resourceNames.
         let other = recorded(fixture, "other", "Retained", "NotPurged").await?;
@@ -254,15 +261,15 @@ async fn write_off_requires_the_verb_and_the_callers_name() -> Result<()> {
         fixture.role(&role, rules).await?;
         fixture.bind(&narrow.name, "ClusterRoleBinding", &role, "wide").await?;
         fixture
-            .until("the right for one record", async || {
+            .until("the permission for one Artifact", async || {
                 narrow.dry().patch_status("Artifact", &other, written_off(&narrow)).await.is_ok()
             })
             .await?;
         let another = recorded(fixture, "another", "Retained", "NotPurged").await?;
         let response = narrow.patch_status("Artifact", &another, written_off(&narrow)).await;
-        rejected("for another one", response, &["verb write-off"])?;
+        rejected("another Artifact", response, &["verb write-off"])?;
         let response = narrow.patch_status("Artifact", &other, written_off(&narrow)).await;
-        allowed("for its own", response)?;
+        allowed("the named Artifact", response)?;
         Ok(())
     })
     .await
@@ -296,7 +303,7 @@ async fn backup_store_spec_and_status_are_protected() -> Result<()> {
         let response = clerk.patch("BackupStore", &name, approve(json!("another"))).await;
         rejected("approving something else", response, &["verb write-off"])?;
         let note = json!({ "metadata": { "annotations": { "example.org/note": "b" } } });
-        allowed("a note beside an approval", clerk.patch("BackupStore", &name, note).await)?;
+        allowed("an unrelated annotation", clerk.patch("BackupStore", &name, note).await)?;
         let response = clerk.patch("BackupStore", &name, approve(Value::Null)).await;
         allowed("taking an approval back", response)?;
         let asked = json!({ "metadata": { "annotations": {
@@ -314,7 +321,7 @@ async fn backup_store_spec_and_status_are_protected() -> Result<()> {
         let found = json!({ "pendingRelease": { "token": "t", "records": 1, "bytes": 1, "reason": "ManyRecords", "since": THEN } });
         for user in [&clerk, &fixture.admin] {
             let response = user.patch_status("BackupStore", &name, found.clone()).await;
-            rejected("what listings found", response, &["only Holdfast writes it"])?;
+            rejected("editing the status", response, &["only Holdfast writes it"])?;
         }
         Ok(())
     })

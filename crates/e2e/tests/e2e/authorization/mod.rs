@@ -36,7 +36,7 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
             let response = editor.annotate("Snapshot", NAME, key, json!("retention")).await;
             rejected(key, response, &[&editor.name, "verb prune", &command])?;
             let response = editor.create(snapshot("new", json!({ key: "retention" }))).await;
-            rejected("a stamp at the creation", response, &["verb prune"])?;
+            rejected("creating with a prune annotation", response, &["verb prune"])?;
             let mut unnamed = snapshot("", json!({ key: "retention" }));
             unnamed["metadata"] = json!({ "generateName": "new-", "annotations": { key: "retention" } });
             rejected("without a name", editor.create(unnamed).await, &["verb prune"])?;
@@ -44,26 +44,26 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
         let response = editor
             .apply(snapshot("new", json!({ names::PRUNED_BY: "retention" })))
             .await;
-        rejected("a stamp that is applied", response, &["verb prune"])?;
+        rejected("applying a prune annotation", response, &["verb prune"])?;
 
         let stamp = json!({ "metadata": { "annotations": {
             names::PRUNED_BY: "retention", names::PRUNED_AT: THEN } } });
         allowed(
-            "the operator's stamp",
+            "pruning by the operator",
             fixture.operator.patch("Snapshot", NAME, stamp).await,
         )?;
         let response = editor
             .annotate("Snapshot", NAME, names::PRUNED_AT, json!("2027-01-01T00:00:00Z"))
             .await;
-        rejected("making a stamp newer", response, &["verb prune"])?;
+        rejected("changing the prune time", response, &["verb prune"])?;
         let stay = editor
             .annotate("Snapshot", NAME, "example.org/note", json!("x"))
             .await;
-        allowed("another annotation beside a stamp", stay)?;
+        allowed("an unrelated annotation", stay)?;
         let response = editor
             .annotate("Snapshot", NAME, names::PRUNED_BY, Value::Null)
             .await;
-        let left = allowed("removing a stamp", response)?;
+        let left = allowed("removing a prune annotation", response)?;
         ensure!(
             !left
                 .metadata
@@ -74,7 +74,7 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
         let response = admin
             .annotate("Snapshot", NAME, names::PRUNED_BY, json!("retention"))
             .await;
-        allowed("an administrator's stamp", response)?;
+        allowed("pruning by an administrator", response)?;
         Ok(())
     })
     .await
@@ -154,10 +154,10 @@ async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
                 "spec": { "deletionProtection": { "threshold": 0 }, "onNamespaceDelete": "Delete" },
             });
             allowed(
-                "all of it by an administrator",
+                "weakening by an administrator",
                 fixture.admin.patch(kind, name, weak.clone()).await,
             )?;
-            allowed("all of it, again", editor.patch(kind, name, weak).await)?;
+            allowed("an unchanged update", editor.patch(kind, name, weak).await)?;
             allowed(
                 "a label",
                 editor
@@ -253,7 +253,7 @@ async fn approver_role_grants_acknowledge() -> Result<()> {
             .await?;
         let acknowledge = json!({ "metadata": { "annotations": { names::ALLOW_MASS_DELETION: THEN } } });
         fixture
-            .until("the approver's right", async || {
+            .until("the approver's permissions", async || {
                 approver
                     .dry()
                     .patch("Repository", NAME, acknowledge.clone())
@@ -293,7 +293,7 @@ async fn approver_role_grants_acknowledge() -> Result<()> {
             .bind(&approver.name, "ClusterRoleBinding", "holdfast-approver", "wide")
             .await?;
         fixture
-            .until("the approver's right in the cluster", async || {
+            .until("the approver's cluster-wide permissions", async || {
                 approver
                     .patch("ClusterRepository", ns, acknowledge.clone())
                     .await
@@ -309,7 +309,7 @@ async fn approver_role_grants_acknowledge() -> Result<()> {
         fixture.role(&role, rules).await?;
         fixture.bind(&narrow.name, "RoleBinding", &role, "here").await?;
         fixture
-            .until("the right for one repository", async || {
+            .until("the permission for one repository", async || {
                 narrow
                     .patch("Repository", "new", acknowledge.clone())
                     .await
@@ -322,11 +322,11 @@ async fn approver_role_grants_acknowledge() -> Result<()> {
             names::ALLOW_MASS_DELETION,
             json!("2027-01-01T00:00:00Z"),
         );
-        rejected("for another one", other.await, &["verb acknowledge"])?;
+        rejected("another repository", other.await, &["verb acknowledge"])?;
         let response = narrow
             .annotate("Snapshot", NAME, names::PRUNED_BY, json!("retention"))
             .await;
-        rejected("a stamp", response, &["verb prune"])
+        rejected("a prune annotation", response, &["verb prune"])
     })
     .await
 }
@@ -352,7 +352,7 @@ async fn mass_prune_approval_requires_the_acknowledge_verb() -> Result<()> {
         let mut with_edit = keeps(1);
         with_edit["metadata"] = json!({ "annotations": { key: "2" } });
         rejected(
-            "with the edit that it is for",
+            "together with a retention edit",
             editor.patch("SnapshotPolicy", NAME, with_edit).await,
             fragments,
         )?;
@@ -373,7 +373,7 @@ async fn mass_prune_approval_requires_the_acknowledge_verb() -> Result<()> {
             .bind(&approver.name, "RoleBinding", "holdfast-approver", "here")
             .await?;
         fixture
-            .until("the approver's right", async || {
+            .until("the approver's permissions", async || {
                 let response = approver
                     .dry()
                     .annotate("SnapshotPolicy", NAME, key, json!("2"))
@@ -384,13 +384,13 @@ async fn mass_prune_approval_requires_the_acknowledge_verb() -> Result<()> {
         let response = approver.annotate("SnapshotPolicy", NAME, key, json!("2")).await;
         allowed("by an approver", response)?;
         allowed(
-            "an edit beside it",
+            "a later retention edit",
             editor.patch("SnapshotPolicy", NAME, keeps(3)).await,
         )?;
         let response = editor.annotate("SnapshotPolicy", NAME, key, json!("3")).await;
         rejected("for another generation", response, fragments)?;
         let response = editor.annotate("SnapshotPolicy", NAME, key, Value::Null).await;
-        allowed("taking it back", response)?;
+        allowed("removing the approval", response)?;
         Ok(())
     })
     .await
@@ -405,7 +405,7 @@ async fn deletion_status_cannot_be_forged() -> Result<()> {
             "value": THEN, "effective": THEN, "seenAt": THEN } } });
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
             allowed(
-                "the operator's latch",
+                "a hold set by the operator",
                 operator.patch_status(kind, name, held.clone()).await,
             )?;
             for forged in [
@@ -426,7 +426,7 @@ async fn deletion_status_cannot_be_forged() -> Result<()> {
                 .await;
             allowed("the rest of the status", response)?;
             allowed(
-                "the operator's record",
+                "a status update by the operator",
                 operator.patch_status(kind, name, record.clone()).await,
             )?;
             allowed(
@@ -461,10 +461,10 @@ async fn deletion_status_cannot_be_forged() -> Result<()> {
         let response = editor
             .patch_status("Snapshot", NAME, json!({ "conditions": conditions }))
             .await;
-        allowed("another condition beside it", response)?;
+        allowed("an unrelated condition", response)?;
         let claim = json!({ "deletion": { "job": "snapdel-one" } });
         allowed(
-            "the operator's claim",
+            "a Job assignment by the operator",
             operator.patch_status("Snapshot", NAME, claim).await,
         )?;
         Ok(())
@@ -493,7 +493,7 @@ async fn only_the_operator_manages_delete_jobs() -> Result<()> {
         )?;
         let work = json!({ "spec": { "template": { "metadata": { "annotations": { "work": "all" } } } } });
         allowed(
-            "other work for it",
+            "editing an ordinary Job",
             editor.patch("Job", "own", work.clone()).await,
         )?;
 
@@ -502,13 +502,13 @@ async fn only_the_operator_manages_delete_jobs() -> Result<()> {
             operator.create(batch_job("snapdel-one")).await,
         )?;
         for (description, change) in [
-            ("its work", work.clone()),
+            ("editing the job spec", work.clone()),
             (
-                "its label",
+                "removing the label",
                 json!({ "metadata": { "labels": { names::OP_LABEL: null } } }),
             ),
             (
-                "its members",
+                "editing the members",
                 json!({ "metadata": { "annotations": { names::DELETE_MEMBERS: "c" } } }),
             ),
         ] {
@@ -518,7 +518,7 @@ async fn only_the_operator_manages_delete_jobs() -> Result<()> {
         let response = editor
             .annotate("Job", "snapdel-one", "example.org/note", json!("x"))
             .await;
-        allowed("a note on it", response)?;
+        allowed("an unrelated annotation", response)?;
         editor.force_delete("Job", "snapdel-one").await?;
         editor.force_delete("Job", "own").await
     })
@@ -539,7 +539,7 @@ async fn unprotected_edits_and_deletions_are_allowed() -> Result<()> {
                 "backend": { "filesystem": { "volume": { "pvc": { "name": "other" } } } } } });
             allowed("other fields of the spec", editor.patch(kind, name, spec).await)?;
             let other = names::SCAN_REQUESTED_AT;
-            allowed("another annotation of ours", editor.annotate(kind, name, other, json!("1")).await)?;
+            allowed("an unprotected annotation", editor.annotate(kind, name, other, json!("1")).await)?;
         }
         let spec = json!({ "spec": { "deletionPolicy": "Retain" } });
         allowed("the policy of a Snapshot", editor.patch("Snapshot", NAME, spec).await)?;
@@ -600,7 +600,10 @@ async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
     with("agrees", async |fixture| {
         let (editor, ns) = (&fixture.editor, fixture.namespace.as_str());
         let asks = json!({ "spec": { "mover": { "privilegedMode": true } } });
-        allowed("asking for one", editor.patch("SnapshotPolicy", NAME, asks).await)?;
+        allowed(
+            "requesting privilegedMode",
+            editor.patch("SnapshotPolicy", NAME, asks).await,
+        )?;
         let agreement = || json!("true");
         // The operator cannot annotate the namespace either.
         for user in [editor, &fixture.operator] {

@@ -44,7 +44,7 @@ async fn operator_writes_only_projected_secrets() -> Result<()> {
             return Ok(());
         }
         fixture
-            .until("the policy to refuse", async || {
+            .until("the policy to take effect", async || {
                 operator.dry().create(secret("none", false, false)).await.is_err()
             })
             .await?;
@@ -70,9 +70,9 @@ async fn operator_writes_only_projected_secrets() -> Result<()> {
             let response = operator
                 .patch("Secret", "theirs", json!({ "metadata": { "labels": labels } }))
                 .await;
-            rejected("taking it over", response, &[&name("change")])?;
+            rejected("adding the labels", response, &[&name("change")])?;
             rejected(&description, delete(operator, "theirs").await, &[&name("delete")])?;
-            allowed("still there", admin.api("Secret").get("theirs").await)?;
+            allowed("reading the Secret", admin.api("Secret").get("theirs").await)?;
             admin
                 .api("Secret")
                 .delete("theirs", &DeleteParams::default())
@@ -85,11 +85,14 @@ async fn operator_writes_only_projected_secrets() -> Result<()> {
 
         allowed("a copy", operator.create(secret("copy", true, true)).await)?;
         let change = json!({ "data": { "a": "Yw==" } });
-        allowed("its change", operator.patch("Secret", "copy", change).await)?;
+        allowed(
+            "updating the copy",
+            operator.patch("Secret", "copy", change).await,
+        )?;
         for label in [names::MANAGED_BY_LABEL, names::CREDS_SCOPE_LABEL] {
             let bare = json!({ "metadata": { "labels": { label: null } } });
             let response = operator.patch("Secret", "copy", bare).await;
-            rejected("taking its label off", response, &[&name("change")])?;
+            rejected("removing a label", response, &[&name("change")])?;
         }
         let gone = delete(operator, "copy").await;
         anyhow::ensure!(

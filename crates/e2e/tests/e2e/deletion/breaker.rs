@@ -83,7 +83,7 @@ async fn deletions_are_held_until_acknowledged() -> Result<()> {
     assert_eq!(
         scenario.count().await?,
         3,
-        "the rescued ones are kept, the others are gone"
+        "only the skipped snapshots must remain"
     );
     scenario
         .repository_condition(conditions::MASS_DELETION_HELD, |c| c.status == "False")

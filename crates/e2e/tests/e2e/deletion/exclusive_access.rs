@@ -169,9 +169,12 @@ async fn delete_job_excludes_backups_only_if_the_engine_requires_it() -> Result<
         let batch = watch.all().remove(0);
         ensure!(
             batch.is_alive(),
-            "the delete Job ended before it could be looked at"
+            "the delete Job finished too early for this check"
         );
-        assert!(none.is_empty(), "a backup began beside the delete Job: {none:?}");
+        assert!(
+            none.is_empty(),
+            "a backup started during the delete Job: {none:?}"
+        );
 
         // The deletions finish and the backups resume.
         for member in &to_delete {

@@ -23,7 +23,7 @@ async fn namespace_deletion_keeps_the_data() -> Result<()> {
     let volume = claim
         .spec
         .and_then(|s| s.volume_name)
-        .context("the claim is not bound")?;
+        .context("the PVC is not bound")?;
     let volumes: Api<PersistentVolume> = Api::all(lab.client.clone());
     let patch = |spec: serde_json::Value| Patch::Merge(json!({ "spec": spec }));
     let retain = patch(json!({ "persistentVolumeReclaimPolicy": "Retain" }));
@@ -32,7 +32,7 @@ async fn namespace_deletion_keeps_the_data() -> Result<()> {
     scenario
         .end()
         .await
-        .context("the namespace must go although six deletions are above the threshold of 3")?;
+        .context("the breaker must not block namespace deletion")?;
     assert!(watch.all().is_empty(), "a delete Job existed");
 
     let after = format!("teardown-after-{}", suffix());

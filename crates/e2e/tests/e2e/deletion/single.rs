@@ -34,11 +34,11 @@ async fn deletion_runs_one_job_after_the_batch_window() -> Result<()> {
     let waited = batches[0].seen.duration_since(started);
     assert!(
         waited >= lab.timers.batch_window - Duration::from_secs(1),
-        "the Job came after {waited:?}"
+        "the Job was created after {waited:?}"
     );
     assert_eq!(scenario.count().await?, 1);
     assert!(scenario.snapshot("stays").await?.is_some());
-    until("the Job to be reaped", Duration::from_secs(30), || async {
+    until("the Job to be cleaned up", Duration::from_secs(30), || async {
         let left = watch.all().iter().filter(|b| b.removed.is_none()).count();
         Ok(if left == 0 {
             Poll::Ready(())

@@ -62,7 +62,7 @@ async fn unschedulable_delete_job_is_replaced() -> Result<()> {
         let jobs = watch.all();
         assert_eq!(jobs.len(), 2, "{jobs:?}");
         assert!(!jobs[0].succeeded && jobs[1].succeeded);
-        assert_eq!(watch.peak(), 1, "the second came before the first was gone");
+        assert_eq!(watch.peak(), 1, "two delete Jobs overlapped");
         if objects::deletes_need_exclusive_access() {
             let deletions = movers.runs(names::OP_DELETE_BATCH);
             let backups = movers.runs(names::OP_BACKUP);
@@ -126,7 +126,7 @@ async fn backup_is_deferred(scenario: &Scenario, stuck: Instant) -> Result<()> {
     let jobs: Api<Job> = scenario.lab.api(ns);
     let began = jobs.get("meanwhile").await?.metadata.creation_timestamp;
     let waited = began
-        .context("when it began")?
+        .context("creationTimestamp")?
         .0
         .duration_since(Timestamp::now() - SignedDuration::try_from(stuck.elapsed())?);
     let promised = SignedDuration::try_from(timeout)?;

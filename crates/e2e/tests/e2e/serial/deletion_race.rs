@@ -131,7 +131,7 @@ async fn round(
                 .filter(|s| s.uid().is_some_and(|uid| ours.contains(&uid)));
             Ok(match left.clone().next() {
                 None => Poll::Ready(()),
-                Some(one) => Poll::Pending(format!("{} are there; {}", left.count(), blocked_reason(one))),
+                Some(one) => Poll::Pending(format!("{} remain; {}", left.count(), blocked_reason(one))),
             })
         },
     )
@@ -203,7 +203,7 @@ async fn after_their_batch(wave: &Wave, watch: &Watch, n: usize) -> Result<()> {
         let ended = batch.as_ref().and_then(|batch| batch.ended);
         ensure!(
             ended.is_some_and(|ended| ended <= gone + WATCH_SKEW),
-            "round {n}: {uid} went at {gone:?}, and its batch is {batch:?}"
+            "round {n}: {uid} was removed at {gone:?}, before its Job finished: {batch:?}"
         );
     }
     Ok(())

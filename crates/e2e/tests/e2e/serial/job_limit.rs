@@ -60,7 +60,7 @@ async fn take_turns(lab: &Lab) -> Result<()> {
     )
     .await?;
     tokio::try_join!(left.left(&[]), right.left(&[]))?;
-    assert_eq!(watch.peak(), 1, "two delete Jobs were alive at once");
+    assert_eq!(watch.peak(), 1, "two delete Jobs ran concurrently");
     assert_eq!(watch.with_member_of(&uids(&left_members)).len(), 1);
     assert_eq!(watch.with_member_of(&uids(&right_members)).len(), 1);
     let waited = watch.all()[0].seen.duration_since(deleted);

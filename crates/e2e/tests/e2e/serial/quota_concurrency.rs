@@ -36,7 +36,7 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
         let tenant = Tenant::new(&lab, "tenant-busy", json!({ names::QUOTA_COUNT: "1" })).await?;
         let admitted = AtomicUsize::new(0);
         let unanswered = AtomicUsize::new(0);
-        let (asked, asked_after) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let (sent, sent_after) = (AtomicUsize::new(0), AtomicUsize::new(0));
         // Each client sends at least one request after the kill.
         let dead = AtomicBool::new(false);
         let clients = labs.iter().enumerate().map(|(client, lab)| {
@@ -45,15 +45,15 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
                 ..tenant.clone()
             };
             let (admitted, unanswered, dead) = (&admitted, &unanswered, &dead);
-            let (asked, asked_after) = (&asked, &asked_after);
+            let (sent, sent_after) = (&sent, &sent_after);
             async move {
                 let (mut turn, mut after): (usize, usize) = (0, 0);
                 while turn < JOBS / CLIENTS || (round == KILLED && after == 0) {
                     turn += 1;
-                    asked.fetch_add(1, Ordering::Relaxed);
+                    sent.fetch_add(1, Ordering::Relaxed);
                     if dead.load(Ordering::Relaxed) {
                         after += 1;
-                        asked_after.fetch_add(1, Ordering::Relaxed);
+                        sent_after.fetch_add(1, Ordering::Relaxed);
                     }
                     let name = format!("job-{client}-{turn}");
                     match tenant.request(&name, SIZED, &name, 1).await {
@@ -85,19 +85,17 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
         }
         let count = admitted.load(Ordering::Relaxed);
         let lost = unanswered.load(Ordering::Relaxed);
-        let (asked, asked_after) = (asked.into_inner(), asked_after.into_inner());
+        let (sent, sent_after) = (sent.into_inner(), sent_after.into_inner());
         println!(
-            "round {round}: {asked} asked, {count} admitted, {lost} not answered, {asked_after} asked after a kill"
+            "round {round}: {sent} requests, {count} admitted, {lost} errors, {sent_after} sent \
+             after the kill"
         );
-        ensure!(asked >= JOBS, "only {asked} were asked for");
+        ensure!(sent >= JOBS, "only {sent} requests were sent");
         let existing = tenant.jobs().await?;
-        ensure!(
-            existing.len() <= 1,
-            "{existing:?} are there where there was room for one"
-        );
-        ensure!(count <= 1, "{count} were admitted where there was room for one");
+        ensure!(existing.len() <= 1, "a quota of 1 was exceeded: {existing:?}");
+        ensure!(count <= 1, "{count} were admitted with a quota of 1");
         if round != KILLED {
-            ensure!(count == 1, "there was room for one, and nobody got it");
+            ensure!(count == 1, "no BackupJob was admitted");
         }
         // The limit also holds after the failover.
         until(
@@ -107,7 +105,9 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
                 Ok(match tenant.request("after", SIZED, "after", 1).await {
                     Ok(Admission::Rejected(why)) if why.contains("exceeded quota") => Poll::Ready(()),
                     Ok(Admission::Admitted(_)) if count == 0 => Poll::Ready(()),
-                    Ok(Admission::Admitted(_)) => anyhow::bail!("another one was admitted in round {round}"),
+                    Ok(Admission::Admitted(_)) => {
+                        anyhow::bail!("a second BackupJob was admitted in round {round}")
+                    }
                     Ok(Admission::Rejected(why)) => Poll::Pending(why),
                     Err(error) => Poll::Pending(error.to_string()),
                 })
@@ -115,7 +115,7 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
         )
         .await?;
         let existing = tenant.jobs().await?;
-        ensure!(existing.len() == 1, "{existing:?} are there in round {round}");
+        ensure!(existing.len() == 1, "round {round} ended with {existing:?}");
         tenants.push(tenant);
     }
     try_join_all(tenants.into_iter().map(Tenant::end)).await?;

@@ -58,7 +58,10 @@ async fn check_during_outage(lab: &Lab, tenant: &Tenant) -> Result<()> {
         rejected.contains("quota.holdfast.backups.cozystack.io"),
         "the rejection does not name the webhook: {rejected}"
     );
-    ensure!(!tenant.jobs().await?.contains(&"never".to_owned()), "it is there");
+    ensure!(
+        !tenant.jobs().await?.contains(&"never".to_owned()),
+        "the BackupJob exists"
+    );
     lab.create(json!({
         "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "RestoreJob",
         "metadata": { "name": "back", "namespace": tenant.namespace },

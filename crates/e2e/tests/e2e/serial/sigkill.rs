@@ -198,7 +198,7 @@ impl Run {
         );
         ensure!(
             self.jobs.peak() <= 1,
-            "{} batch Jobs were alive at once",
+            "{} delete Jobs ran concurrently",
             self.jobs.peak()
         );
         println!("round {n}: drained, the repository is back at {after} snapshots");
