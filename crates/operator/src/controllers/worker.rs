@@ -166,9 +166,11 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
     let Some(view) = view.filter(|view| view.metadata.deletion_timestamp.is_none()) else {
         return Ok(Next::Settled);
     };
-    match snapshot::reconcile(ctx, Arc::clone(&view)).await? {
+    match Box::pin(snapshot::reconcile(ctx, Arc::clone(&view))).await? {
         Some(next) => Ok(next),
-        None if view.phase() == Some(SnapshotPhase::Succeeded) => super::pin::reconcile(ctx, &view).await,
+        None if view.phase() == Some(SnapshotPhase::Succeeded) => {
+            Box::pin(super::pin::reconcile(ctx, &view)).await
+        }
         None => Ok(Next::Settled),
     }
 }

@@ -21,7 +21,7 @@ const DEFAULT_TTL_SECONDS: i32 = 3600;
 /// Projects the credentials if requested, takes the repository lock and creates the Job. Returns the Job's UID,
 /// also if an earlier reconcile created it. The caller of a delete batch must already hold the lock.
 pub async fn start(ctx: &Context, mover: Mover) -> Result<Result<String, Blocked>, Error> {
-    start_if(ctx, mover, async { Ok(true) }).await
+    Box::pin(start_if(ctx, mover, async { Ok(true) })).await
 }
 
 /// Like [`start`], but evaluates `precondition` under the lock and returns a conflict if it is false.
@@ -35,9 +35,10 @@ pub async fn start_if(
         if !precondition.await? {
             return Err(Error::Conflict.into());
         }
-        create(ctx, &mover).await
+        Box::pin(create(ctx, &mover)).await
     };
-    StartError::split(with_credentials(ctx, &mover, create).await)
+    // Boxed because these futures are large: inlined into every caller, they overflow the stack in debug builds.
+    StartError::split(Box::pin(with_credentials(ctx, &mover, create)).await)
 }
 
 async fn with_credentials(

@@ -26,5 +26,5 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let observed = observe::observe(ctx, key, view, now).await?;
     let step = decide::decide(&observed, now);
-    act::apply(ctx, &observed, step, now).await
+    Box::pin(act::apply(ctx, &observed, step, now)).await
 }

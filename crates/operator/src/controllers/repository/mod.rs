@@ -38,7 +38,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
     let now = ctx.clock.now();
     let step = decide::decide(&facts, now);
-    let next = act::apply(ctx, &facts, step, now).await?;
+    let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;
     // No watch event signals that a rejected Maintenance would now be accepted.
     Ok(match next {
         Next::Settled if rejected => Next::After(Duration::from_secs(60)),

@@ -34,5 +34,5 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let now = ctx.clock.now();
     let facts = observe::facts(ctx, view).await?;
     let step = decide::decide(&facts, now);
-    act::apply(ctx, &facts, step, now).await
+    Box::pin(act::apply(ctx, &facts, step, now)).await
 }

@@ -19,5 +19,5 @@ pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<
     let now = ctx.clock.now();
     let facts = observe::facts(ctx, view).await?;
     let step = decide::decide(&facts, now);
-    act::apply(ctx, &facts.view, step, now).await
+    Box::pin(act::apply(ctx, &facts.view, step, now)).await
 }
