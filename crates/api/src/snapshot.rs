@@ -40,7 +40,7 @@ pub struct SnapshotSpec {
     /// Retry limit and deadline of the Job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure_policy: Option<FailurePolicy>,
-    /// Effect of deleting this object on its data. Defaults to Delete.
+    /// Effect of deleting this object on its data. Defaults to the policy's `defaultDeletionPolicy`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_policy: Option<DeletionPolicy>,
     /// Effect of deleting the owning schedule, which sets this field. Defaults to Retain.

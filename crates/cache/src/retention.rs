@@ -8,7 +8,7 @@ use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::views::SnapshotView;
 use crate::{Cache, identity};
 use holdfast_api::policy::Retention;
-use holdfast_api::shared::Origin;
+use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::deletion::breaker::strictest;
@@ -177,6 +177,14 @@ fn not_ready(facts: &Facts) -> Option<(PolicyReason, String)> {
         let error = facts.identity.as_ref().err()?;
         (error.reason(), error.message())
     })
+}
+
+/// The deletion policy to write into a Snapshot that has none. An absent field already means Delete.
+#[must_use]
+pub fn missing_deletion_policy(policy: &SnapshotPolicy, view: &SnapshotView) -> Option<DeletionPolicy> {
+    let default = policy.spec.default_deletion_policy;
+    let keeps_data = matches!(default, DeletionPolicy::Retain | DeletionPolicy::Orphan);
+    (keeps_data && view.spec.deletion_policy.is_none()).then_some(default)
 }
 
 fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Decision, now: Timestamp) {

@@ -3,7 +3,7 @@
 use super::{REQUEUE_LATER, REQUEUE_SOON, report};
 use crate::cache::foreign_writes;
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention::{Decision, Facts, Prune, is_adopting};
+use crate::cache::retention::{Decision, Facts, Prune, is_adopting, missing_deletion_policy};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
 use crate::repository::prune;
@@ -58,6 +58,12 @@ pub async fn apply(
             progress.record(view, prune::unmark(ctx, view).await)?;
         }
     }
+    for view in &facts.snapshots {
+        if let Some(default) = missing_deletion_policy(&facts.policy, view) {
+            let patch = json!({ "spec": { "deletionPolicy": default } });
+            progress.record(view, ctx.writer.update(&**view, patch).await)?;
+        }
+    }
     let prunes = !decision.prune.is_empty() || !decision.inherited_prunes.is_empty();
     if prunes && !is_current(ctx, &facts.policy).await? {
         return Ok(REQUEUE_SOON);
@@ -74,7 +80,10 @@ pub async fn apply(
             progress.conflict = true;
             break;
         }
-        if index < decision.prune.len() {
+        if missing_deletion_policy(&facts.policy, view).is_some() {
+            // The patch above may have been rejected, and pruning would then delete data that must be kept.
+            progress.conflict |= !progress.rejected;
+        } else if index < decision.prune.len() {
             let result = prune::delete(ctx, view, "retention", Some(kept)).await;
             progress.pruned += usize::from(progress.record(view, result)?);
         } else {

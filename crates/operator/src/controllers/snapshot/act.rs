@@ -2,6 +2,7 @@
 
 use super::decide::Step;
 use super::observe::BackupInputs;
+use crate::cache::retention::missing_deletion_policy;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
 use crate::cache::{identity, keys};
 use crate::context::{Context, Error};
@@ -82,6 +83,10 @@ pub async fn apply(
         Step::Blocked(blocked) => {
             cleanup_abandoned_start(ctx, view).await?;
             next = report_blocked(ctx, view, blocked, now).await?;
+        }
+        Step::Start(inputs) if let Some(default) = missing_deletion_policy(&inputs.policy, view) => {
+            let patch = serde_json::json!({ "spec": { "deletionPolicy": default } });
+            ctx.writer.update(view, patch).await?;
         }
         Step::Start(inputs) => {
             if let Err(blocked) = StartError::split(start(ctx, view, &inputs, now).await)? {
