@@ -77,7 +77,10 @@ pub async fn apply(
             progress.conflict = true;
             break;
         }
-        if index < decision.prune.len() {
+        if missing_deletion_policy(&facts.policy, view).is_some() {
+            // The patch above may have been rejected, and pruning would then delete data that must be kept.
+            progress.conflict |= !progress.rejected;
+        } else if index < decision.prune.len() {
             let result = prune::delete(ctx, view, "retention", Some(kept)).await;
             progress.pruned += usize::from(progress.record(view, result)?);
         } else {
