@@ -81,7 +81,7 @@ async fn recovers_from_wrong_password() -> Result<()> {
     let password_patch =
         |password: &str| Patch::Merge(json!({ "stringData": { objects::PASSWORD_KEY: password } }));
     secrets
-        .patch(SECRET, &PatchParams::default(), &password_patch("wrong"))
+        .patch(SECRET, &PatchParams::default(), &password_patch("hunter2"))
         .await?;
     lab.create(objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None))
         .await?;
@@ -90,7 +90,7 @@ async fn recovers_from_wrong_password() -> Result<()> {
         .await?;
     assert_eq!(reported.status, "False");
     assert!(
-        !reported.message.contains("wrong"),
+        !reported.message.contains("hunter2"),
         "the password is in the message: {}",
         reported.message
     );

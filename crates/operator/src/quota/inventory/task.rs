@@ -65,7 +65,7 @@ pub async fn follow(
                 }
                 Err(error) => {
                     let store = now.metadata.name.as_deref().unwrap_or_default();
-                    tracing::warn!(store, %error, "cannot save the results of the bucket listing; retrying");
+                    tracing::warn!(store, %error, "cannot update the inventory of the BackupStore; retrying");
                     Duration::from_secs(15)
                 }
             }

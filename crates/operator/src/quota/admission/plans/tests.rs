@@ -31,7 +31,7 @@ fn event_mentions_early_retry_only_if_enabled() {
     assert!(now.contains("sooner if quota is freed"), "{now}");
     let never = note("shop-1", "exceeded quota: cap", false);
     assert!(
-        never.contains("next scheduled time") && !never.contains("room"),
+        never.contains("next scheduled time") && !never.contains("sooner"),
         "{never}"
     );
 }
