@@ -18,3 +18,7 @@ spec:
     enabled: true
   deletionProtection:
     threshold: 10
+    # Also holds deletions that arrive a few at a time.
+    slidingWindow:
+      duration: 24h
+      threshold: 20

@@ -6,8 +6,11 @@ metadata:
 spec:
   repository:
     name: backups
+  # Reads the live volume. Remove this line to back up from a CSI VolumeSnapshot.
+  copyMethod: Direct
   sources:
     - pvc:
         name: photos
   retention:
-    keepLatest: 14
+    keepLatest: 3
+    keepDaily: 14

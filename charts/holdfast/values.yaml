@@ -16,6 +16,7 @@ leaderElection:
   renewDeadlineSeconds: 10
   retryPeriodSeconds: 2
 
+maxConcurrentJobs: 0
 maxConcurrentDeleteJobs: 0
 
 deletions:
@@ -34,11 +35,16 @@ crds:
   enabled: true
   keep: true
 
+backup:
+  enabled: true
+
 quota:
+  enabled: true
   accounting: true
   enforcement: false
   failurePolicy: Fail
   touchPlans: true
+  floorDays: 7
   strategies: []
   platformCRDs:
     install: false

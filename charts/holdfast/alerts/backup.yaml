@@ -11,6 +11,16 @@
       description: Pending snapshot deletions reached the repository's threshold (MassDeletionBreaker). Their data
         is kept until a user approves or rejects the deletions.
       runbook_url: docs/runbooks/held-wave.md
+  - alert: SnapshotPrunesHeld
+    expr: max by (namespace, policy) (kopiur_policy_prune_held) > 0
+    for: 1m
+    labels:
+      severity: warning
+    annotations:
+      summary: Pruning is held for SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }}
+      description: Retention would delete an unusual amount of backup history (MassPruneHeld). Backups continue, and
+        the snapshots are kept until a user approves the prune.
+      runbook_url: docs/runbooks/held-prune.md
   - alert: SnapshotDeletionsStuck
     expr: max by (repo_kind, repo_name) (kopiur_snapshot_deletions_pending_external) - max by (repo_kind, repo_name)
       (kopiur_snapshot_deletions_held) > 0
@@ -42,6 +52,35 @@
       description: Snapshots reappeared after their deletion was confirmed. The storage may have been rolled back
         or may be serving stale data.
       runbook_url: docs/runbooks/snapshot-reappeared.md
+  - alert: ObjectLockExpiring
+    expr: max by (namespace, repo_kind, repo_name) (kopiur_repository_protected_until_timestamp_seconds) - time()
+      < max by (namespace, repo_kind, repo_name) (kopiur_repository_lock_period_seconds) / 2
+    for: 3h
+    labels:
+      severity: warning
+    annotations:
+      summary: Object locks of {{ $labels.repo_kind }} {{ $labels.repo_name }} are not being extended
+      description: Less than half of the lock period remains, or the data was never locked. Anyone with the S3
+        credentials can delete unlocked backups.
+      runbook_url: docs/runbooks/object-lock.md
+  - alert: ScheduleStalled
+    expr: max by (namespace, schedule) (kopiur_schedule_stalled) > 0
+    for: 1h
+    labels:
+      severity: warning
+    annotations:
+      summary: SnapshotSchedule {{ $labels.namespace }}/{{ $labels.schedule }} produces no backups
+      description: The schedule is not suspended, but its backups fail, are overdue or cannot start.
+      runbook_url: docs/runbooks/snapshots-failing.md
+  - alert: VerificationFailing
+    expr: max by (namespace, policy) (kopiur_policy_verification_failed) > 0
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: Verification of SnapshotPolicy {{ $labels.namespace }}/{{ $labels.policy }} is failing
+      description: Verification found damaged snapshots or could not run.
+      runbook_url: docs/runbooks/verification-failing.md
   - alert: SnapshotsFailing
     expr: sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="failed"}[1d])) > 0 unless
       sum by (namespace, policy) (increase(kopiur_snapshots_completed_total{result="succeeded"}[1d])) > 0

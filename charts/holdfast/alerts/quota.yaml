@@ -98,14 +98,14 @@
         usage; enforcement is not affected.
       runbook_url: docs/runbooks/figure-refused.md
   - alert: BackupBytesUnaccounted
-    expr: max by (namespace) (cozystack_backup_quota_unaccounted_bytes) > 1073741824
+    expr: max by (store) (cozystack_backup_store_unaccounted_bytes) > 1073741824
     for: 1d
     labels:
       severity: info
     annotations:
-      summary: '{{ $value | humanize1024 }}B stored for {{ $labels.namespace }} belong to no known backup'
-      description: More than 1Gi of stored data belongs to no Artifact and is not charged. Typical causes are failed
-        backups, manual copies and drivers that report no object keys.
+      summary: '{{ $value | humanize1024 }}B in BackupStore {{ $labels.store }} are not charged to any namespace'
+      description: More than 1Gi of stored data has no known owner and is not charged. The usual cause is a layout
+        that does not match the bucket's keys.
       runbook_url: docs/runbooks/bytes-unaccounted.md
   - alert: BackupReleaseWaits
     expr: max by (store) (cozystack_backup_store_waiting_records) > 0

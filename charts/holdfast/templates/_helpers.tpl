@@ -16,12 +16,18 @@ app.kubernetes.io/part-of: holdfast
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
-{{- /* Checks that values.schema.json does not expressrns two values at once. */}}
+{{- /* Checks that values.schema.json does not express. */}}
 {{- define "holdfast.validate" -}}
 {{- if not .Values.image.operator }}
 {{- fail "image.operator is required: give the full reference of the operator image, for example registry.example/holdfast-operator:0.1.0" }}
 {{- end }}
-{{- if not .Values.image.mover }}
+{{- if not (or .Values.backup.enabled .Values.quota.enabled) }}
+{{- fail "backup.enabled and quota.enabled are both false: enable at least one" }}
+{{- end }}
+{{- if and .Values.quota.enforcement (not .Values.quota.enabled) }}
+{{- fail "quota.enforcement requires quota.enabled" }}
+{{- end }}
+{{- if and .Values.backup.enabled (not .Values.image.mover) }}
 {{- fail "image.mover is required: give the full reference of the mover image, for example registry.example/holdfast-mover:0.1.0" }}
 {{- end }}
 {{- if and .Values.features.credentialProjection.enabled (not .Values.admissionPolicies.enabled) }}

@@ -111,11 +111,13 @@ spec:
             - name: KOPIUR_RETRY_PERIOD_SECONDS
               value: {{ .Values.leaderElection.retryPeriodSeconds | quote }}
             - name: HOLDFAST_QUOTA_ACCOUNTING
-              value: {{ or .Values.quota.accounting .Values.quota.enforcement | quote }}
+              value: {{ and .Values.quota.enabled (or .Values.quota.accounting .Values.quota.enforcement) | quote }}
             - name: HOLDFAST_QUOTA_ENFORCEMENT
               value: {{ .Values.quota.enforcement | quote }}
             - name: HOLDFAST_QUOTA_TOUCH_PLANS
               value: {{ .Values.quota.touchPlans | quote }}
+            - name: HOLDFAST_QUOTA_FLOOR_DAYS
+              value: {{ .Values.quota.floorDays | quote }}
             {{- $groups := list }}
             {{- range .Values.quota.strategies }}
             {{- $groups = append $groups .apiGroup }}
@@ -126,9 +128,17 @@ spec:
               value: {{ .Values.logging.level | quote }}
             - name: KOPIUR_LOG_FORMAT
               value: {{ .Values.logging.format | quote }}
+            {{- with .Values.maxConcurrentJobs }}
+            - name: KOPIUR_MAX_CONCURRENT_JOBS
+              value: {{ . | quote }}
+            {{- end }}
             {{- with .Values.reconcileConcurrency }}
             - name: KOPIUR_RECONCILE_CONCURRENCY
               value: {{ . | quote }}
+            {{- end }}
+            {{- if not .Values.backup.enabled }}
+            - name: HOLDFAST_BACKUP_ENABLED
+              value: "false"
             {{- end }}
             {{- if .Values.streamingLists }}
             - name: KOPIUR_STREAMING_LISTS

@@ -1,3 +1,4 @@
+{{- if .Values.quota.enabled }}
 # For backup storage administrators. Tenants do not need this role: their ResourceQuota shows their usage.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -20,3 +21,4 @@ rules:
   - apiGroups: [strategy.backups.cozystack.io]
     resources: [altinities, cnpgs, etcds, foundationdbs, jobs, kafkas, mariadbs, mongodbs, rabbitmqs, redis, veleroes]
     verbs: [get, list]
+{{- end }}

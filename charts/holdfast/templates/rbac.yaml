@@ -6,6 +6,20 @@ metadata:
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 rules:
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
+  # Check that a repository's Secrets exist and have the required keys. The operator cannot list Secrets. If
+  # rbac.secrets is set, the Roles below replace this rule.
+  {{- if not .Values.rbac.secrets }}
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get]
+  {{- end }}
+  - apiGroups: [events.k8s.io]
+    resources: [events]
+    verbs: [create, patch]
+  {{- if .Values.backup.enabled }}
   - apiGroups: [kopiur.home-operations.com]
     resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules]
     verbs: [get, list, watch, patch]
@@ -42,16 +56,6 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [list]
-  - apiGroups: [""]
-    resources: [namespaces]
-    verbs: [get, list, watch]
-  # Check that a repository's Secrets exist and have the required keys. The operator cannot list Secrets. If
-  # rbac.secrets is set, the Roles below replace this rule.
-  {{- if not .Values.rbac.secrets }}
-  - apiGroups: [""]
-    resources: [secrets]
-    verbs: [get]
-  {{- end }}
   {{- if .Values.features.credentialProjection.enabled }}
   # Copy a ClusterRepository's Secrets for each Job. policies/secrets.yaml prevents writing any other Secret.
   - apiGroups: [""]
@@ -70,7 +74,20 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, patch]
-  # Read volumeBindingMode.
+  # Create and remove the temporary copies that backups read. Deletion is restricted by policies/volumes.yaml.
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshots]
+    verbs: [get, create, delete]
+  - apiGroups: [snapshot.storage.k8s.io]
+    resources: [volumesnapshotclasses]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    verbs: [delete]
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [list]
+  # Read volumeBindingMode and the provisioner.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [get]
@@ -78,9 +95,6 @@ rules:
   - apiGroups: [""]
     resources: [serviceaccounts]
     verbs: [get, create]
-  - apiGroups: [events.k8s.io]
-    resources: [events]
-    verbs: [create, patch]
   # Authenticate movers that upload results.
   - apiGroups: [authentication.k8s.io]
     resources: [tokenreviews]
@@ -102,7 +116,8 @@ rules:
     resources: [leases]
     resourceNames: [holdfast-leader, kopiur-leader]
     verbs: [list]
-  {{- if or .Values.quota.accounting .Values.quota.enforcement }}
+  {{- end }}
+  {{- if and .Values.quota.enabled (or .Values.quota.accounting .Values.quota.enforcement) }}
   # Backup quota: maintain the accounting records.
   - apiGroups: [ledger.backups.cozystack.io]
     resources: [artifacts]
@@ -200,6 +215,12 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
+  {{- if not .Values.rbac.secrets }}
+  # Refresh the copy of a ClusterRepository's Secrets from other namespaces.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [patch]
+  {{- end }}
   # Point the selectorless Service at the leader. Delete is needed because addressType is immutable.
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]

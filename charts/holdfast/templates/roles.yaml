@@ -1,3 +1,4 @@
+{{- if .Values.backup.enabled }}
 # Bind this role to users who may approve mass deletions and mass prunes. The admission policies check the verb
 # acknowledge; the write itself needs patch.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -39,3 +40,4 @@ rules:
   - apiGroups: [kopiur.home-operations.com]
     resources: [snapshotpolicies, snapshotschedules, snapshots, restores]
     verbs: [create, update, patch, delete, deletecollection]
+{{- end }}

@@ -5,6 +5,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
+{{- if .Values.backup.enabled }}
 ---
 # Used by mover Jobs in this namespace. It has no permissions. The operator creates it in other namespaces as
 # needed.
@@ -16,3 +17,4 @@ metadata:
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 automountServiceAccountToken: false
+{{- end }}

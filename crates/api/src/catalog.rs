@@ -20,9 +20,11 @@ pub struct Catalog {
     /// Limits the number of discovered Snapshot objects. Never deletes data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain: Option<CatalogRetain>,
-    /// Not supported yet.
+    /// Namespace for discovered Snapshots whose own namespace is missing or not allowed. It must itself be
+    /// allowed. ClusterRepository only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fallback_namespace: Option<UnsupportedValue>,
+    #[schemars(length(min = 1, max = 63))]
+    pub fallback_namespace: Option<String>,
     /// Default for `spec.adoption` of the SnapshotPolicies that use this repository. Defaults to Adopt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<AdoptionMode>,

@@ -20,10 +20,14 @@ pub const MASS_DELETION_HELD: &str = "MassDeletionHeld";
 pub const DELETED_SNAPSHOTS_REAPPEARED: &str = "DeletedSnapshotsReappeared";
 /// Repository: its delete Jobs cannot start or connect.
 pub const DELETION_JOBS_FAILING: &str = "DeletionJobsFailing";
+/// Repository: deleting the namespace would delete the volume that stores the backups.
+pub const STORAGE_AT_RISK: &str = "StorageAtRisk";
 /// Repository: other objects point to the same physical repository.
 pub const SHARED_REPOSITORY: &str = "SharedRepository";
-/// SnapshotPolicy: retention would prune at least the deletion threshold and awaits approval.
+/// SnapshotPolicy: retention would delete too much history within a day and awaits approval.
 pub const MASS_PRUNE_HELD: &str = "MassPruneHeld";
+/// SnapshotPolicy: retention keeps a snapshot because a later backup was much smaller.
+pub const SOURCE_SHRANK: &str = "SourceShrank";
 /// SnapshotPolicy: a change of username, hostname or path awaits approval.
 pub const IDENTITY_CHANGE_HELD: &str = "IdentityChangeHeld";
 /// Repository: adoption is paused because the journal of retained snapshots is incomplete.
@@ -48,6 +52,10 @@ pub const STATUS_LOST: &str = "StatusLost";
 pub const CREDENTIALS_AVAILABLE: &str = "CredentialsAvailable";
 /// Snapshot: the source PVC exists.
 pub const SOURCE_PVC_AVAILABLE: &str = "SourcePvcAvailable";
+/// Snapshot: the temporary copy of the source has been created.
+pub const SOURCE_STAGED: &str = "SourceStaged";
+/// SnapshotPolicy: the last verification completed and found no damage.
+pub const VERIFIED: &str = "Verified";
 /// Snapshot and Restore: the namespace allows the requested privileged mover.
 pub const MOVER_PERMITTED: &str = "MoverPermitted";
 /// Restore: the referenced source and target exist.

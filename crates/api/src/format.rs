@@ -1,7 +1,7 @@
-//! Storage format settings of a kopia repository: error correction and index epochs.
+//! Storage format settings of a kopia repository: error correction, index epochs and S3 Object Lock.
 
 use crate::shared::{UnsupportedValue, duration};
-use jiff::SignedDuration;
+use jiff::{SignedDuration, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +24,45 @@ pub struct Parameters {
     /// Index compaction settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch: Option<Epoch>,
-    /// Not supported yet.
+    /// S3 Object Lock for the repository's data. Set exactly one of `governance`, `compliance` and `disabled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub blob_retention: Option<UnsupportedValue>,
+    pub blob_retention: Option<BlobRetention>,
+}
+
+/// S3 Object Lock settings. The bucket must have Object Lock enabled.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BlobRetention {
+    /// Locks that only users with `s3:BypassGovernanceRetention` can remove.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub governance: Option<LockPeriod>,
+    /// Locks that no user can remove or shorten.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compliance: Option<LockPeriod>,
+    /// Stop setting and extending locks. Existing locks last until they expire.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub disabled: bool,
+}
+
+/// Duration of an object lock.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct LockPeriod {
+    /// How long each lock lasts, such as `720h`. Between 24h and 87600h.
+    #[schemars(length(max = 32))]
+    pub period: String,
+}
+
+/// State of a repository's object locks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BlobRetentionStatus {
+    /// `GOVERNANCE` or `COMPLIANCE`.
+    pub mode: String,
+    /// Lock period of the last complete extension, in seconds.
+    pub period_seconds: i64,
+    /// Time until which the last complete extension locked all of the repository's data.
+    pub protected_until: Timestamp,
 }
 
 /// Settings of kopia's epochs, the periods whose indexes are compacted together.
@@ -55,6 +91,17 @@ pub struct Epoch {
 }
 
 impl Parameters {
+    /// The S3 retention mode and period, if `blobRetention` enables locks.
+    #[must_use]
+    pub fn object_lock(&self) -> Option<(&'static str, SignedDuration)> {
+        let retention = self.blob_retention.as_ref()?;
+        let (mode, lock) = match &retention.compliance {
+            Some(lock) => ("COMPLIANCE", lock),
+            None => ("GOVERNANCE", retention.governance.as_ref()?),
+        };
+        Some((mode, duration(&lock.period)?))
+    }
+
     /// `epoch.minDuration`, if set and valid.
     #[must_use]
     pub fn epoch_min_duration(&self) -> Option<SignedDuration> {

@@ -29,6 +29,7 @@ pub mod source_options;
 pub mod strategies;
 pub mod unsupported;
 pub mod validate;
+pub mod verification;
 
 pub use backups::{Backup, BackupClass, BackupJob, Plan, RestoreJob};
 pub use ledger::{Artifact, BackupStore};

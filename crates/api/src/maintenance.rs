@@ -73,9 +73,9 @@ pub struct RepositoryMaintenance {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
-    /// Not supported yet.
+    /// Pod settings for maintenance Jobs. Each field overrides `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub mover: Option<UnsupportedValue>,
+    pub mover: Option<MoverSpec>,
 }
 
 /// When a repository is maintained.

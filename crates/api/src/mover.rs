@@ -1,26 +1,27 @@
 //! Pod settings for movers, the Jobs that access a repository to back up, restore, delete or maintain.
 //!
 //! A resource's `spec.mover` overrides the repository's `moverDefaults` field by field; lists and maps are
-//! replaced whole. Only backups and restores can run as root, and only if the namespace allows it. A mover
-//! container is never `privileged` and always has a read-only root filesystem.
+//! replaced whole. Only backups and restores can run with elevated privileges, and only if the namespace allows it.
 
 use crate::shared::UnsupportedValue;
-use k8s_openapi::api::core::v1::{Affinity, Toleration};
+use k8s_openapi::api::core::v1::{Affinity, PodSecurityContext, SecurityContext, Toleration};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Default pod settings for the Jobs that access a repository.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MoverDefaults {
-    /// Security context of the container.
+    /// Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
+    /// elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub security_context: Option<MoverSecurity>,
-    /// Security context of the pod.
+    pub security_context: Option<SecurityContext>,
+    /// Pod security context, as in a Pod, with the same restrictions. `fsGroup` defaults to 65532.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod_security_context: Option<MoverPodSecurity>,
+    pub pod_security_context: Option<PodSecurityContext>,
     /// Compute resources of the container.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<MoverResources>,
@@ -34,9 +35,9 @@ pub struct MoverDefaults {
     /// Local cache of repository data. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cache: Option<MoverCache>,
-    /// Not supported yet.
+    /// Volume for deep verification. Only in a repository's `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub scratch: Option<UnsupportedValue>,
+    pub scratch: Option<crate::verification::Scratch>,
     /// Affinity of the pod, as in a PodSpec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub affinity: Option<MoverAffinity>,
@@ -102,18 +103,19 @@ pub struct MoverCache {
     /// Lifetime of the cache. Defaults to Ephemeral.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<CacheMode>,
-    /// StorageClass of an ephemeral cache volume. Defaults to an emptyDir.
+    /// StorageClass of the cache volume. Defaults to an emptyDir, or to the default class if Persistent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
 }
 
-/// Lifetime of the cache. Only Ephemeral (deleted with the pod) is supported.
+/// Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
+/// and maintenance on a PVC that the SnapshotPolicy or Maintenance owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum CacheMode {
     /// Deleted with the pod.
     Ephemeral,
-    /// Not supported yet.
+    /// Kept on a PVC between runs.
     Persistent,
     /// Written by a newer version.
     #[serde(other)]
@@ -164,111 +166,30 @@ pub struct MoverSpec {
     /// kopiur.home-operations.com/privileged-movers: "true". Defaults to true if runAsUser is 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub privileged_mode: Option<bool>,
-    /// Not supported yet.
+    /// Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit settings here take precedence.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub inherit_security_context_from: Option<UnsupportedValue>,
+    pub inherit_security_context_from: Option<InheritSecurityContext>,
 }
 
-/// Security context of a mover's container.
+/// The workload whose user and groups a backup runs with.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct MoverSecurity {
-    /// UID of the process. Defaults to 65532. 0 is allowed only in spec.mover and implies privilegedMode.
+pub struct InheritSecurityContext {
+    /// Inherit from a pod that mounts the source PVC. The backup waits if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_user: Option<i64>,
-    /// GID of the process. Defaults to 65532. 0 requires spec.mover.privilegedMode.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_group: Option<i64>,
+    pub pvc_consumer: Option<PvcConsumer>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub allow_privilege_escalation: Option<UnsupportedValue>,
+    pub workload_selector: Option<UnsupportedValue>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub app_armor_profile: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub capabilities: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub privileged: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub proc_mount: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub read_only_root_filesystem: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_non_root: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub se_linux_options: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seccomp_profile: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub windows_options: Option<UnsupportedValue>,
+    pub snapshot: Option<UnsupportedValue>,
 }
 
-/// Security context of a mover's pod.
+/// Selects the pod that mounts the source PVC.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct MoverPodSecurity {
-    /// Group that owns the mounted volumes. Defaults to 65532. Must not be 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fs_group: Option<i64>,
-    /// When volume ownership is changed. Defaults to OnRootMismatch.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fs_group_change_policy: Option<FsGroupChange>,
-    /// Additional groups of the process. Must not include 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32))]
-    pub supplemental_groups: Option<Vec<i64>>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub app_armor_profile: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_group: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_non_root: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub run_as_user: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub se_linux_change_policy: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub se_linux_options: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seccomp_profile: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub supplemental_groups_policy: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sysctls: Option<UnsupportedValue>,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub windows_options: Option<UnsupportedValue>,
-}
-
-/// When volume ownership is changed to `fsGroup`. Defaults to OnRootMismatch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum FsGroupChange {
-    /// Only if the volume's root directory does not match.
-    OnRootMismatch,
-    /// On every mount.
-    Always,
-    /// Written by a newer version.
-    #[serde(other)]
-    #[schemars(skip)]
-    Unknown,
-}
+pub struct PvcConsumer {}
 
 /// Compute resources of a mover container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
@@ -286,6 +207,36 @@ pub struct MoverResources {
 }
 
 impl MoverDefaults {
+    /// The configured UID. As in a pod, the container's setting takes precedence.
+    #[must_use]
+    pub fn user(&self) -> Option<i64> {
+        let container = self.security_context.as_ref().and_then(|c| c.run_as_user);
+        container.or_else(|| self.pod_security_context.as_ref()?.run_as_user)
+    }
+
+    /// The configured GID. As in a pod, the container's setting takes precedence.
+    #[must_use]
+    pub fn group(&self) -> Option<i64> {
+        let container = self.security_context.as_ref().and_then(|c| c.run_as_group);
+        container.or_else(|| self.pod_security_context.as_ref()?.run_as_group)
+    }
+
+    /// The path of the first security context field that grants more than the hardened defaults.
+    #[must_use]
+    pub fn elevated_field(&self) -> Option<String> {
+        let contexts = [
+            ("securityContext", json!(self.security_context)),
+            ("podSecurityContext", json!(self.pod_security_context)),
+        ];
+        contexts.iter().find_map(|(context, fields)| {
+            let (field, _) = fields
+                .as_object()?
+                .iter()
+                .find(|(field, value)| !is_unprivileged(field, value))?;
+            Some(format!("{context}.{field}"))
+        })
+    }
+
     /// Merges these settings over `defaults`, field by field.
     #[must_use]
     pub fn over(&self, defaults: &Self) -> Self {
@@ -300,9 +251,13 @@ impl MoverSpec {
     /// Whether the mover is to run as root, which the namespace must allow.
     #[must_use]
     pub fn requests_privileges(&self) -> bool {
-        let context = self.own.security_context.as_ref();
-        let root = context.is_some_and(|context| context.run_as_user == Some(0));
-        self.privileged_mode.unwrap_or(root)
+        self.privileged_mode.unwrap_or(self.own.user() == Some(0))
+    }
+
+    /// Whether the namespace must allow privileged movers: for root, or for any other elevated setting.
+    #[must_use]
+    pub fn needs_consent(&self) -> bool {
+        self.requests_privileges() || self.own.elevated_field().is_some()
     }
 
     /// Merges these settings over `defaults`. `runAsUser: 0` is dropped, because it requests privileges and
@@ -313,7 +268,28 @@ impl MoverSpec {
         if let Some(context) = &mut own.security_context {
             context.run_as_user = context.run_as_user.filter(|user| *user > 0);
         }
+        if let Some(context) = &mut own.pod_security_context {
+            context.run_as_user = context.run_as_user.filter(|user| *user > 0);
+        }
         own.over(defaults)
+    }
+}
+
+/// Whether a security context field is harmless. Fields that Kubernetes adds later count as elevated.
+fn is_unprivileged(field: &str, value: &Value) -> bool {
+    let is_empty = |list: &Value| list.as_array().is_none_or(Vec::is_empty);
+    match field {
+        "runAsUser" | "runAsGroup" | "fsGroup" => value.as_i64() != Some(0),
+        "supplementalGroups" => value.as_array().is_none_or(|groups| !groups.contains(&json!(0))),
+        "privileged" | "allowPrivilegeEscalation" => value.as_bool() == Some(false),
+        "readOnlyRootFilesystem" => value.as_bool() == Some(true),
+        "capabilities" => is_empty(&value["add"]),
+        "sysctls" => is_empty(value),
+        "procMount" => value.as_str() == Some("Default"),
+        "seccompProfile" | "appArmorProfile" => value["type"] == "RuntimeDefault",
+        // The operator derives `runAsNonRoot` from the UID.
+        "runAsNonRoot" | "fsGroupChangePolicy" | "supplementalGroupsPolicy" | "seLinuxChangePolicy" => true,
+        _ => false,
     }
 }
 
@@ -335,7 +311,6 @@ fn merge(base: &mut serde_json::Value, over: &serde_json::Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{Value, json};
 
     fn merged(own: Value, defaults: Value) -> Value {
         let read = |value: Value| serde_json::from_value::<MoverDefaults>(value).expect("decodes");

@@ -17,7 +17,7 @@ pub const PRUNED_BY: &str = "kopiur.home-operations.com/pruned-by";
 pub const PRUNED_AT: &str = "kopiur.home-operations.com/pruned-at";
 /// Annotation on a pruned Snapshot: comma-separated IDs of the snapshots that retention kept instead.
 pub const PRUNED_KEPT: &str = "kopiur.home-operations.com/pruned-kept";
-/// Annotation on a SnapshotPolicy: the `metadata.generation` for which a mass prune is approved.
+/// Annotation on a SnapshotPolicy: approves the held prune whose `MassPruneHeld` condition shows this value.
 pub const ALLOW_MASS_PRUNE: &str = "kopiur.home-operations.com/allow-mass-prune";
 /// Annotation on a SnapshotPolicy or repository: each new value approves one change of snapshot identity.
 pub const ALLOW_IDENTITY_CHANGE: &str = "kopiur.home-operations.com/allow-identity-change";
@@ -39,6 +39,12 @@ pub const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 /// Annotation on a deletion queue's Lease during a hold: JSON with the newest held deletion time and the
 /// threshold of each repository object, including deleted ones.
 pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/lane-latch";
+/// Annotation on a deletion queue's Lease: comma-separated future-dated acknowledgements that cannot be used again.
+pub const QUEUE_USED_ACKNOWLEDGEMENTS: &str = "kopiur.home-operations.com/used-acknowledgements";
+/// Name prefix of the ConfigMaps that store a source's recent prunes and backup sizes.
+pub const HISTORY_PREFIX: &str = "holdfast-history-";
+/// Label on the ConfigMaps named [`HISTORY_PREFIX`].
+pub const HISTORY_LABEL: &str = "kopiur.home-operations.com/retention-history";
 /// Annotation on a deletion queue's Lease: when recording a retained snapshot last failed, RFC 3339.
 pub const QUEUE_KEPT_INCOMPLETE: &str = "kopiur.home-operations.com/kept-memory-incomplete";
 /// Annotation on a batch's journal ConfigMap: when it was written, RFC 3339.
@@ -54,6 +60,8 @@ pub const WRITES_TO: &str = "kopiur.home-operations.com/writes-to";
 /// Annotation on a backup Job while it is suspended to give a batch exclusive access: start of the
 /// suspension, RFC 3339.
 pub const SUSPENDED_AT: &str = "kopiur.home-operations.com/suspended-for-deletions-at";
+/// Annotation on a restore Job: unique ID of the repository, if that repository limits concurrent Jobs.
+pub const READS_FROM: &str = "kopiur.home-operations.com/reads-from";
 /// Annotation on a bootstrap Job: hash of the connection settings. The Job is replaced when they change.
 pub const CONNECTION_INPUTS: &str = "kopiur.home-operations.com/connection-inputs";
 /// Annotation on a listing Job: the [`SCAN_REQUESTED_AT`] value that it handles.
@@ -109,6 +117,8 @@ pub const OP_LIST: &str = "repository-list";
 pub const OP_RESTORE: &str = "restore";
 /// Value of [`OP_LABEL`] on Jobs that select the snapshot to restore.
 pub const OP_RESOLVE: &str = "restore-resolve";
+/// Value of [`OP_LABEL`] on verification Jobs.
+pub const OP_VERIFY: &str = "verify";
 /// Value of [`OP_LABEL`] on maintenance Jobs.
 pub const OP_MAINTENANCE: &str = "repository-maintenance";
 /// Annotation on a maintenance Job: unique id of the physical repository it maintains.
@@ -135,6 +145,12 @@ pub const RESTORE_FROM_CLUSTERS: &str = "kopiur.home-operations.com/restore-from
 pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-movers";
 /// Name prefix of the volume populator's temporary (prime) PVCs, followed by the target PVC's UID.
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
+/// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.
+pub const STAGE_PREFIX: &str = "holdfast-stage-";
+/// Job annotation: seconds within which the pod must start.
+pub const POD_STARTUP_SECONDS: &str = "kopiur.home-operations.com/pod-startup-seconds";
+/// Job annotation: hash of the pod settings that the Job was created with.
+pub const SETTINGS_HASH: &str = "kopiur.home-operations.com/settings-hash";
 /// Label on batch Jobs: repository name cut to 40 characters and a hash of its full key.
 pub const DELETE_REPO_LABEL: &str = "kopiur.home-operations.com/delete-repo";
 /// Label on a mover Job: UID of its owner.

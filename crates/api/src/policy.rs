@@ -3,6 +3,7 @@
 use crate::mover::MoverSpec;
 use crate::shared::{AdoptionMode, DeletionPolicy, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
 use crate::source_options::{Compression, ErrorHandling, Files, Upload};
+use crate::verification::{Verification, VerificationRun};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
     derive = "PartialEq",
     printcolumn = r#"{"name":"Repository","type":"string","jsonPath":".spec.repository.name"}"#,
     printcolumn = r#"{"name":"Last-Snapshot","type":"date","jsonPath":".status.lastSuccessfulSnapshot"}"#,
+    printcolumn = r#"{"name":"Last-Verified","type":"date","jsonPath":".status.lastVerified"}"#,
     printcolumn = r#"{"name":"Ready","type":"string","jsonPath":".status.conditions[?(@.type=='Ready')].status"}"#,
     printcolumn = r#"{"name":"Suspended","type":"boolean","jsonPath":".spec.suspend"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
@@ -35,7 +37,8 @@ pub struct SnapshotPolicySpec {
     /// Volumes to back up. Exactly one source is supported.
     #[schemars(length(min = 1, max = 100))]
     pub sources: Vec<PolicySource>,
-    /// How the source is read. Only Direct, which mounts the PVC read-only, is supported.
+    /// How the source is read. Snapshot and Clone read a point-in-time copy made by the CSI driver. Direct
+    /// reads the live volume.
     #[serde(default)]
     pub copy_method: CopyMethod,
     /// Successful snapshots to keep. A snapshot is kept if any rule selects it or it is pinned. Periods are
@@ -58,15 +61,17 @@ pub struct SnapshotPolicySpec {
     /// Username and hostname recorded with each snapshot. Overrides the repository's `identityDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<PolicyIdentity>,
-    /// Not supported yet.
+    /// VolumeSnapshotClass for `copyMethod: Snapshot`. Defaults to the CSI driver's only or default class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volume_snapshot_class_name: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(length(min = 1, max = 253))]
+    pub volume_snapshot_class_name: Option<String>,
+    /// Settings of the temporary PVC for `copyMethod: Snapshot` and `Clone`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub staging: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub staging: Option<Staging>,
+    /// Only None is supported: each source gets its own VolumeSnapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub group_by: Option<UnsupportedValue>,
+    #[schemars(length(max = 32))]
+    pub group_by: Option<String>,
     /// Whether to adopt discovered snapshots with this policy's identity. Defaults to the repository's
     /// `spec.catalog.adoption`, then Adopt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -80,12 +85,12 @@ pub struct SnapshotPolicySpec {
     /// Read errors to tolerate. By default, any unreadable file fails the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error_handling: Option<ErrorHandling>,
-    /// How changed files are detected.
+    /// How files are read and checked for changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upload: Option<Upload>,
-    /// Not supported yet.
+    /// Scheduled checks that the backups are readable. Off by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verification: Option<UnsupportedValue>,
+    pub verification: Option<Verification>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<UnsupportedValue>,
@@ -134,9 +139,10 @@ pub struct PolicySource {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<UnsupportedValue>,
-    /// Not supported yet.
+    /// Absolute path to record with the snapshots instead of `/pvc/<name>`. The whole PVC is still backed up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source_path_override: Option<UnsupportedValue>,
+    #[schemars(length(max = 4096))]
+    pub source_path_override: Option<String>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_path_strategy: Option<UnsupportedValue>,
@@ -148,15 +154,34 @@ pub struct PolicySource {
     pub acknowledge_live_mutation: Option<UnsupportedValue>,
 }
 
+/// Settings of the temporary PVC that a backup reads.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Staging {
+    /// Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. Defaults to
+    /// 10m; "0" is unlimited.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 16), regex(pattern = r"^(0|([0-9]{1,6}(s|m|h))+)$"))]
+    pub timeout: Option<String>,
+    /// StorageClass, which must use the source's CSI driver. Defaults to the class of the source PVC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub storage_class_name: Option<String>,
+    /// Access modes. Default to those of the source PVC.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 4))]
+    pub access_modes: Vec<String>,
+}
+
 /// How a source is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum CopyMethod {
     /// Mount the source PVC itself.
-    #[default]
     Direct,
-    /// Not supported yet.
+    /// Mount a temporary PVC restored from a CSI VolumeSnapshot.
+    #[default]
     Snapshot,
-    /// Not supported yet.
+    /// Mount a temporary CSI clone of the PVC.
     Clone,
     /// Written by a newer version.
     #[serde(other)]
@@ -244,6 +269,15 @@ pub struct SnapshotPolicyStatus {
     /// Time the last successful backup finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_snapshot: Option<Timestamp>,
+    /// Time of the last successful verification.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_verified: Option<Timestamp>,
+    /// Last quick verification.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quick_verification: Option<VerificationRun>,
+    /// Last deep verification.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deep_verification: Option<VerificationRun>,
     /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,

@@ -2,7 +2,7 @@
 //! protection against mass deletion.
 
 pub use crate::catalog::{Catalog, CatalogRetain, CatalogStatus, ScanDue, ScanProgress};
-use crate::format::{Ecc, Parameters};
+use crate::format::{BlobRetentionStatus, Ecc, Parameters};
 use crate::maintenance::RepositoryMaintenance;
 use crate::mover::MoverDefaults;
 use crate::shared::{LabelSelector, NamespaceDeletePolicy, SecretKeyRef, UnsupportedValue};
@@ -76,12 +76,12 @@ pub struct RepositorySpec {
     /// Health check settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// Not supported yet.
+    /// Settings of the Job that connects to the repository and probes its health.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bootstrap: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub bootstrap: Option<Bootstrap>,
+    /// Limits the Jobs that use the repository at the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub concurrency: Option<UnsupportedValue>,
+    pub concurrency: Option<Concurrency>,
     /// kopia repository parameters. Unset parameters are left unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parameters: Option<Parameters>,
@@ -216,7 +216,7 @@ pub struct S3Backend {
     /// Name of an existing bucket.
     #[schemars(length(min = 1, max = 255))]
     pub bucket: String,
-    /// Object key prefix. Must end with `/` for Kopia. Defaults to the bucket root.
+    /// Object key prefix. Kopia uses it exactly as written, so end it with `/`. Defaults to the bucket root.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 512))]
     pub prefix: String,
@@ -233,6 +233,9 @@ pub struct S3Backend {
     pub tls: Option<S3Tls>,
     /// S3 credentials.
     pub auth: S3Auth,
+    /// Opens a versioned bucket read-only, as it was at this time. Kopia only. Use a new object for each time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<Timestamp>,
 }
 
 /// TLS options of an S3 backend. At most one may be set.
@@ -292,7 +295,7 @@ pub struct SecretRef {
     /// Name of the Secret.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Must be the operator's namespace for a ClusterRepository, and unset for a Repository.
+    /// Namespace of the Secret. ClusterRepository only. Defaults to the password Secret's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
@@ -371,6 +374,42 @@ pub struct Create {
     pub ecc: Option<Ecc>,
 }
 
+/// Settings of the Job that connects to a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Bootstrap {
+    /// Retry limit and deadline of the Job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_policy: Option<BootstrapFailurePolicy>,
+}
+
+/// Retry limit and deadline of the Job that connects to a repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BootstrapFailurePolicy {
+    /// Pod retries within one Job. Defaults to 0, because the operator retries failed Jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 20))]
+    pub backoff_limit: Option<i32>,
+    /// Initial connection deadline in seconds, which is extended after a timeout. Defaults to 120.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 30, max = 86_400))]
+    pub active_deadline_seconds: Option<i64>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_startup_deadline_seconds: Option<UnsupportedValue>,
+}
+
+/// Limits on the Jobs that use a repository at the same time.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Concurrency {
+    /// New backups wait while this many backups and restores are running. Restores never wait. 0 means unlimited.
+    #[serde(default)]
+    #[schemars(range(max = 100_000))]
+    pub max_concurrent_jobs: u32,
+}
+
 /// Health check settings of a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -429,6 +468,10 @@ pub struct DeletionProtection {
     /// Also counts recently completed deletions, to catch slow mass deletions. Off by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sliding_window: Option<SlidingWindow>,
+    /// Age, such as `168h`, below which retention keeps a snapshot and a deletion of its data waits. Off by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub minimum_age: Option<String>,
 }
 
 /// Limit on pending plus recently completed, unacknowledged deletions.
@@ -501,6 +544,9 @@ pub struct RepositoryStatus {
     /// Results of recent health probes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
+    /// State of the S3 object locks. Unset until all existing data has been locked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blob_retention: Option<BlobRetentionStatus>,
     /// Status of connection attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connection: Option<ConnectionStatus>,
@@ -559,7 +605,7 @@ pub struct DeletionProtectionStatus {
     /// The `allow-mass-deletion` annotation as first observed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledgement: Option<AcknowledgementRecord>,
-    /// Last annotation value rejected as malformed or too far in the future.
+    /// Last annotation value rejected as malformed, or as future-dated and not usable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invalid_acknowledgement: Option<String>,
     /// Snapshots that reappeared after their deletion was confirmed.

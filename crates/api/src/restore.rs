@@ -33,6 +33,9 @@ pub struct RestoreSpec {
     pub source: RestoreSource,
     /// Destination. Set exactly one of `pvc`, `pvcRef` and `populator`.
     pub target: RestoreTarget,
+    /// Restores only these files or directories. By default, the whole snapshot is restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub selection: Option<Selection>,
     /// Repository to read. Required with `source.identity`. With `source.fromPolicy`, overrides the policy's
     /// repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,6 +181,15 @@ pub struct PvcRef {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,
+}
+
+/// The part of a snapshot to restore.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Selection {
+    /// Literal paths relative to the volume's root. Each is restored to the same path in the target.
+    #[schemars(length(min = 1, max = 64), inner(length(min = 1, max = 1024)))]
+    pub paths: Vec<String>,
 }
 
 /// Marks a Restore as a volume populator.

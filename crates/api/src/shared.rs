@@ -221,7 +221,7 @@ pub struct SecretKeyRef {
     /// The Secret's name.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
-    /// Must be the operator's namespace for a ClusterRepository, and unset for a Repository.
+    /// Namespace of the Secret. ClusterRepository only. Defaults to the operator's namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub namespace: Option<String>,

@@ -71,9 +71,11 @@ pub struct FailurePolicy {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub active_deadline_seconds: Option<i64>,
-    /// Not supported yet.
+    /// Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
+    /// no limit for restores.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub pod_startup_deadline_seconds: Option<UnsupportedValue>,
+    #[schemars(range(min = 1, max = 2_147_483_647))]
+    pub pod_startup_deadline_seconds: Option<i64>,
 }
 
 /// Observed state of a backup.
@@ -101,6 +103,9 @@ pub struct SnapshotStatus {
     /// Repository, sources and identity, fixed when the backup started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<Resolved>,
+    /// Temporary copy of the source. Removed once the copy is deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub staged: Option<Staged>,
     /// Why the run failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RunFailure>,
@@ -241,6 +246,18 @@ pub struct Resolved {
     /// Description to record. See `status.snapshot.description` after completion.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
+}
+
+/// The temporary copy of a backup's source.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Staged {
+    /// Name of the VolumeSnapshot. Unset for a clone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume_snapshot_name: Option<String>,
+    /// Name of the temporary PVC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pvc_name: Option<String>,
 }
 
 /// One source of a run.

@@ -70,7 +70,7 @@ pub struct ErrorHandling {
     pub fail_fast: Option<UnsupportedValue>,
 }
 
-/// How changed files are detected.
+/// How files are read and checked for changes.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Upload {
@@ -82,9 +82,10 @@ pub struct Upload {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_parallel_snapshots: Option<UnsupportedValue>,
-    /// Not supported yet.
+    /// Number of files read at the same time. Defaults to the number of CPUs. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_parallel_file_reads: Option<UnsupportedValue>,
+    #[schemars(range(min = 1, max = 256))]
+    pub max_parallel_file_reads: Option<u32>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limit_mb: Option<UnsupportedValue>,
@@ -119,6 +120,12 @@ pub fn restic_violations(spec: &SnapshotPolicySpec) -> Vec<&'static str> {
         (
             !compression.never_compress.is_empty(),
             "spec.compression.neverCompress: a Restic repository compresses all files: remove the field",
+        ),
+        (
+            spec.upload
+                .as_ref()
+                .is_some_and(|upload| upload.max_parallel_file_reads.is_some()),
+            "spec.upload.maxParallelFileReads is not supported with a Restic repository: remove the field",
         ),
         (
             errors != ErrorHandling::default(),

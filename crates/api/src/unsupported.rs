@@ -74,77 +74,53 @@ const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
 const PVC: &str = "use sources[].pvc";
 const ENGINE: &str = "remove the field; the engine chooses the value";
 
-const PATH: &str = "remove the field; snapshots use the path /pvc/NAME, and a Restore with source.identity can read \
- older snapshots with other paths";
+const PATH: &str = "use sourcePathOverride";
 const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
 const EPOCH: &str = "remove the field; only minDuration can be set";
 
-const HARDENED: &str = "remove the field; backup and restore pods are always hardened, and only spec.mover.privilegedMode \
- runs them as root";
-const USER: &str = "set it in securityContext";
-const SCRATCH: &str = "remove the field; temporary files go to an emptyDir";
+const SCRATCH: &str = "set it in the repository's spec.moverDefaults";
 
 /// The given fields, followed by the unsupported mover settings at path `$at`.
 macro_rules! with_mover {
-    ($at:literal, $($row:expr),* $(,)?) => {
+    ($($at:literal)|+, $($row:expr),* $(,)?) => {
         &[
-            $($row,)*
-            object($at, "scratch", SCRATCH),
+            $($row,)* $(
             object($at, "throttle", REMOVE),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "allowPrivilegeEscalation", HARDENED),
-            object(concat!($at, ".securityContext"), "appArmorProfile", REMOVE),
-            object(concat!($at, ".securityContext"), "capabilities", HARDENED),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "privileged", HARDENED),
-            typed(Shape::String, concat!($at, ".securityContext"), "procMount", REMOVE),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "readOnlyRootFilesystem", HARDENED),
-            typed(Shape::Boolean, concat!($at, ".securityContext"), "runAsNonRoot", HARDENED),
-            object(concat!($at, ".securityContext"), "seLinuxOptions", REMOVE),
-            object(concat!($at, ".securityContext"), "seccompProfile", REMOVE),
-            object(concat!($at, ".securityContext"), "windowsOptions", REMOVE),
-            object(concat!($at, ".podSecurityContext"), "appArmorProfile", REMOVE),
-            typed(Shape::Integer, concat!($at, ".podSecurityContext"), "runAsGroup", USER),
-            typed(Shape::Boolean, concat!($at, ".podSecurityContext"), "runAsNonRoot", HARDENED),
-            typed(Shape::Integer, concat!($at, ".podSecurityContext"), "runAsUser", USER),
-            typed(Shape::String, concat!($at, ".podSecurityContext"), "seLinuxChangePolicy", REMOVE),
-            object(concat!($at, ".podSecurityContext"), "seLinuxOptions", REMOVE),
-            object(concat!($at, ".podSecurityContext"), "seccompProfile", REMOVE),
-            typed(Shape::String, concat!($at, ".podSecurityContext"), "supplementalGroupsPolicy", REMOVE),
-            typed(Shape::Objects, concat!($at, ".podSecurityContext"), "sysctls", REMOVE),
-            object(concat!($at, ".podSecurityContext"), "windowsOptions", REMOVE),
             typed(Shape::Objects, concat!($at, ".resources"), "claims", REMOVE),
+        )+
         ]
     };
 }
 
 /// Unsupported fields of Repository and ClusterRepository.
 pub const REPOSITORY: &[Unsupported] = with_mover!(
-    "spec.moverDefaults",
-    typed(
-        Shape::String,
-        "spec.catalog",
-        "fallbackNamespace",
-        "create the namespace that matches the snapshot's hostname, or add it to spec.allowedNamespaces",
-    ),
+    "spec.moverDefaults" | "spec.maintenance.mover",
+    object("spec.maintenance.mover", "scratch", SCRATCH),
     typed(Shape::String, "spec.catalog", "foreignSnapshots", REMOVE),
     typed(Shape::String, "spec.maintenance.schedule.quick", "timezone", ZONE),
     typed(Shape::String, "spec.maintenance.schedule.full", "timezone", ZONE),
-    object(
-        "spec.maintenance",
-        "mover",
-        "set spec.moverDefaults, or create a Maintenance with spec.mover"
-    ),
+    typed(Shape::Boolean, "spec.maintenance.mover", "privilegedMode", REMOVE),
     typed(
         Shape::Integer,
-        "spec.maintenance.failurePolicy",
-        "podStartupDeadlineSeconds",
-        REMOVE,
+        "spec.maintenance.mover",
+        "ttlSecondsAfterFinished",
+        REMOVE
     ),
+    object(
+        "spec.maintenance.mover",
+        "inheritSecurityContextFrom",
+        BACKUPS_ONLY
+    ),
+    object("spec.maintenance.mover", "sourceColocation", BACKUPS_ONLY),
     object("spec", "server", REMOVE),
     typed(Shape::Integer, "spec.health", "indexBlobWarnThreshold", REMOVE),
-    object("spec", "bootstrap", REMOVE),
-    object("spec", "concurrency", REMOVE),
-    object("spec.parameters", "blobRetention", REMOVE),
+    typed(
+        Shape::Integer,
+        "spec.bootstrap.failurePolicy",
+        "podStartupDeadlineSeconds",
+        REMOVE
+    ),
     typed(Shape::String, "spec.parameters.epoch", "refreshFrequency", EPOCH),
     typed(Shape::Integer, "spec.parameters.epoch", "advanceOnCount", EPOCH),
     typed(Shape::Integer, "spec.parameters.epoch", "advanceOnSizeMiB", EPOCH),
@@ -181,20 +157,13 @@ pub const CLUSTER_REPOSITORY: &[Unsupported] = &[];
 /// Unsupported fields of SnapshotPolicy.
 pub const POLICY: &[Unsupported] = with_mover!(
     "spec.mover",
+    object("spec.mover", "scratch", SCRATCH),
     typed(
         Shape::Objects,
         "spec",
         "repositories",
         "use spec.repository, with a policy for each repository",
     ),
-    typed(
-        Shape::String,
-        "spec",
-        "volumeSnapshotClassName",
-        "remove the field and use copyMethod: Direct",
-    ),
-    object("spec", "staging", "remove the field and use copyMethod: Direct"),
-    typed(Shape::String, "spec", "groupBy", REMOVE),
     typed(
         Shape::Boolean,
         "spec.files",
@@ -207,17 +176,52 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "failFast",
         "remove the field; a backup always stops at the first fatal error",
     ),
-    typed(Shape::Integer, "spec.upload", "maxParallelSnapshots", REMOVE),
-    typed(Shape::Integer, "spec.upload", "maxParallelFileReads", REMOVE),
-    typed(Shape::Integer, "spec.upload", "limitMb", REMOVE),
-    object("spec", "verification", REMOVE),
+    typed(
+        Shape::Integer,
+        "spec.upload",
+        "maxParallelSnapshots",
+        "remove the field; each Job takes one snapshot"
+    ),
+    typed(
+        Shape::Integer,
+        "spec.upload",
+        "limitMb",
+        "remove the field; kopia would stop and leave an incomplete snapshot"
+    ),
+    typed(Shape::String, "spec.verification", "successExpr", REMOVE),
+    typed(Shape::Integer, "spec.verification.deep", "parallel", ENGINE),
+    typed(
+        Shape::String,
+        "spec.verification.quick",
+        "cron",
+        "move it under quick.schedule"
+    ),
+    typed(
+        Shape::String,
+        "spec.verification.quick",
+        "jitter",
+        "move it under quick.schedule"
+    ),
+    typed(Shape::Integer, "spec.verification.quick", "parallel", ENGINE),
+    typed(
+        Shape::Integer,
+        "spec.verification.quick",
+        "fileParallelism",
+        ENGINE
+    ),
+    typed(
+        Shape::Integer,
+        "spec.verification.quick",
+        "fileQueueLength",
+        ENGINE
+    ),
+    typed(Shape::Integer, "spec.verification.quick", "maxErrors", ENGINE),
     object("spec", "preflight", REMOVE),
     object("spec", "hooks", REMOVE),
     typed(Shape::Strings, "spec", "extraArgs", REMOVE),
     object("spec.sources[]", "pvcSelector", PVC),
     object("spec.sources[]", "nfs", PVC),
     object("spec.sources[]", "stream", PVC),
-    typed(Shape::String, "spec.sources[]", "sourcePathOverride", PATH),
     typed(Shape::String, "spec.sources[]", "sourcePathStrategy", PATH),
     typed(
         Shape::Boolean,
@@ -226,9 +230,14 @@ pub const POLICY: &[Unsupported] = with_mover!(
         REMOVE
     ),
     object(
-        "spec.mover",
-        "inheritSecurityContextFrom",
-        "set spec.mover.securityContext"
+        "spec.mover.inheritSecurityContextFrom",
+        "workloadSelector",
+        "use pvcConsumer"
+    ),
+    object(
+        "spec.mover.inheritSecurityContextFrom",
+        "snapshot",
+        "use pvcConsumer"
     ),
 );
 
@@ -236,23 +245,16 @@ pub const POLICY: &[Unsupported] = with_mover!(
 pub const SCHEDULE: &[Unsupported] = &[];
 
 /// Unsupported fields of Snapshot.
-pub const SNAPSHOT: &[Unsupported] = &[
-    object(
-        "spec",
-        "repository",
-        "remove the field; the SnapshotPolicy determines the repository",
-    ),
-    typed(
-        Shape::Integer,
-        "spec.failurePolicy",
-        "podStartupDeadlineSeconds",
-        REMOVE,
-    ),
-];
+pub const SNAPSHOT: &[Unsupported] = &[object(
+    "spec",
+    "repository",
+    "remove the field; the SnapshotPolicy determines the repository",
+)];
 
 /// Unsupported fields of Maintenance.
 pub const MAINTENANCE: &[Unsupported] = with_mover!(
     "spec.mover",
+    object("spec.mover", "scratch", SCRATCH),
     typed(Shape::String, "spec.schedule.quick", "timezone", ZONE),
     typed(Shape::String, "spec.schedule.full", "timezone", ZONE),
     typed(
@@ -278,17 +280,12 @@ pub const MAINTENANCE: &[Unsupported] = with_mover!(
         "credentialProjection",
         "remove the field; maintenance Jobs run in the namespace of the repository's Secret",
     ),
-    typed(
-        Shape::Integer,
-        "spec.failurePolicy",
-        "podStartupDeadlineSeconds",
-        REMOVE,
-    ),
 );
 
 /// Unsupported fields of Restore.
 pub const RESTORE: &[Unsupported] = with_mover!(
     "spec.mover",
+    object("spec.mover", "scratch", SCRATCH),
     object("spec.mover", "sourceColocation", BACKUPS_ONLY),
     object(
         "spec.mover",
@@ -315,11 +312,5 @@ pub const RESTORE: &[Unsupported] = with_mover!(
         "spec.options",
         "overwriteSymlinks",
         "use spec.options.overwriteFiles, which replaces links too",
-    ),
-    typed(
-        Shape::Integer,
-        "spec.failurePolicy",
-        "podStartupDeadlineSeconds",
-        REMOVE,
     ),
 );

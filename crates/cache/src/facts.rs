@@ -180,6 +180,40 @@ pub fn batch_member(view: &SnapshotView) -> Option<BatchMember> {
     })
 }
 
+/// Whether the Snapshot's effective deletion policy may delete its data.
+#[must_use]
+pub fn deletes_data(view: &SnapshotView) -> bool {
+    !matches!(policy(view), Policy::Retain | Policy::Orphan)
+}
+
+/// The Snapshot's UID and the time at which it reaches the longest `minimumAge` of these repository objects.
+pub fn protected_until<'a>(
+    view: &SnapshotView,
+    repositories: impl IntoIterator<Item = &'a Arc<RepositoryView>>,
+) -> Option<(String, Timestamp)> {
+    let ages = repositories
+        .into_iter()
+        .filter_map(|r| r.spec.deletion_protection.as_ref()?.minimum_age.as_deref());
+    let age = ages
+        .map(|age| duration(age).unwrap_or(jiff::SignedDuration::MAX))
+        .max()?;
+    let ended = view.status.as_ref().and_then(|s| s.timing.as_ref()?.end_time);
+    let ended = ended.or(view.metadata.creation_timestamp.as_ref().map(|t| t.0))?;
+    Some((
+        view.uid().to_owned(),
+        ended.checked_add(age).unwrap_or(Timestamp::MAX),
+    ))
+}
+
+/// The acknowledgement of an object that has no status yet, if it is dated after the object's creation.
+#[must_use]
+pub fn initial_future_acknowledgement(view: &RepositoryView) -> Option<String> {
+    let value = view.annotation(names::ALLOW_MASS_DELETION)?;
+    let created = view.metadata.creation_timestamp.as_ref().map(|t| t.0);
+    let is_new = view.status.phase.is_none() && view.unique_id().is_none();
+    (is_new && holdfast_core::deletion::ack::parse(value) > created).then(|| value.to_owned())
+}
+
 /// Facts about a repository object.
 #[must_use]
 pub fn repository(view: &RepositoryView) -> RepositoryFacts {
@@ -213,7 +247,7 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
                     threshold: window.threshold,
                 })
             }),
-        rejected_acknowledgement: protection.invalid_acknowledgement,
+        rejected_acknowledgement: initial_future_acknowledgement(view).or(protection.invalid_acknowledgement),
         held_through: protection.held_through,
         backoff_until: protection
             .jobs

@@ -326,15 +326,12 @@ fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<
     })
 }
 
-/// The source path under which a PVC is backed up (`docs/design.md` 3.7).
+/// The source path recorded with the policy's snapshots (`docs/design.md` 3.7), if the policy has a PVC.
 #[must_use]
-pub fn path_of(pvc: &str) -> String {
-    format!("/pvc/{pvc}")
-}
-
-fn path(policy: &SnapshotPolicy) -> Option<String> {
-    let pvc = policy.spec.sources.first()?.pvc.as_ref()?;
-    Some(path_of(&pvc.name))
+pub fn path(policy: &SnapshotPolicy) -> Option<String> {
+    let source = policy.spec.sources.first()?;
+    let default = format!("/pvc/{}", source.pvc.as_ref()?.name);
+    Some(source.source_path_override.clone().unwrap_or(default))
 }
 
 /// Finds another policy with a prior right to this identity and path. In a shared repository, the namespace
@@ -383,13 +380,13 @@ fn has_snapshots_at(
         })
 }
 
-/// The source under which a PVC is backed up (`docs/design.md` 3.7).
+/// The source under which the policy's PVC is backed up (`docs/design.md` 3.7).
 #[must_use]
-pub fn source_of(named: &SourceIdentity, pvc: &str) -> Source {
+pub fn source_of(named: &SourceIdentity, policy: &SnapshotPolicy) -> Source {
     Source {
         username: named.username.clone(),
         hostname: named.hostname.clone(),
-        path: path_of(pvc),
+        path: path(policy).unwrap_or_default(),
     }
 }
 
@@ -397,11 +394,11 @@ pub fn source_of(named: &SourceIdentity, pvc: &str) -> Source {
 /// `None` if the policy has no PVC or no valid identity.
 #[must_use]
 pub fn source(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Option<Source> {
-    let pvc = policy.spec.sources.first()?.pvc.as_ref()?;
+    path(policy)?;
     let named = match of(cache, key, policy) {
         Ok(resolved) => resolved.in_force.named().clone(),
         Err(IdentityError::Taken { by: _, named }) => named,
         Err(IdentityError::Invalid(_)) => return None,
     };
-    Some(source_of(&named, &pvc.name))
+    Some(source_of(&named, policy))
 }

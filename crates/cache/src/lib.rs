@@ -136,7 +136,7 @@ impl Cache {
         self.read().policies.get(key).cloned()
     }
 
-    /// The policies that back up to this physical repository.
+    /// The policies that reference this physical repository and whose namespace may use it.
     #[must_use]
     pub fn policies_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotPolicy>> {
         self.read().policies_of(queue)
@@ -323,6 +323,12 @@ impl Cache {
     #[must_use]
     pub fn references(&self, queue: &QueueKey, snapshot_id: &str) -> Vec<Arc<SnapshotView>> {
         self.read().references(queue, snapshot_id).cloned().collect()
+    }
+
+    /// Whether no object of this physical repository allows the namespace. An outsider's objects must not affect it.
+    #[must_use]
+    pub fn is_outsider(&self, queue: &QueueKey, namespace: &str) -> bool {
+        self.read().is_outsider(queue, namespace)
     }
 
     /// The deletion queue of a repository object.

@@ -270,6 +270,10 @@ pub fn queue(
         unplaced,
         latch: misses.latch.clone(),
         fired: misses.fired.clone(),
+        protected_until: pending
+            .iter()
+            .filter_map(|p| facts::protected_until(&p.snapshot, repositories.values()))
+            .collect(),
         live: live_batch(jobs),
         cache: if cache.is_synced() {
             CacheSync::Synced

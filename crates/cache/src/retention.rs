@@ -3,10 +3,14 @@
 //! This module applies the rules in `holdfast_core::retention` to cached objects. The policy controller
 //! carries out the decision, and the kubectl plugin previews it.
 
+pub mod history;
+
 use super::identity::{IdentityError, Resolved};
+use crate::facts::{deletes_data, protected_until};
 use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
 use crate::views::SnapshotView;
 use crate::{Cache, identity};
+use history::Histories;
 use holdfast_api::policy::Retention;
 use holdfast_api::shared::{DeletionPolicy, Origin};
 use holdfast_api::snapshot::SnapshotPhase;
@@ -14,7 +18,7 @@ use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::deletion::breaker::strictest;
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::PolicyReason;
-use holdfast_core::retention::{self, Completed, Keep, Retained, ended, justify, mass, stamp};
+use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, stamp};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +40,10 @@ pub struct Facts {
     pub threshold: u32,
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
+    /// When each Snapshot, by UID, reaches its repository's minimum age.
+    pub protected_until: BTreeMap<String, Timestamp>,
+    /// The stored state of the Snapshots' sources. It is not cached, so the caller fills it in.
+    pub histories: Histories,
 }
 
 /// The outcome of evaluating a policy.
@@ -63,6 +71,12 @@ pub struct Decision {
     pub identity_held: Option<String>,
     /// The `MassPruneHeld` message, if pruning needs approval.
     pub held: Option<String>,
+    /// The `SourceShrank` message, if a Snapshot is kept because later backups are much smaller.
+    pub shrank: Option<String>,
+    /// The updated state, which must be stored before anything is pruned.
+    pub histories: Histories,
+    /// When the next postponed prune becomes due.
+    pub requeue_at: Option<Timestamp>,
     /// The retention result for each Snapshot, regardless of any hold.
     pub retained: Retained,
     /// Snapshots whose stale prune annotations must be removed.
@@ -91,6 +105,14 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> F
         unsupported: view
             .as_ref()
             .map_or_else(Vec::new, |view| view.unsupported_options(&policy.spec)),
+        protected_until: snapshots
+            .iter()
+            .filter_map(|snapshot| {
+                let key = snapshot.recorded_repository().or_else(|| repository.clone())?;
+                protected_until(snapshot, &cache.repositories_of(&cache.queue_of(&key)))
+            })
+            .collect(),
+        histories: Histories::new(),
         threshold: threshold(cache, repository.as_ref(), &snapshots),
         repository,
         snapshots,
@@ -134,6 +156,9 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
         evaluated: false,
         identity_held: None,
         held: None,
+        shrank: None,
+        histories: facts.histories.clone(),
+        requeue_at: None,
         retained: Retained::default(),
         stale_prunes: facts
             .snapshots
@@ -188,10 +213,24 @@ pub fn missing_deletion_policy(policy: &SnapshotPolicy, view: &SnapshotView) -> 
 }
 
 fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Decision, now: Timestamp) {
-    let policy = &facts.policy;
-    let keep = policy.spec.retention.as_ref().map(keep);
-    let completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
-    let retained = retention::retain(&completed, keep.as_ref());
+    if is_adopting(&facts.policy) {
+        // The safeguards must see all adopted Snapshots at once.
+        decision.message =
+            "The policy is active. Retention is paused while existing snapshots are being adopted.".into();
+        return;
+    }
+    let keep = facts.policy.spec.retention.as_ref().map(keep);
+    let exempt = history::exempt_after_shrink(facts, decision, now);
+    let mut completed: Vec<Completed> = active.iter().filter_map(|s| completed(s, now)).collect();
+    completed
+        .iter_mut()
+        .for_each(|s| s.pinned |= exempt.contains(&s.uid));
+    let mut retained = retention::retain(&completed, keep.as_ref());
+    for view in active.iter().filter(|view| exempt.contains(view.uid())) {
+        let reasons = retained.why.entry(view.uid().to_owned()).or_default();
+        reasons.retain(|reason| *reason != KeepReason::Pinned || view.is_kept_by_pin());
+        reasons.insert(KeepReason::SourceShrank);
+    }
     let kept = justify::kept_ids(&completed, &retained);
     let by_uid: BTreeMap<&str, &Arc<SnapshotView>> = active.iter().map(|s| (s.uid(), *s)).collect();
     decision.prune = retained
@@ -205,26 +244,14 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
         })
         .collect();
     decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
-    let all: Vec<Prune> = decision
-        .prune
-        .iter()
-        .chain(&decision.inherited_prunes)
-        .cloned()
-        .collect();
-    let adopting = is_adopting(policy);
-    decision.evaluated = !adopting;
-    if adopting {
-        // The mass-prune check must see all adopted Snapshots at once.
-        decision.message =
-            "The policy is active. Retention is paused while existing snapshots are being adopted.".into();
-    } else {
-        decision.held = held(facts, &all);
-    }
-    if adopting || decision.held.is_some() {
-        decision.prune.clear();
-        decision.inherited_prunes.clear();
-    }
     decision.retained = retained;
+    decision.evaluated = true;
+    // These are pruned once the controller has written their deletion policy.
+    for prunes in [&mut decision.prune, &mut decision.inherited_prunes] {
+        prunes.retain(|p| missing_deletion_policy(&facts.policy, &p.view).is_none());
+    }
+    history::limit_loss(facts, decision, now);
+    history::spare_young(facts, decision, now);
 }
 
 fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String> {
@@ -291,7 +318,7 @@ fn inherited_prunes(facts: &Facts, live: &[Completed], keep: Option<&Keep>, now:
     let inherited: Vec<&Arc<SnapshotView>> = facts
         .snapshots
         .iter()
-        .filter(|s| is_pruned_by_kopiur(s))
+        .filter(|s| is_pruned_by_kopiur(s) && deletes_data(s))
         .collect();
     if inherited.is_empty() {
         return Vec::new();
@@ -329,65 +356,6 @@ fn is_pruned_by_kopiur(view: &SnapshotView) -> bool {
         && view.annotation(names::PRUNED_BY) == Some("retention")
         && view.annotation(names::PRUNED_AT).is_none()
         && held.is_none_or(|held| held.status == "False")
-}
-
-/// Returns the `MassPruneHeld` message if these prunes need approval.
-fn held(facts: &Facts, prune: &[Prune]) -> Option<String> {
-    let policy = &facts.policy;
-    let retention = policy.status.as_ref().and_then(|s| s.retention.as_ref());
-    let annotations = policy.metadata.annotations.as_ref();
-    let adopted: Vec<&str> = prune
-        .iter()
-        .filter(|p| p.view.label(names::ORIGIN_LABEL) == Some(Origin::Adopted.as_str()))
-        .map(|p| p.view.uid())
-        .collect();
-    let status = policy.status.as_ref();
-    let held = status.and_then(|s| conditions::get(&s.conditions, conditions::MASS_PRUNE_HELD));
-    let input = mass::PruneRun {
-        prunes: prune.len(),
-        adopted: &adopted,
-        threshold: facts.threshold,
-        generation: policy.metadata.generation,
-        completed: retention.and_then(|r| r.completed_generation),
-        taken_over: status
-            .and_then(|s| s.adoption.as_ref())
-            .and_then(|adoption| adoption.last_adopted_at),
-        partial: status
-            .and_then(|s| s.adoption.as_ref())
-            .is_some_and(|adoption| adoption.partial),
-        held: held.is_some_and(|held| {
-            held.status == "True" && held.observed_generation == policy.metadata.generation
-        }),
-        acknowledged: annotations.and_then(|a| a.get(names::ALLOW_MASS_PRUNE).map(String::as_str)),
-    };
-    let generation = policy.metadata.generation.unwrap_or_default();
-    let (why, value) = match mass::judge(&input) {
-        mass::PruneVerdict::Proceed => return None,
-        mass::PruneVerdict::HeldForEdit(value) => (
-            format!(
-                "Retention would prune {} Snapshots at once after the policy was edited (generation \
-                 {generation}) or adopted Snapshots",
-                prune.len()
-            ),
-            value,
-        ),
-        mass::PruneVerdict::HeldForAdopted(value) => (
-            format!(
-                "Retention would prune {} adopted Snapshots at once (generation {generation})",
-                adopted.len()
-            ),
-            value,
-        ),
-    };
-    Some(format!(
-        "{why}; the threshold is {}. Pruning is paused for this policy, even if the count drops below \
-         the threshold. To prune them: kubectl -n {} annotate snapshotpolicy/{} {}=\"{value}\" \
-         --overwrite. To keep them, increase spec.retention.",
-        facts.threshold,
-        policy.metadata.namespace.as_deref().unwrap_or_default(),
-        policy.metadata.name.as_deref().unwrap_or_default(),
-        names::ALLOW_MASS_PRUNE,
-    ))
 }
 
 /// The IDs of the remaining snapshots of the same source, newest first. Partial snapshots cannot replace a

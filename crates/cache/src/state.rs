@@ -2,7 +2,7 @@
 //! a result.
 
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
-use super::views::{JobView, RepositoryView, SnapshotView};
+use super::views::{JobView, RepositoryView, SnapshotView, allows};
 use super::{Dirty, Pending, ResolvedTo};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Maintenance, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names};
@@ -661,6 +661,9 @@ impl State {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
             }
+            Some(names::OP_VERIFY) => {
+                dirty.insert(Dirty::Policy(ObjectKey::new(&key.namespace, named)));
+            }
             Some(names::OP_RESTORE | names::OP_RESOLVE) => {
                 dirty.insert(Dirty::Restore(ObjectKey::new(&key.namespace, named)));
             }
@@ -725,14 +728,36 @@ impl State {
         }
     }
 
-    pub(super) fn policies_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotPolicy>> {
+    /// Whether the repository object is known to be off limits for a namespace. Every real namespace has a label, so
+    /// missing labels mean that a selector cannot be evaluated.
+    pub(super) fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
+        let Some(allowed) = self.repositories.get(repository).and_then(|r| r.allowed.as_ref()) else {
+            return repository.namespace().is_some_and(|own| own != namespace);
+        };
+        let labels = self.namespaces.get(namespace).map(|n| &n.labels);
+        match labels.filter(|labels| !labels.is_empty()) {
+            Some(labels) => !allows(allowed, namespace, labels),
+            None => allowed.selector.is_none() && !allows(allowed, namespace, &BTreeMap::new()),
+        }
+    }
+
+    pub(super) fn is_outsider(&self, queue: &QueueKey, namespace: &str) -> bool {
         let repositories = self.repositories_of(queue);
-        let keys = repositories
-            .iter()
-            .filter_map(|r| self.policies_by_repository.get(&r.key));
-        keys.flatten()
-            .filter_map(|key| self.policies.get(key).cloned())
-            .collect()
+        !repositories.is_empty() && repositories.iter().all(|r| self.excludes(&r.key, namespace))
+    }
+
+    pub(super) fn policies_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotPolicy>> {
+        let mut policies = Vec::new();
+        for repository in self.repositories_of(queue) {
+            let keys = self
+                .policies_by_repository
+                .get(&repository.key)
+                .into_iter()
+                .flatten();
+            let allowed = keys.filter(|key| !self.excludes(&repository.key, &key.namespace));
+            policies.extend(allowed.filter_map(|key| self.policies.get(key).cloned()));
+        }
+        policies
     }
 
     pub(super) fn unfinished_of(&self, queue: &QueueKey) -> Vec<Arc<SnapshotView>> {
@@ -803,6 +828,7 @@ impl State {
             .filter_map(|k| self.pending_deletion(k));
         unrecorded
             .filter(|m| self.queue_of_snapshot(&m.snapshot) != *queue)
+            .filter(|m| !self.is_outsider(queue, &m.snapshot.key().namespace))
             .collect()
     }
 
@@ -829,6 +855,7 @@ impl State {
         let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
         let named = policy.spec.repository.as_ref();
         match named.map(|r| keys::resolve(r, namespace)) {
+            Some(Some(key)) if self.excludes(&key, namespace) => ResolvedTo::Gone,
             Some(Some(key)) => self.exists(key),
             Some(None) => ResolvedTo::Unknown,
             None => ResolvedTo::Gone,
@@ -875,7 +902,9 @@ impl State {
         match (resolved.and_then(|r| r.unique_id.as_ref()), queue) {
             (Some(recorded), QueueKey::Physical(id)) => recorded == id,
             (Some(_) | None, _) => match self.queue_of_snapshot(view) {
-                QueueKey::Unresolved | QueueKey::Unconnected(_) => true,
+                QueueKey::Unresolved | QueueKey::Unconnected(_) => {
+                    view.has_recorded_repository() || !self.is_outsider(queue, &view.key().namespace)
+                }
                 physical @ QueueKey::Physical(_) => physical == *queue,
             },
         }

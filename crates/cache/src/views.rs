@@ -5,8 +5,8 @@ use super::keys::{self, ObjectKey, RepositoryKey};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::repository::{
-    Backend, ClusterRepository, DeletionProtectionStatus, Engine, FilesystemBackend, Repository,
-    RepositorySpec, RepositoryStatus, S3Backend,
+    AllowedNamespaces, Backend, ClusterRepository, DeletionProtectionStatus, Engine, FilesystemBackend,
+    Repository, RepositorySpec, RepositoryStatus, S3Backend,
 };
 use holdfast_api::schedule::ScheduleDeletion;
 use holdfast_api::shared::{CascadePolicy, DeletionPolicy, Origin, PolicyRef};
@@ -22,6 +22,7 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, ObjectMeta};
 use kube::Resource;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// The cached fields of a Snapshot.
 #[derive(Debug, Clone, Resource, Serialize, Deserialize)]
@@ -63,8 +64,8 @@ pub struct SnapshotStatusView {
     pub snapshot: Option<RecordedSnapshot>,
     /// Start and end of the backup.
     pub timing: Option<Timing>,
-    /// Sizes and file counts. Write-only: not cached.
-    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    /// Sizes and file counts.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub stats: Option<Stats>,
     /// Why the backup failed. Write-only: not cached.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
@@ -75,6 +76,8 @@ pub struct SnapshotStatusView {
     pub interrupted: Option<Interrupted>,
     /// The repository and identity resolved when the backup started.
     pub resolved: Option<Resolved>,
+    /// Set while a temporary copy of the source may exist.
+    pub staged: Option<holdfast_api::snapshot::Staged>,
     /// Whether the snapshot is pinned in the repository.
     pub pinned: Option<bool>,
     /// Progress of pinning or unpinning.
@@ -283,7 +286,7 @@ pub struct RepositoryView {
     /// The spec fields common to both kinds.
     pub spec: RepositorySpec,
     /// The namespaces that may use a ClusterRepository. `None` for a Repository.
-    pub allowed: Option<holdfast_api::repository::AllowedNamespaces>,
+    pub allowed: Option<AllowedNamespaces>,
     /// Whether the repository's Secrets may be copied to the namespaces where its Jobs run.
     pub allows_projection: bool,
     /// Validation errors of the spec.
@@ -582,5 +585,16 @@ impl JobView {
     #[must_use]
     pub fn is_terminal(&self) -> bool {
         matches!(self.state(), JobState::Succeeded | JobState::Failed)
+    }
+}
+
+/// Whether `spec.allowedNamespaces` matches a namespace. Matches nothing unless exactly one field is set.
+#[must_use]
+pub fn allows(allowed: &AllowedNamespaces, name: &str, labels: &BTreeMap<String, String>) -> bool {
+    match (&allowed.list, &allowed.selector, allowed.all) {
+        (Some(list), None, None) => list.iter().any(|n| n == name),
+        (None, Some(selector), None) => selector.selects(labels),
+        (None, None, Some(all)) => all,
+        _ => false,
     }
 }

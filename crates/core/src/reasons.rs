@@ -137,6 +137,9 @@ reasons! {
     ScheduleState {
         Scheduled: "The next run is shown in `status.nextSchedule`. Runs missed by more than \
          `startingDeadlineSeconds` are skipped.",
+        BackupFailed: "The last backup of a policy failed. The schedule continues, and is ready again after a success.",
+        BackupsOverdue: "A policy has had no successful backup for two scheduled runs and 15 minutes. Check its latest \
+         Snapshot.",
         InvalidSchedule: "The cron expression, time zone, jitter or another field is invalid; the condition message \
          names it. No backups run until it is corrected.",
     }
@@ -174,18 +177,31 @@ reasons! {
         IdentityTaken: "Another policy uses the same snapshot username, hostname and path \
          ([details](policy-reasons.md#identitytaken)).",
         MissingCredentialsSecret: "The Secret with the repository password or bucket credentials is missing from the Job's \
-         namespace, or lacks the key. Create it.",
-        MissingCredentialsKey: "The bucket credentials Secret lacks the key named in the condition message. Add the key.",
+         namespace. Create it.",
+        MissingCredentialsKey: "A credentials Secret lacks the key named in the condition message. Add the key.",
         CredentialProjectionNotAllowed: "The policy requests a copy of the ClusterRepository's credentials, but a required opt-in is \
          missing or the API server rejected the copy. The condition message says which setting to \
          change.",
         ProjectedSecretTaken: "Cannot copy the repository credentials: an unrelated Secret has the same name. Delete that \
          Secret, or rename the object that needs the copy.",
+        CopyMethodUnsupported: "The cluster cannot snapshot or clone the source PVC. Fix the cause in the message, or set \
+         `copyMethod: Direct`.",
+        StagedClassMismatch: "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct \
+         `staging.storageClassName`.",
+        WaitingForVolumeSnapshot: "The CSI driver is creating the VolumeSnapshot.",
+        StagingBlocked: "The VolumeSnapshot or temporary PVC cannot be created yet, for example because of a \
+         ResourceQuota. Retried automatically.",
+        StagingTimedOut: "The VolumeSnapshot was not ready within `staging.timeout`.",
+        PodStartupDeadlineExceeded: "The pod did not start within `failurePolicy.podStartupDeadlineSeconds`. The message \
+         gives the cause.",
         SourcePvcMissing: "The PVC to back up does not exist. Create it.",
         MissingRepositoryClaim: "The repository's PVC does not exist in this namespace. Create it.",
         MissingCaBundle: "The CA bundle ConfigMap is missing from this namespace, or lacks the key. Create it.",
         DeletionsRunning: "A delete Job has exclusive access to the repository. The backup starts when that Job \
          finishes, before the next delete Job.",
+        ConcurrencyLimitReached: "The repository's or the operator's `maxConcurrentJobs` is reached. The backup starts \
+         when another backup or restore finishes.",
+        SourcePodNotFound: "`inheritSecurityContextFrom.pvcConsumer` is set, but no pod mounts the source PVC.",
         JobNameTaken: "A Job with the same name exists and does not belong to this Snapshot. The backup starts once \
          that Job is deleted.",
         NoPlaceToRun: "Cannot create the backup Job: the namespace is terminating.",

@@ -8,9 +8,10 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use sha2::{Digest as _, Sha256};
 
 use crate::progress::Step;
-use crate::sh::{available, cmd, run_streaming};
+use crate::sh::{available, cmd, run, run_streaming};
 use crate::{conda, packages, paths};
 
 /// Supported Kubernetes minor versions, newest first.
@@ -74,7 +75,7 @@ pub fn kubernetes(workspace: &Path, minor: &str, node: bool) -> Result<Kubernete
         .chain(node)
         .map(|program| format!("k8s.io/kubernetes/cmd/{program}"))
         .collect();
-    let dir = build("kubernetes", &version, &module, &flags, &programs)?;
+    let dir = build("kubernetes", &version, &module, Flags::Link(&flags), &programs)?;
     Ok(Kubernetes { version, dir })
 }
 
@@ -89,7 +90,41 @@ pub fn containerd(workspace: &Path, kubernetes: &str) -> Result<PathBuf> {
     let version = required(&module, MODULE)?;
     let programs = CONTAINERD.map(|program| format!("{MODULE}/cmd/{program}"));
     let flags = format!("-X {MODULE}/version.Version=v{version}");
-    build("containerd", &version, &module, &flags, &programs)
+    build("containerd", &version, &module, Flags::Link(&flags), &programs)
+}
+
+/// Builds the test CSI driver, its sidecars and the snapshot controller, and returns their directory.
+/// The directory also has the VolumeSnapshot CRDs in `crds.yaml`.
+pub fn csi(workspace: &Path, kubectl: &Path) -> Result<PathBuf> {
+    const UPSTREAM: &str = "github.com/kubernetes-csi";
+    let module = workspace.join("dev/csi");
+    // The driver's source is in this checkout, so the cache key is a digest of the inputs.
+    let inputs = [
+        fs::read(module.join("go.mod"))?,
+        fs::read(module.join("driver/main.go"))?,
+    ];
+    let version = paths::hex(&Sha256::digest(inputs.concat())[..6]);
+    let packages = [
+        "holdfast.local/csi/driver".to_owned(),
+        format!("{UPSTREAM}/external-provisioner/v6/cmd/csi-provisioner"),
+        format!("{UPSTREAM}/external-snapshotter/v8/cmd/csi-snapshotter"),
+        format!("{UPSTREAM}/external-snapshotter/v8/cmd/snapshot-controller"),
+        format!("{UPSTREAM}/node-driver-registrar/cmd/csi-node-driver-registrar"),
+    ];
+    let dir = build("csi", &version, &module, Flags::Unoptimized, &packages)?;
+    populate(&dir, &["crds.yaml"], |staging| {
+        let client = format!("{UPSTREAM}/external-snapshotter/client/v8");
+        let mut download = cmd("go", ["mod", "download", "-json", &client]);
+        let info: serde_json::Value =
+            serde_json::from_str(&run("download the snapshot CRDs", download.current_dir(&module))?)?;
+        let source = info["Dir"].as_str().context("go reported no module directory")?;
+        let crds = run(
+            "render the snapshot CRDs",
+            &mut cmd(kubectl, ["kustomize", &format!("{source}/config/crd")]),
+        )?;
+        Ok(fs::write(staging.join("crds.yaml"), crds)?)
+    })?;
+    Ok(dir)
 }
 
 /// Downloads or builds helm and returns its path.
@@ -101,7 +136,7 @@ pub fn helm(workspace: &Path) -> Result<PathBuf> {
     let version = required(&module, "helm.sh/helm/v3")?;
     let flags = format!("-X helm.sh/helm/v3/internal/version.version=v{version}");
     let programs = ["helm.sh/helm/v3/cmd/helm".to_owned()];
-    Ok(build("helm", &version, &module, &flags, &programs)?.join("helm"))
+    Ok(build("helm", &version, &module, Flags::Link(&flags), &programs)?.join("helm"))
 }
 
 /// Returns cargo-nextest: from conda-forge, else from `PATH`, else built with `cargo install`.
@@ -178,7 +213,22 @@ pub fn populate(dir: &Path, files: &[&str], fill: impl FnOnce(&Path) -> Result<(
     Ok(())
 }
 
-fn build(component: &str, version: &str, module: &Path, flags: &str, packages: &[String]) -> Result<PathBuf> {
+/// Options of `go build`.
+#[derive(Clone, Copy)]
+enum Flags<'a> {
+    /// An optimised build with these linker flags.
+    Link(&'a str),
+    /// The fastest build, for binaries that do little work.
+    Unoptimized,
+}
+
+fn build(
+    component: &str,
+    version: &str,
+    module: &Path,
+    flags: Flags,
+    packages: &[String],
+) -> Result<PathBuf> {
     let dir = component_dir(component, version)?;
     let missing: Vec<&String> = packages
         .iter()
@@ -213,14 +263,20 @@ fn binary_name(package: &str) -> &str {
     package.rsplit('/').next().unwrap_or(package)
 }
 
-fn go_build(step: &Step, module: &Path, flags: &str, packages: &[&String], out: &Path) -> Result<()> {
+fn go_build(step: &Step, module: &Path, flags: Flags, packages: &[&String], out: &Path) -> Result<()> {
     // -v prints each compiled package, which serves as progress.
     let mut command = cmd(
         "go",
         ["build", "-mod=readonly", "-trimpath", "-buildvcs=false", "-v"],
     );
     command
-        .arg(format!("-ldflags=-s -w {flags}"))
+        .args(match flags {
+            Flags::Link(flags) => vec![format!("-ldflags=-s -w {flags}")],
+            Flags::Unoptimized => vec![
+                "-ldflags=-s -w".to_owned(),
+                "-gcflags=all=-N -l -dwarf=false".to_owned(),
+            ],
+        })
         .arg("-o")
         .arg(format!("{}/", out.display()))
         .args(packages)

@@ -10,6 +10,7 @@ mod certs;
 mod components;
 mod conda;
 mod control_plane;
+pub mod csi;
 mod dns;
 mod down;
 pub mod image;
@@ -65,6 +66,9 @@ enum Action {
         /// Only etcd, API server, controller manager and scheduler: no node, no pods.
         #[arg(long)]
         control_plane_only: bool,
+        /// Add a CSI driver with snapshots and clones (StorageClass holdfast-csi). Needs Go.
+        #[arg(long, conflicts_with = "control_plane_only")]
+        csi: bool,
         /// Name of the cluster within this checkout.
         #[arg(long, default_value = DEFAULT_CLUSTER)]
         name: String,
@@ -105,16 +109,20 @@ pub fn run(args: Args) -> Result<()> {
             kubernetes,
             control_plane_only,
             name,
+            csi,
         } => {
             let workspace = workspace()?;
             preflight::check(&workspace, kubernetes.as_deref())?;
-            up(&Options {
+            let mut cluster = up(&Options {
                 workspace,
                 name,
                 minor: kubernetes,
                 control_plane_only,
-            })
-            .map(drop)
+            })?;
+            if csi {
+                csi::enable(&mut cluster)?;
+            }
+            Ok(())
         }
         Action::Down { name, id: None } => down(&workspace()?, &name),
         Action::Down { id: Some(id), .. } => down_id(&id),

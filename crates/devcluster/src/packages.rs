@@ -33,8 +33,12 @@ pub fn missing(node: bool) -> Vec<&'static str> {
 
 /// Installs the missing packages.
 pub fn ensure(node: bool) -> Result<()> {
+    install(&missing(node))
+}
+
+/// Installs the given packages.
+pub fn install(missing: &[&str]) -> Result<()> {
     let _guard = APT.lock();
-    let missing = missing(node);
     if missing.is_empty() {
         return Ok(());
     }
@@ -54,7 +58,7 @@ pub fn ensure(node: bool) -> Result<()> {
                 "-o=DPkg::Lock::Timeout=120",
             ],
         );
-        command.args(&missing).env("DEBIAN_FRONTEND", "noninteractive");
+        command.args(missing).env("DEBIAN_FRONTEND", "noninteractive");
         run(&format!("install the Debian packages {list}"), &mut command)
     };
     if install().is_err() {

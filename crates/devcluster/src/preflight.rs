@@ -69,6 +69,7 @@ pub fn check(workspace: &Path, minor: Option<&str>) -> Result<()> {
     say(format!("  - stores data in {DATA_ROOT} and {RUN_ROOT}"));
     say("  - adds cgroups, a network namespace and a veth pair in 198.18.0.0/15");
     say("  - lets the kubelet set the overcommit, panic and keyring sysctls");
+    say("CSI support (--csi, and the test cluster) also installs btrfs-progs and uses a loop device.");
     Ok(())
 }
 

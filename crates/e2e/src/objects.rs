@@ -157,7 +157,7 @@ pub fn id_length() -> usize {
 pub fn policy(namespace: &str, name: &str, repository: &str, pvc: &str, keep: Option<u32>) -> Value {
     let mut spec = json!({
         "repository": { "name": repository },
-        "sources": [{ "pvc": { "name": pvc } }],
+        "copyMethod": "Direct", "sources": [{ "pvc": { "name": pvc } }],
     });
     if let Some(keep) = keep {
         spec["retention"] = json!({ "keepLatest": keep });

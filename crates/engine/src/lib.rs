@@ -15,6 +15,7 @@ pub mod kopia;
 mod request;
 pub mod restic;
 mod restore;
+mod selection;
 
 pub use backend::{Bucket, Location, S3Credentials};
 pub use error::{EngineError, ErrorClass};
@@ -127,6 +128,8 @@ pub struct BackupOptions {
     /// Chance, from 0 to 100, that a file is read again although its metadata is unchanged. Kopia draws per
     /// file, Restic once per backup.
     pub force_hash_percent: Option<u8>,
+    /// Number of files read at the same time. Kopia only.
+    pub parallel_reads: Option<u32>,
 }
 
 /// Sizes and counts as recorded when a snapshot was taken.
@@ -196,6 +199,15 @@ impl Listing {
         let index = self.snapshots.binary_search_by(|s| s.id.as_str().cmp(id)).ok()?;
         self.snapshots.get(index)
     }
+}
+
+/// A snapshot that cannot be restored completely.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// Full snapshot id.
+    pub id: String,
+    /// The first problem found, naming the file if possible.
+    pub reason: String,
 }
 
 /// How much a check reads.
@@ -323,6 +335,20 @@ pub trait Repository: Send {
     /// Verifies the data of all snapshots. The first problem found is returned as [`ErrorClass::Failed`].
     fn check(&self, depth: Depth) -> Result<(), EngineError>;
 
+    /// Checks that the data of these snapshots exists and reads a random `read_percent` of it. Returns every
+    /// snapshot that references data found to be damaged, in the given order.
+    ///
+    /// # Errors
+    /// A backend failure is an error, never damage.
+    fn verify(&self, _snapshots: &[SnapshotInfo], _read_percent: u8) -> Result<Vec<Damage>, EngineError> {
+        Err(EngineError::new(
+            ErrorClass::Failed,
+            "cannot verify snapshots",
+            "the engine does not support it",
+            "Use Kopia or Restic",
+        ))
+    }
+
     /// Frees unreferenced data, within the safety margins that concurrent backups need.
     ///
     /// # Errors
@@ -339,6 +365,12 @@ pub trait Repository: Send {
     /// Applies the engine's configured repository parameters where they differ.
     fn apply_parameters(&self) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    /// Locks all data for the configured retention period from now, and returns the end of that period. `None` if
+    /// no object locks are configured. After an error or timeout, only some locks may have been extended.
+    fn extend_locks(&self, _timeout: std::time::Duration) -> Result<Option<Timestamp>, EngineError> {
+        Ok(None)
     }
 
     /// The sources whose kopia policy expires snapshots, so that a backup by another client would delete

@@ -18,7 +18,7 @@ pub enum Existing {
 }
 
 /// How files are written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RestoreOptions {
     /// How to treat existing files.
     pub existing: Existing,
@@ -32,6 +32,8 @@ pub struct RestoreOptions {
     pub strict_metadata: bool,
     /// Skip entries that cannot be read from the repository and list them in [`Restored::skipped`].
     pub ignore_errors: bool,
+    /// Files or directories to restore, relative to the snapshot's root. Empty restores everything.
+    pub paths: Vec<String>,
 }
 
 impl RestoreOptions {
@@ -63,6 +65,7 @@ impl Default for RestoreOptions {
             sparse: false,
             strict_metadata: false,
             ignore_errors: false,
+            paths: Vec::new(),
         }
     }
 }
@@ -101,8 +104,8 @@ impl ProgressCounter {
         self.0.writing.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn set_total(&self, bytes: u64) {
-        self.0.total.store(bytes, Ordering::Relaxed);
+    pub(crate) fn add_total(&self, bytes: u64) {
+        self.0.total.fetch_add(bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn add(&self, bytes: u64) {

@@ -158,6 +158,7 @@ fn options(requested: &work::BackupOptions) -> BackupOptions {
         compressor,
         never_compress,
         force_hash_percent,
+        parallel_reads,
     } = requested.clone();
     BackupOptions {
         ignore,
@@ -168,6 +169,7 @@ fn options(requested: &work::BackupOptions) -> BackupOptions {
         compressor,
         never_compress,
         force_hash_percent,
+        parallel_reads,
     }
 }
 

@@ -3,22 +3,35 @@
 use crate::run::{Failed, log};
 use holdfast_engine::{EngineError, Listing, Repository, SourceIdentity};
 use holdfast_protocol::outcome::{Expiring, OperationResult, REASON_LIMIT, SOURCE_LIMIT};
+use holdfast_protocol::work::MoverJobSpec;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 pub(crate) fn run(
     repository: &dyn Repository,
-    cluster: &str,
+    spec: &MoverJobSpec,
     created: bool,
 ) -> Result<OperationResult, Failed> {
-    let rejected = log_error(repository.apply_parameters()).err();
+    let timeout = spec
+        .repository
+        .kopia
+        .as_ref()
+        .and_then(|kopia| kopia.extend_locks_seconds);
+    let applied = log_error(repository.apply_parameters());
+    // Existing locks must not lapse because a parameter was rejected.
+    let extended = timeout.map_or(Ok(None), |seconds| {
+        log_error(repository.extend_locks(Duration::from_secs(seconds.into())))
+    });
+    let result = applied.and(extended);
     let listing = repository.list()?;
     let snapshots = (listing.snapshots.len() + listing.unreadable.len()) as u64;
     Ok(OperationResult::Bootstrapped {
         created,
         snapshots,
-        expiring: log_error(expiring(repository, cluster, &listing)).ok(),
-        parameters_refused: rejected.map(|error| shortened(&error.to_string())),
+        expiring: log_error(expiring(repository, &spec.cluster, &listing)).ok(),
+        protected_until: result.clone().ok().flatten(),
+        parameters_refused: result.err().map(|error| shortened(&error.to_string())),
     })
 }
 

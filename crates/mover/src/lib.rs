@@ -18,6 +18,7 @@ mod resolve;
 mod restore;
 mod run;
 mod settings;
+mod verify;
 
 use holdfast_engine::Repository;
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};

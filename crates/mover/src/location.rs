@@ -21,6 +21,7 @@ pub(crate) fn resolve(access: &RepositoryAccess, backend: &Path) -> Result<Locat
         disable_tls,
         insecure_skip_verify,
         private_ca,
+        point_in_time: _,
     } = bucket;
     let required = |name: &str| read(backend, name)?.ok_or_else(|| invalid(name, "the key is missing"));
     Ok(Location::Bucket(Bucket {
@@ -101,6 +102,7 @@ mod tests {
                 disable_tls: true,
                 insecure_skip_verify: false,
                 private_ca: true,
+                point_in_time: None,
             }),
             password_key: "KOPIA_PASSWORD".to_owned(),
             unique_id: None,

@@ -61,13 +61,16 @@ pub(crate) fn run(
         sparse: item.options.sparse && item.options.existing == Existing::Reject,
         strict_metadata: item.options.strict_metadata,
         ignore_errors: item.options.ignore_errors,
+        paths: item.paths.clone(),
     };
     log(&format!("restoring snapshot {id} into {}", to.display()));
     let client = endpoint.map(|endpoint| ResultsClient::new(endpoint, settings));
     let meter = ProgressCounter::default();
     let restored = with_progress(&meter, client, || repository.restore(&id, to, &options, &meter));
     // A later retry would overwrite the data that the application has written in the meantime.
-    let is_final = item.options.existing == Existing::Replace && meter.has_started_writing();
+    // A selection has no marker file to resume from.
+    let is_final =
+        (item.options.existing == Existing::Replace || !item.paths.is_empty()) && meter.has_started_writing();
     let restored = match restored {
         Err(error) if is_final => {
             return Err(incomplete(format!(
@@ -249,7 +252,8 @@ fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
     for entry in fs::read_dir(to).map_err(|cause| unwritable(&cause))? {
         names.push(entry.map_err(|cause| unwritable(&cause))?.file_name());
     }
-    let empty = item.options.existing == Existing::Reject && !item.options.delete_extra;
+    let empty =
+        item.options.existing == Existing::Reject && !item.options.delete_extra && item.paths.is_empty();
     let marker = to.join(format!("{MARKER}{}", item.uid));
     if empty && names.iter().any(|name| marker.file_name() == Some(name)) {
         log("resuming an earlier attempt of this restore");
@@ -384,6 +388,7 @@ mod tests {
             },
             start_time: start.map(|s| Timestamp::from_second(s).unwrap()),
             to: String::new(),
+            paths: Vec::new(),
             options: WriteOptions {
                 existing: Existing::Reject,
                 delete_extra: false,

@@ -5,7 +5,7 @@
 
 use crate::plan::IdStability;
 use crate::settings::Settings;
-use crate::{backup, bootstrap, delete, list, location, maintain, pin, resolve, restore};
+use crate::{backup, bootstrap, delete, list, location, maintain, pin, resolve, restore, verify};
 use holdfast_engine::kopia::{Cache, CacheLimits, Format, Kopia};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, EngineError, ErrorClass, Password, Repository};
@@ -70,7 +70,7 @@ pub(crate) fn log(line: &str) {
     }
 }
 
-/// Whether to exit with 0 so that the Job does not retry: the operation is confirmed, or a restore failed
+/// Whether to exit with 0 so that the Job does not retry: the operation is confirmed, or it failed
 /// in a way that a retry cannot fix or could make worse.
 pub(crate) fn confirmed(outcome: &Outcome) -> bool {
     let batch = match &outcome.result {
@@ -86,13 +86,15 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
         | OperationResult::Restore(_)
         | OperationResult::Maintained { .. }
         | OperationResult::Pinned { .. }
+        | OperationResult::Verified(_)
         | OperationResult::NotOwner { .. } => true,
     };
-    let restored = matches!(
+    let is_final = matches!(
         outcome.result,
         OperationResult::Restore(RestoreResult::Restored { .. } | RestoreResult::Incomplete)
+            | OperationResult::Verified(_)
     );
-    (outcome.error.is_none() && batch) || restored
+    (outcome.error.is_none() && batch) || is_final
 }
 
 /// Runs the mounted job spec.
@@ -116,7 +118,11 @@ pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<S
 }
 
 fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<OperationResult, Failed> {
-    let spec = read_spec(&settings.work)?;
+    let mut spec = read_spec(&settings.work)?;
+    if matches!(spec.operation, Operation::Verify { .. }) {
+        // An intact copy in a persistent cache would hide damage in the repository.
+        spec.repository.cache = None;
+    }
     let password = read_password(&settings.secrets, &spec.repository.password_key)?;
     let engine = engine(&spec.repository, settings);
     let at = location::resolve(&spec.repository, &settings.backend)?;
@@ -151,13 +157,17 @@ fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine>
                 hash,
                 ecc,
                 epoch_min_seconds,
+                blob_retention,
+                extend_locks_seconds: _,
             } = repository.kopia.clone().unwrap_or_default();
-            Box::new(kopia.with_format(Format {
+            let point_in_time = repository.bucket.as_ref().and_then(|bucket| bucket.point_in_time);
+            Box::new(kopia.with_point_in_time(point_in_time).with_format(Format {
                 encryption,
                 splitter,
                 hash,
                 ecc,
                 epoch_min: epoch_min_seconds.map(Duration::from_secs),
+                blob_retention: blob_retention.map(|(mode, seconds)| (mode, Duration::from_secs(seconds))),
             }))
         }
         EngineKind::Restic => Box::new(Restic),
@@ -191,7 +201,7 @@ fn dispatch(
         return Err(replaced(&spec.operation, recorded, repository));
     }
     match &spec.operation {
-        Operation::Bootstrap { create: _ } => bootstrap::run(repository, &spec.cluster, created),
+        Operation::Bootstrap { create: _ } => bootstrap::run(repository, spec, created),
         Operation::Backup { items } => backup::run(repository, &spec.cluster, items),
         Operation::DeleteBatch {
             members,
@@ -202,6 +212,11 @@ fn dispatch(
             delete::run(repository, &spec.cluster, members, kept, others, ids)
         }
         Operation::Pin { item } => pin::run(repository, &spec.cluster, item, ids_of(spec, settings)),
+        Operation::Verify {
+            source,
+            read_percent,
+            restore_to,
+        } => verify::run(repository, source, *read_percent, restore_to.as_deref()),
         Operation::List {} => list::run(repository, spec.results.as_ref(), settings),
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Restore { item } => {
@@ -230,6 +245,7 @@ fn may_create(spec: &MoverJobSpec) -> bool {
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. } => false,
     }
 }
@@ -255,6 +271,7 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. } => OperationResult::None,
     };
     Failed {
@@ -288,6 +305,7 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. }
             if !identified =>
         {
@@ -303,6 +321,7 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. } => Ok(spec),
     }
 }

@@ -65,7 +65,11 @@ impl Context {
             cache: Cache::new(),
             clock: Clock::system(),
             writer: Writer::new(client.clone(), leadership.clone()),
-            foreign: Foreign::unknown(),
+            foreign: if settings.backup_enabled {
+                Foreign::unknown()
+            } else {
+                Foreign::none()
+            },
             events: Events::new(client.clone(), &settings.pod_name),
             metrics: BackupMetrics::new(Arc::default()),
             results: Results::new(reviews, leadership.clone()),

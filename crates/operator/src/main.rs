@@ -20,6 +20,7 @@ use kube::core::PartialObjectMeta;
 use kube::{Api, Client};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 #[global_allocator]
@@ -79,19 +80,7 @@ async fn main() -> anyhow::Result<()> {
         .filter(|_| ctx.settings.quota.enforcement)
         .map(|quota_ctx| start_webhook(&ctx, quota_ctx, &end));
     serve(&ctx, admission.as_ref(), &end)?;
-    tokio::spawn(foreign::run(
-        client.clone(),
-        ctx.foreign.clone(),
-        (
-            ctx.settings.namespace.clone(),
-            ctx.settings.leader.lease_name.clone(),
-        ),
-        ctx.settings.trusted_lease_namespaces.clone(),
-        ctx.clock.clone(),
-        end.clone(),
-    ));
-    let mut watches = controllers::watch::start(&ctx, |ctx, dirty| ctx.queues.add(dirty));
-    let mut workers = controllers::start(&ctx, &end);
+    let (mut watches, mut workers) = start_backup(&ctx, &end);
     if let Some(quota_ctx) = &quota_ctx {
         let mut quota_workers = quota::start(quota_ctx, &end);
         workers.spawn(async move { while quota_workers.join_next().await.is_some() {} });
@@ -99,7 +88,7 @@ async fn main() -> anyhow::Result<()> {
     let broken = tokio::select! {
         () = signalled.cancelled() => None,
         // Exit rather than run with a cache that no longer updates.
-        ended = watches.join_next() => Some(ended),
+        Some(ended) = watches.join_next() => Some(ended),
     };
     if let Some(admission) = &admission
         && !admission.close(DRAIN_TIMEOUT).await
@@ -121,6 +110,27 @@ async fn main() -> anyhow::Result<()> {
         None => Ok(()),
         Some(ended) => anyhow::bail!("a watch ended ({ended:?}); this is a bug in Holdfast"),
     }
+}
+
+/// Starts the backup controllers, if enabled. Returns their watches and workers.
+fn start_backup(ctx: &Arc<Context>, end: &CancellationToken) -> (JoinSet<()>, JoinSet<()>) {
+    if !ctx.settings.backup_enabled {
+        return (JoinSet::new(), JoinSet::new());
+    }
+    tokio::spawn(foreign::run(
+        ctx.client.clone(),
+        ctx.foreign.clone(),
+        (
+            ctx.settings.namespace.clone(),
+            ctx.settings.leader.lease_name.clone(),
+        ),
+        ctx.settings.trusted_lease_namespaces.clone(),
+        ctx.clock.clone(),
+        end.clone(),
+    ));
+    let watches = controllers::watch::start(ctx, |ctx, dirty| ctx.queues.add(dirty));
+    let workers = controllers::start(ctx, end);
+    (watches, workers)
 }
 
 fn init_logging(format: LogFormat) {
@@ -161,7 +171,7 @@ fn start_webhook(
     quota_ctx: &Arc<QuotaContext>,
     end: &CancellationToken,
 ) -> Arc<AdmissionWebhook> {
-    let (plans, refusals) = admission::PlanNotifier::new();
+    let (plans, rejections) = admission::PlanNotifier::new();
     let admission = AdmissionWebhook::new(
         Arc::<QuotaContext>::clone(quota_ctx),
         Arc::new(admission::KubeJobLookup(ctx.client.clone())),
@@ -176,7 +186,7 @@ fn start_webhook(
     ));
     tokio::spawn(admission::notify_plans(
         Arc::clone(&admission),
-        refusals,
+        rejections,
         ctx.client.clone(),
         ctx.events.clone(),
         ctx.settings.quota.touch_plans,
@@ -209,9 +219,9 @@ fn serve(
 
 fn serve_probes(ctx: &Context, end: &CancellationToken) -> anyhow::Result<()> {
     let (ready, is_ready) = tokio::sync::watch::channel(false);
-    let cache = Arc::clone(&ctx.cache);
+    let (cache, backup_enabled) = (Arc::clone(&ctx.cache), ctx.settings.backup_enabled);
     tokio::spawn(async move {
-        while !cache.is_synced() {
+        while backup_enabled && !cache.is_synced() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         tracing::info!(snapshots = cache.snapshot_count(), "the cache is synced");

@@ -17,6 +17,9 @@ pub struct Settings {
     /// Address of this pod; the leader writes it into the EndpointSlice of its Service.
     #[arg(long, env = "POD_IP")]
     pub pod_ip: Option<IpAddr>,
+    /// Runs the backup controllers. Disable to run only the storage quota.
+    #[arg(long, env = "HOLDFAST_BACKUP_ENABLED", default_value_t = true, action = clap::ArgAction::Set)]
+    pub backup_enabled: bool,
     /// Container image for backup, restore and other repository Jobs (movers).
     #[arg(long, env = "HOLDFAST_MOVER_IMAGE", default_value = "holdfast-mover:dev")]
     pub mover_image: String,
@@ -26,6 +29,9 @@ pub struct Settings {
     /// Maximum number of concurrent delete Jobs in the cluster. 0 means unlimited.
     #[arg(long, env = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS", default_value_t = 0)]
     pub max_concurrent_delete_jobs: u32,
+    /// New backups wait while this many backups and restores run in the cluster. 0 means unlimited.
+    #[arg(long, env = "KOPIUR_MAX_CONCURRENT_JOBS", default_value_t = 0)]
+    pub max_concurrent_jobs: u32,
     /// Seconds a Snapshot deletion waits so that related deletions share one Job. A shorter window lets a
     /// slow mass deletion start before it reaches the repository's threshold.
     #[arg(long, env = "HOLDFAST_BATCH_WINDOW_SECONDS", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]

@@ -359,3 +359,45 @@ async fn trusted_foreign_lease_is_detected_until_released() {
     detector.await.expect("ended");
     delete_namespace(client, &namespace).await;
 }
+
+#[tokio::test]
+async fn operator_without_backup_controllers_is_ready_next_to_kopiur() {
+    use std::io::{Read, Write};
+    let Some((client, namespace)) = cluster("quota-only").await else {
+        return;
+    };
+    let lease = serde_json::json!({ "metadata": { "name": names::FOREIGN_LEASE }, "spec": { "holderIdentity": "kopiur", "leaseDurationSeconds": 600 } });
+    let lease: Lease = serde_json::from_value(lease).expect("a Lease");
+    Api::namespaced(client.clone(), &namespace)
+        .create(&PostParams::default(), &lease)
+        .await
+        .expect("created");
+    let address = std::net::TcpListener::bind("127.0.0.1:0")
+        .and_then(|l| l.local_addr())
+        .expect("a free port");
+    let mut operator = tokio::process::Command::new(env!("CARGO_BIN_EXE_holdfast-operator"))
+        .env(
+            "KUBECONFIG",
+            std::env::var_os("HOLDFAST_E2E_KUBECONFIG").expect("set"),
+        )
+        .args(["--backup-enabled=false", "--https-addr=127.0.0.1:0"])
+        .args(["--namespace", &namespace, "--http-addr", &address.to_string()])
+        .kill_on_drop(true)
+        .spawn()
+        .expect("started");
+    let is_ready = || -> std::io::Result<bool> {
+        let (mut stream, mut status) = (std::net::TcpStream::connect(address)?, [0; 12]);
+        stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
+        stream.read_exact(&mut status)?;
+        Ok(status.ends_with(b"200"))
+    };
+    let started = Instant::now();
+    while !is_ready().unwrap_or(false) {
+        assert!(started.elapsed() < Duration::from_secs(60), "never ready");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(is_ready().expect("still running"));
+    operator.kill().await.expect("stopped");
+    delete_namespace(client, &namespace).await;
+}

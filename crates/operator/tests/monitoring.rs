@@ -46,8 +46,14 @@ fn exported() -> Exported {
     metrics.wave(RepositoryKind::Repository, "a", 1, 1);
     metrics.backup(BackupResult::Failed, "a", "b");
     metrics.restored(BackupResult::Failed, 1.0);
+    metrics.prune_held("a", "b", true);
     metrics.last_backup("a", "b", Some(jiff::Timestamp::UNIX_EPOCH));
     metrics.scheduled();
+    metrics.verification("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);
+    metrics.schedule_stalled(
+        &holdfast_operator::cache::keys::ObjectKey::new("a", "b"),
+        Some(true),
+    );
     metrics.probe_failed(RepositoryKind::Repository, "a", ProbeOutcome::Slow, 1, true);
     metrics.maintained(
         RepositoryKind::Repository,
@@ -57,6 +63,7 @@ fn exported() -> Exported {
         Some(1),
     );
     metrics.maintenance_configured(RepositoryKind::Repository, "a", true);
+    metrics.object_lock(RepositoryKind::Repository, Some("a"), "a", Some((1, 1)));
     metrics.runtime.leader(true);
     metrics.runtime.foreign(true);
     let quota = &exported.quota;

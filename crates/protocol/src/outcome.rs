@@ -99,6 +99,9 @@ pub enum OperationResult {
         /// Why the requested parameters could not be set, in at most [`REASON_LIMIT`] characters.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         parameters_refused: Option<String>,
+        /// Time until which this run locked all data. Absent unless an extension was requested and succeeded.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        protected_until: Option<Timestamp>,
     },
     /// Snapshots were taken. Only the first is included; all are logged as JSON lines.
     BackedUp {
@@ -123,6 +126,8 @@ pub enum OperationResult {
     },
     /// Result of a resolve or restore operation.
     Restore(RestoreResult),
+    /// Verification finished. If it found damage, the outcome also has an error.
+    Verified(Verification),
     /// Maintenance ran.
     #[serde(rename_all = "camelCase")]
     Maintained {
@@ -164,6 +169,25 @@ pub enum OperationResult {
         #[serde(rename = "letters")]
         result_codes: String,
     },
+}
+
+/// Maximum number of damaged snapshot ids in an outcome, to fit [`crate::MESSAGE_LIMIT`].
+pub const DAMAGED_LIMIT: usize = 20;
+
+/// The result of verifying a source's snapshots.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Verification {
+    /// Snapshots checked. With 0, nothing was verified.
+    pub snapshots: u64,
+    /// Snapshots that cannot be restored completely.
+    pub damaged: u64,
+    /// Full ids of the newest damaged snapshots, at most [`DAMAGED_LIMIT`].
+    pub damaged_ids: Vec<String>,
+    /// Files written by the test restore.
+    pub files: u64,
+    /// Bytes written by the test restore.
+    pub bytes: u64,
 }
 
 /// A newly created snapshot.
@@ -259,6 +283,7 @@ impl Outcome {
             | OperationResult::Restore(_)
             | OperationResult::Maintained { .. }
             | OperationResult::Pinned { .. }
+            | OperationResult::Verified(_)
             | OperationResult::NotOwner { .. } => None,
         }
     }
@@ -314,6 +339,7 @@ mod tests {
                     first: "€".repeat(SOURCE_LIMIT),
                 }),
                 parameters_refused: Some("€".repeat(REASON_LIMIT)),
+                protected_until: Some(Timestamp::MAX),
             },
         };
         let text = outcome.encode();

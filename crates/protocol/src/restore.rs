@@ -69,6 +69,9 @@ pub struct RestoreItem {
     pub start_time: Option<Timestamp>,
     /// Directory inside the container to write to.
     pub to: String,
+    /// Paths to restore, relative to the snapshot's root. Empty restores everything.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub paths: Vec<String>,
     /// How files are written.
     #[serde(rename = "how")]
     pub options: WriteOptions,

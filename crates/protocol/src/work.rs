@@ -93,6 +93,12 @@ pub struct KopiaFormat {
     /// Minimum epoch duration in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch_min_seconds: Option<u64>,
+    /// Object lock mode (`GOVERNANCE`, `COMPLIANCE` or `none`) and period in seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blob_retention: Option<(String, u64)>,
+    /// Also lock all existing data for a full period from now, spending at most this many seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extend_locks_seconds: Option<u32>,
 }
 
 /// An S3 bucket. The credentials are files in [`crate::BACKEND_DIR`], named after the Secret's keys.
@@ -119,6 +125,9 @@ pub struct BucketAccess {
     /// Trust the CA bundle in [`crate::BACKEND_CA`].
     #[serde(default)]
     pub private_ca: bool,
+    /// Open the bucket read-only, as it was at this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<Timestamp>,
 }
 
 /// The supported backup engines.
@@ -172,6 +181,17 @@ pub enum Operation {
     Restore {
         /// The snapshot and the target.
         item: RestoreItem,
+    },
+    /// Check that the snapshots of a source are intact. The repository is only read.
+    #[serde(rename_all = "camelCase")]
+    Verify {
+        /// The source whose snapshots are checked.
+        source: Source,
+        /// Share of the data to download and decrypt, from 0 to 100.
+        read_percent: u8,
+        /// Also restore the newest snapshot into this empty directory.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restore_to: Option<String>,
     },
     /// Run maintenance to free unreferenced data.
     Maintain {
@@ -253,6 +273,9 @@ pub struct BackupOptions {
     /// Chance, from 0 to 100, that a file with unchanged metadata is read again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub force_hash_percent: Option<u8>,
+    /// Number of files read at the same time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel_reads: Option<u32>,
 }
 
 /// Identity of a snapshot's source inside a repository.

@@ -2,6 +2,7 @@
 {{- $operator := $dashboards.grafanaOperator | default dict }}
 {{- if $dashboards.enabled }}
 {{- range $file, $name := dict "backup.json" "holdfast-dashboard-protect" "quota.json" "holdfast-dashboard-account" }}
+{{- if (index $.Values (trimSuffix ".json" $file)).enabled }}
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -39,6 +40,7 @@ spec:
   configMapRef:
     name: {{ $name }}
     key: holdfast-{{ $file }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -12,8 +12,11 @@ metadata:
     {{- end }}
 spec:
   groups:
-    {{- $groups := list "operator" "backup" }}
-    {{- if or .Values.quota.accounting .Values.quota.enforcement }}
+    {{- $groups := list "operator" }}
+    {{- if .Values.backup.enabled }}
+    {{- $groups = append $groups "backup" }}
+    {{- end }}
+    {{- if and .Values.quota.enabled (or .Values.quota.accounting .Values.quota.enforcement) }}
     {{- $groups = append $groups "quota" }}
     {{- end }}
     {{- range $groups }}

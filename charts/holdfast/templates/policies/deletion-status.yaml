@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # Protects the status fields that track held deletions, because forging them could delete data without approval.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.quota.enabled .Values.admissionPolicies.enabled }}
 # Artifacts record backup storage usage, so only the operator may write them. The exception: a user with the verb
 # write-off may waive the charge for an Artifact, under their own username.
 apiVersion: admissionregistration.k8s.io/v1

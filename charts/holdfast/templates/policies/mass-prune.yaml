@@ -1,5 +1,5 @@
-{{- if .Values.admissionPolicies.enabled }}
-# If a SnapshotPolicy edit would prune many snapshots, retention waits for approval. Approving needs the verb
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
+# If a SnapshotPolicy would prune too much history, retention waits for approval. Approving needs the verb
 # acknowledge on the policy; other edits, including withdrawing the approval, do not.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # Approving a mass deletion or weakening deletion protection needs the verb acknowledge on the repository. A new
 # repository is compared with the defaults, so recreating one does not bypass the check.
 apiVersion: admissionregistration.k8s.io/v1
@@ -67,6 +67,11 @@ spec:
       expression: "variables.protection == null ? null : variables.protection.?slidingWindow.orValue(null)"
     - name: windowBefore
       expression: "variables.protectionBefore == null ? null : variables.protectionBefore.?slidingWindow.orValue(null)"
+    - name: minimumAge
+      expression: "variables.protection == null ? '0s' : string(variables.protection.?minimumAge.orValue('0s'))"
+    - name: minimumAgeBefore
+      expression: >-
+        variables.protectionBefore == null ? '0s' : string(variables.protectionBefore.?minimumAge.orValue('0s'))
     - name: onNamespaceDelete
       expression: object.spec.?onNamespaceDelete.orValue('Orphan')
     - name: onNamespaceDeleteBefore
@@ -113,6 +118,12 @@ spec:
       message: a weaker slidingWindow on a repository needs the verb acknowledge
       messageExpression: >-
         request.userInfo.username + ' may not remove, shorten or raise spec.deletionProtection.slidingWindow of '
+        + variables.repository + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
+    - expression: duration(variables.minimumAge) >= duration(variables.minimumAgeBefore) || variables.authorized
+      reason: Forbidden
+      message: a lower minimumAge on a repository needs the verb acknowledge
+      messageExpression: >-
+        request.userInfo.username + ' may not remove or lower spec.deletionProtection.minimumAge of '
         + variables.repository + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
     - expression: >-
         variables.onNamespaceDelete != 'Delete' || variables.onNamespaceDeleteBefore == 'Delete' || variables.authorized

@@ -1,4 +1,4 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The prune annotations mark a Snapshot as deleted by retention, which exempts it from mass-deletion protection.
 # Setting them needs the verb prune. Removing them is safe and needs no extra permission.
 apiVersion: admissionregistration.k8s.io/v1

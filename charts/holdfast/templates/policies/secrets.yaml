@@ -1,4 +1,4 @@
-{{- if .Values.features.credentialProjection.enabled }}
+{{- if and .Values.backup.enabled .Values.features.credentialProjection.enabled }}
 # Credential projection needs permission to write Secrets in every namespace, which RBAC cannot narrow. Outside its
 # own namespace, this policy limits the operator to Opaque Secrets that have the projection labels before and after
 # the write. Other users are not affected.

@@ -1,6 +1,7 @@
-{{- if .Values.admissionPolicies.enabled }}
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # The volume populator patches a restored PersistentVolume to rebind it from a temporary PVC to the target PVC. This
-# policy limits the operator's patch permission to those volumes, within one namespace.
+# policy limits the operator's patch permission to those volumes, within one namespace, and to reclaiming the volumes
+# that were provisioned for the temporary PVCs of backups.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -26,8 +27,14 @@ spec:
       expression: >-
         has(oldObject.spec.claimRef) && has(object.spec.claimRef)
         && object.spec.claimRef['namespace'] == oldObject.spec.claimRef['namespace']
+    - name: reclaimsCopy
+      expression: >-
+        variables.within && variables.before.startsWith('holdfast-stage-')
+        && object.spec.claimRef == oldObject.spec.claimRef && has(object.spec.claimRef.uid)
+        && object.metadata.name.endsWith('-' + object.spec.claimRef.uid)
+        && object.spec.persistentVolumeReclaimPolicy == 'Delete'
   validations:
-    - expression: variables.within && variables.before.startsWith('holdfast-prime-')
+    - expression: variables.reclaimsCopy || (variables.within && variables.before.startsWith('holdfast-prime-'))
       reason: Forbidden
       message: the operator may change only volumes that it populated
       messageExpression: >-
@@ -35,7 +42,8 @@ spec:
         + ': the operator may only rebind volumes of PVCs named holdfast-prime-*, within their namespace. Report '
         + 'this as a Holdfast bug.'
     - expression: >-
-        object.spec.persistentVolumeReclaimPolicy == oldObject.spec.persistentVolumeReclaimPolicy
+        (variables.reclaimsCopy
+        || object.spec.persistentVolumeReclaimPolicy == oldObject.spec.persistentVolumeReclaimPolicy)
         && object.spec.accessModes == oldObject.spec.accessModes
       reason: Forbidden
       message: the operator may not change the reclaim policy or access modes of a volume
@@ -43,4 +51,36 @@ spec:
         request.userInfo.username + ' may not change PersistentVolume ' + object.metadata.name
         + ': rebinding must keep the reclaim policy and access modes. Report this as a Holdfast bug.'
 {{ include "holdfast.binding" (list . "holdfast-volumes") }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-staging
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [DELETE]
+        resources: [persistentvolumeclaims]
+        scope: Namespaced
+      - apiGroups: [snapshot.storage.k8s.io]
+        apiVersions: [v1]
+        operations: [DELETE]
+        resources: [volumesnapshots]
+        scope: Namespaced
+  matchConditions:
+    - name: the-operator
+      expression: request.userInfo.username == '{{ include "holdfast.operatorUser" . }}'
+  validations:
+    - expression: request.name.startsWith('holdfast-stage-')
+      reason: Forbidden
+      message: the operator may delete only the temporary copies named holdfast-stage-*
+      messageExpression: >-
+        request.userInfo.username + ' may not delete ' + request.name
+        + ': the operator may delete only the temporary copies named holdfast-stage-*. Report this as a Holdfast bug.'
+{{ include "holdfast.binding" (list . "holdfast-staging") }}
 {{- end }}

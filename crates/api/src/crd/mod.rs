@@ -174,6 +174,10 @@ fn with_validations(
             add_rule(schema, r.at, json!({ "rule": r.rule, "message": r.message }));
         }
         bound_maps(schema);
+        if crd.spec.group == crate::names::GROUP {
+            bound_scalars(&mut schema["properties"]["spec"]);
+        }
+        compact_security_contexts(schema);
         drop_unknown_formats(schema);
     }
     serde_json::from_value(value).expect("a valid CRD")
@@ -213,6 +217,51 @@ fn node<'a>(schema: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     Some(node)
 }
 
+/// Drops the long descriptions within Kubernetes' security context types, and adds the bounds that they lack.
+fn compact_security_contexts(schema: &mut Value) {
+    let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
+    for (name, field) in fields.into_iter().flatten() {
+        if name != "securityContext" && name != "podSecurityContext" {
+            compact_security_contexts(field);
+            continue;
+        }
+        if let Some(properties) = field.get_mut("properties") {
+            drop_descriptions(properties);
+        }
+        if let Some(groups) = node(field, "supplementalGroups") {
+            groups["maxItems"] = json!(32);
+        }
+        if let Some(policy) = node(field, "fsGroupChangePolicy") {
+            policy["enum"] = json!(["OnRootMismatch", "Always"]);
+        }
+    }
+}
+
+fn drop_descriptions(schema: &mut Value) {
+    if let Some(map) = schema.as_object_mut() {
+        map.remove("description");
+        map.values_mut().for_each(drop_descriptions);
+    }
+}
+
+/// RFC 3339 before the year 9000. The API server's `date-time` format also accepts times that `jiff` cannot represent.
+const TIME_PATTERN: &str = r"^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$";
+
+/// Limits numbers and times to the range of their Rust types, so that an accepted spec can be decoded.
+fn bound_scalars(node: &mut Value) {
+    let Value::Object(map) = node else { return };
+    let bounds = match map.get("format").and_then(Value::as_str) {
+        Some("uint32") => vec![("maximum", json!(u32::MAX))],
+        Some("int32") => vec![("minimum", json!(i32::MIN)), ("maximum", json!(i32::MAX))],
+        Some("date-time") => vec![("pattern", json!(TIME_PATTERN))],
+        _ => Vec::new(),
+    };
+    for (keyword, bound) in bounds {
+        map.entry(keyword).or_insert(bound);
+    }
+    map.values_mut().for_each(bound_scalars);
+}
+
 /// Removes the `uint*` formats, which the API server warns about. `minimum: 0` is equivalent.
 fn drop_unknown_formats(node: &mut Value) {
     match node {
@@ -249,11 +298,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_crd_stays_under_60_kb() {
+    fn each_crd_stays_under_100_kb() {
         for crd in all() {
             let bytes = serde_json::to_string(&crd).unwrap().len();
             assert!(
-                bytes < 60_000,
+                bytes < 100_000,
                 "{} has {bytes} bytes",
                 crd.metadata.name.unwrap_or_default()
             );

@@ -23,10 +23,10 @@ const VALUES_MATCH_OPERATOR: &str =
 pub const ROOT_IN_MOVER_DEFAULTS: &str = "spec.moverDefaults.securityContext: runAsUser and runAsGroup must be greater than 0; to back up \
  or restore as root, set spec.mover.privilegedMode on the SnapshotPolicy or Restore";
 /// Message for root without `privilegedMode`.
-pub const ROOT_WITHOUT_PRIVILEGED_MODE: &str = "spec.mover.securityContext: runAsUser and runAsGroup must be greater than 0; 0 requires \
- privilegedMode: true, which the namespace must allow";
-/// ID 0 requires `privilegedMode`, which defaults to `runAsUser == 0`.
-const ROOT_ONLY_IF_PRIVILEGED: &str = "!has(self.securityContext) || [has(self.securityContext.runAsUser) ? self.securityContext.runAsUser : 1, has(self.securityContext.runAsGroup) ? self.securityContext.runAsGroup : 1].all(id, id > 0 || (id == 0 && (has(self.privilegedMode) ? self.privilegedMode : has(self.securityContext.runAsUser) && self.securityContext.runAsUser == 0)))";
+pub const ROOT_WITHOUT_PRIVILEGED_MODE: &str =
+    "spec.mover: runAsUser must not be negative, and 0 requires privilegedMode: true or unset";
+/// UID 0 requires `privilegedMode`, which defaults to `runAsUser == 0`.
+const ROOT_ONLY_IF_PRIVILEGED: &str = "[has(self.securityContext) && has(self.securityContext.runAsUser) ? self.securityContext.runAsUser : 1, has(self.podSecurityContext) && has(self.podSecurityContext.runAsUser) ? self.podSecurityContext.runAsUser : 1].all(id, id > 0 || (id == 0 && (!has(self.privilegedMode) || self.privilegedMode)))";
 const ROOT_GROUP_MESSAGE: &str =
     "spec.mover.podSecurityContext: fsGroup and supplementalGroups must be greater than 0";
 
@@ -38,12 +38,6 @@ macro_rules! reserved_key_message {
     () => {
         "has a key that is reserved for the operator or the Job controller, or that weakens pod \
          security: remove the key"
-    };
-}
-macro_rules! persistent_cache_message {
-    () => {
-        "Persistent is not supported by this release: remove the field; storageClassName puts the \
-         cache on an ephemeral volume"
     };
 }
 
@@ -60,9 +54,9 @@ macro_rules! no_reserved_keys {
 
 /// The given rules, followed by the common rules for the mover settings at path `$at`.
 macro_rules! with_mover {
-    ($at:literal, $($row:expr),* $(,)?) => {
+    ($($at:literal)|+, $($row:expr),* $(,)?) => {
         &[
-            $($row,)*
+            $($row,)* $(
             rule($at, no_reserved_keys!("podLabels"), concat!($at, ".podLabels ", reserved_key_message!())),
             rule($at, no_reserved_keys!("podAnnotations"), concat!($at, ".podAnnotations ", reserved_key_message!())),
             rule(
@@ -70,23 +64,24 @@ macro_rules! with_mover {
                 r"!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')",
                 concat!($at, ".cache.capacity must be a size such as 5Gi"),
             ),
-            rule(
-                concat!($at, ".cache"),
-                "!has(self.mode) || self.mode != 'Persistent'",
-                concat!($at, ".cache.mode: ", persistent_cache_message!()),
-            ),
+        )+
         ]
     };
 }
 
 /// Rules for both Repository and ClusterRepository.
 pub const REPOSITORY: &[Rule] = with_mover!(
-    "spec.moverDefaults",
+    "spec.moverDefaults" | "spec.maintenance.mover",
     rule(
         "spec.deletionProtection.slidingWindow",
         r"self.duration.matches('^([0-9]+(h|m|s))+$') && duration(self.duration) > duration('0s') && duration(self.duration) <= duration('24h')",
         "spec.deletionProtection.slidingWindow.duration must be a positive duration of at most \
          24h, such as 90m or 12h",
+    ),
+    rule(
+        "spec.deletionProtection",
+        r"!has(self.minimumAge) || self.minimumAge.matches('^([0-9]{1,5}(h|m|s)){1,3}$')",
+        "spec.deletionProtection.minimumAge must be a duration such as 90m or 168h"
     ),
     rule(
         "spec.deletionProtection",
@@ -247,10 +242,28 @@ pub const REPOSITORY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
-        "self.engine != 'Kopia' || !has(self.backend.s3) || !has(self.backend.s3.prefix) || self.backend.s3.prefix == '' || self.backend.s3.prefix.endsWith('/')",
-        "spec.backend.s3.prefix must be empty or end with '/' for engine Kopia, whose maintenance could \
- otherwise delete unrelated objects with similar names: add the '/' and copy any existing \
- repository data to the new prefix",
+        "!has(self.backend.s3) || !has(self.backend.s3.pointInTime) || (self.engine == 'Kopia' && !has(self.parameters) && (!has(self.create) || !self.create.enabled))",
+        "spec.backend.s3.pointInTime requires engine Kopia and is read-only: remove spec.parameters and spec.create",
+    ),
+    rule(
+        "spec.parameters.blobRetention",
+        "(has(self.governance) ? 1 : 0) + (has(self.compliance) ? 1 : 0) + (has(self.disabled) && self.disabled ? 1 : 0) == 1",
+        "spec.parameters.blobRetention needs exactly one of governance, compliance and disabled: true",
+    ),
+    rule(
+        "spec.parameters.blobRetention.governance",
+        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')",
+        "spec.parameters.blobRetention.governance.period must be between 24h and 87600h, such as 720h",
+    ),
+    rule(
+        "spec.parameters.blobRetention.compliance",
+        "self.period.matches('^([0-9]+(h|m|s))+$') && duration(self.period) >= duration('24h') && duration(self.period) <= duration('87600h')",
+        "spec.parameters.blobRetention.compliance.period must be between 24h and 87600h, such as 720h",
+    ),
+    rule(
+        "spec",
+        "!has(self.parameters) || !has(self.parameters.blobRetention) || has(self.backend.s3)",
+        "spec.parameters.blobRetention requires spec.backend.s3: remove the field",
     ),
     rule(
         "spec.backend.s3.tls",
@@ -267,6 +280,11 @@ pub const REPOSITORY: &[Rule] = with_mover!(
 /// Additional rules for Repository.
 pub const NAMESPACED_REPOSITORY: &[Rule] = &[
     rule(
+        "spec.catalog",
+        "!has(self.fallbackNamespace)",
+        "spec.catalog.fallbackNamespace is only for a ClusterRepository: remove the field",
+    ),
+    rule(
         "spec.encryption.passwordSecretRef",
         "!has(self.__namespace__)",
         "spec.encryption.passwordSecretRef.namespace is only for a ClusterRepository: remove the \
@@ -282,16 +300,6 @@ pub const NAMESPACED_REPOSITORY: &[Rule] = &[
 
 /// Additional rules for ClusterRepository.
 pub const CLUSTER_REPOSITORY: &[Rule] = &[
-    rule(
-        "spec.encryption.passwordSecretRef",
-        "has(self.__namespace__) && self.__namespace__ != ''",
-        "spec.encryption.passwordSecretRef.namespace is required on a ClusterRepository: name the operator's namespace",
-    ),
-    rule(
-        "spec.backend.s3.auth.secretRef",
-        "has(self.__namespace__) && self.__namespace__ != ''",
-        "spec.backend.s3.auth.secretRef.namespace is required on a ClusterRepository: name the operator's namespace",
-    ),
     rule(
         "spec.allowedNamespaces",
         "(has(self.list) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.all) ? 1 : 0) == 1",
@@ -334,8 +342,13 @@ pub const POLICY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
-        "self.copyMethod == 'Direct'",
-        "spec.copyMethod: Snapshot and Clone are not supported by this release: use Direct",
+        "self.copyMethod != 'Direct' || !has(self.staging)",
+        "spec.staging does not apply to copyMethod: Direct: remove it",
+    ),
+    rule(
+        "spec",
+        "!has(self.groupBy) || self.groupBy == 'None'",
+        "spec.groupBy: group snapshots are not supported by this release: use None",
     ),
     rule(
         "spec.retention",
@@ -364,7 +377,16 @@ pub const POLICY: &[Rule] = with_mover!(
         ROOT_ONLY_IF_PRIVILEGED,
         ROOT_WITHOUT_PRIVILEGED_MODE
     ),
-    rule("spec.mover.podSecurityContext", NO_ROOT_GROUP, ROOT_GROUP_MESSAGE),
+    rule(
+        "spec.mover.inheritSecurityContextFrom",
+        "has(self.pvcConsumer) || has(self.workloadSelector) || has(self.snapshot)",
+        "spec.mover.inheritSecurityContextFrom needs pvcConsumer"
+    ),
+    rule(
+        "spec.sources[]",
+        "!has(self.sourcePathOverride) || (self.sourcePathOverride.matches('^(/[^/[:cntrl:]]+)+$') && !self.sourcePathOverride.matches('/[.][.]?(/|$)'))",
+        "spec.sources[].sourcePathOverride must be an absolute path such as /data, without empty, '.' or '..' segments"
+    ),
     rule(
         "spec",
         "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository')",
@@ -488,7 +510,11 @@ pub const RESTORE: &[Rule] = with_mover!(
         ROOT_ONLY_IF_PRIVILEGED,
         ROOT_WITHOUT_PRIVILEGED_MODE
     ),
-    rule("spec.mover.podSecurityContext", NO_ROOT_GROUP, ROOT_GROUP_MESSAGE),
+    rule(
+        "spec.mover.cache",
+        "!has(self.mode) || self.mode != 'Persistent'",
+        "spec.mover.cache.mode: Persistent is not supported on a Restore, which has no later run to use the cache: remove the field"
+    ),
     rule(
         "spec.source",
         "(has(self.snapshotRef) ? 1 : 0) + (has(self.fromPolicy) ? 1 : 0) + (has(self.identity) ? 1 : 0) == 1",

@@ -135,7 +135,8 @@ pub struct ArtifactStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub size_bytes: Option<i64>,
-    /// Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing) or `unknown`.
+    /// Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing), `prefix`
+    /// (included in the Artifact of its directory) or `unknown`.
     #[serde(default)]
     pub size_source: SizeSource,
     /// Capabilities of the driver when the Artifact was written.
@@ -195,6 +196,8 @@ pub enum SizeSource {
     Claim,
     /// A listing of the store.
     Measured,
+    /// The bytes are charged through the Artifact of their directory.
+    Prefix,
     /// The size is unknown.
     #[default]
     #[serde(other)]

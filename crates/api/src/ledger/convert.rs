@@ -109,6 +109,7 @@ pub fn status(record: &Record) -> ArtifactStatus {
         size_source: match record.size.source {
             Source::Claim => SizeSource::Claim,
             Source::Measured => SizeSource::Measured,
+            Source::Prefix => SizeSource::Prefix,
             Source::Unknown => SizeSource::Unknown,
         },
         capabilities: Some(ArtifactCapabilities {
@@ -193,6 +194,7 @@ pub fn record(artifact: &Artifact) -> Record {
             source: match status.size_source {
                 SizeSource::Claim => Source::Claim,
                 SizeSource::Measured => Source::Measured,
+                SizeSource::Prefix => Source::Prefix,
                 SizeSource::Unknown => Source::Unknown,
             },
         },

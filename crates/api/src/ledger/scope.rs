@@ -1,7 +1,8 @@
 //! Derives from a BackupStore's spec which bucket, key prefix and backup strategies its S3 listings cover.
 
-use super::store::BackupStore;
-use holdfast_core::quota::inventory::{Layout, LayoutError, Scope};
+use super::store::{BackupStore, LayoutPreset};
+use holdfast_core::quota::inventory::{Layout, LayoutError, ReleaseThreshold, Scope};
+use std::collections::BTreeSet;
 
 /// The value of an Artifact's `spec.place` for data in `bucket`.
 #[must_use]
@@ -9,17 +10,28 @@ pub fn place(bucket: &str) -> String {
     format!("s3://{bucket}")
 }
 
-/// Returns the scope of the store's listings.
+/// Returns the scope of the store's listings. The caller fills in the chargeable namespaces.
 ///
 /// # Errors
 /// If `spec.layout` is invalid.
 pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
     let layout = &store.spec.layout;
+    let parsed = Layout::parse(&layout.path, layout.namespace.as_deref())?;
+    let threshold = store.spec.release_threshold.unwrap_or_default();
+    let default = ReleaseThreshold::default();
     Ok(Scope {
         store: store.metadata.name.clone().unwrap_or_default(),
         place: place(&store.spec.bucket),
         prefix: store.spec.prefix.clone(),
-        layout: Layout::parse(&layout.path, layout.namespace.as_deref())?,
+        layout: match layout.preset {
+            Some(LayoutPreset::Cozystack) => parsed.with_cozystack_preset(),
+            None => parsed,
+        },
+        namespaces: BTreeSet::new(),
+        threshold: ReleaseThreshold {
+            records: threshold.artifacts.unwrap_or(default.records),
+            percent: threshold.percent.unwrap_or(default.percent),
+        },
         strategy_kinds: layout.strategy_kinds.iter().cloned().collect(),
     })
 }
@@ -28,6 +40,21 @@ pub fn scope(store: &BackupStore) -> Result<Scope, LayoutError> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn preset_and_threshold_reach_the_scope() {
+        let spec = json!({
+            "bucket": "shared", "endpoint": "https://s3.example.org", "credentials": { "name": "keys" },
+            "layout": { "preset": "Cozystack" }, "releaseThreshold": { "artifacts": 3 },
+        });
+        let scope = scope(&BackupStore::new("shared", serde_json::from_value(spec).unwrap())).unwrap();
+        assert_eq!(
+            scope.layout.namespace_of("velero/kopia/tenant-a/p0"),
+            Some("tenant-a")
+        );
+        assert_eq!(scope.layout.namespace_of("tenant-a/db/wal"), Some("tenant-a"));
+        assert_eq!((scope.threshold.records, scope.threshold.percent), (3, 50));
+    }
 
     #[test]
     fn scope_covers_bucket_below_prefix() {

@@ -55,9 +55,37 @@ pub struct BackupStoreSpec {
     pub interval: String,
     /// How keys map to namespaces and artifacts.
     pub layout: StoreLayout,
+    /// The most quota that one listing frees per namespace without an administrator's approval. Missing backups
+    /// do not count while a newer backup of the same application is listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release_threshold: Option<StoreReleaseThreshold>,
     /// Suspends listings.
     #[serde(default)]
     pub suspend: bool,
+}
+
+/// The most quota that one listing frees per namespace without approval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct StoreReleaseThreshold {
+    /// Number of Artifacts. Defaults to 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 1_000_000))]
+    pub artifacts: Option<u32>,
+    /// Percentage of the namespace's bytes in this store. Defaults to 50.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(max = 100))]
+    pub percent: Option<u32>,
+}
+
+/// Built-in key patterns for a known bucket layout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum LayoutPreset {
+    /// Cozystack's shared backup bucket.
+    Cozystack,
+}
+
+fn default_path() -> String {
+    "{namespace}/{application}/{artifact...}".to_owned()
 }
 
 fn six_hours() -> String {
@@ -69,10 +97,14 @@ fn six_hours() -> String {
 #[serde(rename_all = "camelCase")]
 pub struct StoreLayout {
     /// Key pattern below the prefix. Each segment is a literal, `{namespace}`, `{application}` or `{any}`;
-    /// the last must be `{artifact...}`, which matches the rest of the key. Example:
+    /// the last must be `{artifact...}`, which matches the rest of the key. Defaults to
     /// `{namespace}/{application}/{artifact...}`.
     #[schemars(length(min = 1, max = 512))]
+    #[serde(default = "default_path")]
     pub path: String,
+    /// `Cozystack` also recognizes the Velero and FoundationDB directories of Cozystack's shared bucket.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preset: Option<LayoutPreset>,
     /// Namespace that owns all objects. Required if `path` has no `{namespace}`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]

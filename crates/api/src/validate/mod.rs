@@ -130,6 +130,7 @@ pub fn restore(spec: &RestoreSpec, namespace: Option<&str>) -> Vec<Violation> {
 pub fn maintenance(spec: &MaintenanceSpec) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::maintenance()));
     let mut violations = Violations(SCHEMA.check(spec));
+    violations.check_unprivileged("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
     violations.0
 }
@@ -146,7 +147,14 @@ impl Violations {
     }
 
     fn check_repository(&mut self, spec: &RepositorySpec) {
-        self.check_affinity("spec.moverDefaults", spec.mover_defaults.as_ref());
+        let maintenance = spec.maintenance.as_ref().and_then(|m| m.mover.as_ref());
+        for (path, settings) in [
+            ("spec.moverDefaults", spec.mover_defaults.as_ref()),
+            ("spec.maintenance.mover", maintenance.map(|mover| &mover.own)),
+        ] {
+            self.check_affinity(path, settings);
+            self.check_unprivileged(path, settings);
+        }
         if let Some(filesystem) = &spec.backend.filesystem
             && (!filesystem.path.starts_with('/') || filesystem.path.split('/').any(|part| part == ".."))
         {
@@ -192,6 +200,13 @@ impl Violations {
         let reported = self.0.iter().any(|violation| violation.0.starts_with(path));
         if !reported && text.is_some_and(|text| duration(text).is_none()) {
             self.add(format!("{path} is too large"));
+        }
+    }
+
+    /// Shares its definition of elevation with the check for a namespace's consent.
+    fn check_unprivileged(&mut self, path: &str, settings: Option<&MoverDefaults>) {
+        if let Some(field) = settings.and_then(MoverDefaults::elevated_field) {
+            self.add(format!("{path}.{field} elevates privileges, which only spec.mover of a SnapshotPolicy or Restore may do"));
         }
     }
 

@@ -252,6 +252,30 @@ fn unknown_engine_is_rejected() {
 }
 
 #[test]
+fn object_lock_is_validated() {
+    let is_valid = |retention: &Value| {
+        let spec = json!({
+            "backend": { "s3": { "bucket": "b", "prefix": "no-slash", "auth": { "secretRef": { "name": "k" } } } },
+            "encryption": { "passwordSecretRef": { "name": "s" } }, "parameters": { "blobRetention": retention },
+        });
+        repository(&serde_json::from_value(spec).expect("decodes")).is_empty()
+    };
+    for (retention, valid) in [
+        (json!({ "compliance": { "period": "720h" } }), true),
+        (json!({ "disabled": true }), true),
+        (json!({ "governance": { "period": "23h" } }), false),
+        (json!({ "compliance": { "period": "30d" } }), false),
+        (
+            json!({ "compliance": { "period": "720h" }, "disabled": true }),
+            false,
+        ),
+        (json!({}), false),
+    ] {
+        assert_eq!(is_valid(&retention), valid, "{retention}");
+    }
+}
+
+#[test]
 fn s3_backend_is_validated() {
     let errors = |change: &dyn Fn(&mut Value)| {
         let mut s3 = json!({
@@ -285,10 +309,6 @@ fn s3_backend_is_validated() {
         ("spec.backend.s3.prefix", json!({ "prefix": "/a" })),
         ("spec.backend.s3.prefix", json!({ "prefix": "a//b" })),
         ("spec.backend.s3.prefix", json!({ "prefix": "a/../b" })),
-        (
-            "spec.backend.s3.prefix must be empty or end with '/' for engine Kopia",
-            json!({ "prefix": "prod" }),
-        ),
         (
             "spec.backend.s3.auth.secretRef is required",
             json!({ "auth": {} }),
@@ -360,8 +380,8 @@ fn invalid_mover_settings_are_rejected_by_name() {
     }
     for (bad, field) in [
         (
-            json!({ "cache": { "mode": "Persistent" } }),
-            "spec.mover.cache.mode: Persistent is not supported",
+            json!({ "inheritSecurityContextFrom": {} }),
+            "spec.mover.inheritSecurityContextFrom needs pvcConsumer",
         ),
         (
             json!({ "cache": { "mode": "Shared" } }),
@@ -413,24 +433,15 @@ fn root_mover_requires_privileged_mode() {
     });
     assert_eq!(errors(good), []);
     for bad in [
-        json!({ "securityContext": { "runAsGroup": 0 } }),
+        json!({ "podSecurityContext": { "runAsUser": 0 }, "privilegedMode": false }),
         json!({ "securityContext": { "runAsUser": -1 } }),
         json!({ "securityContext": { "runAsUser": 0 }, "privilegedMode": false }),
         json!({ "securityContext": { "runAsUser": -1 }, "privilegedMode": true }),
     ] {
         assert_eq!(errors(bad)[0].0, rules::ROOT_WITHOUT_PRIVILEGED_MODE);
     }
-    for bad in [
-        json!({ "podSecurityContext": { "fsGroup": 0 } }),
-        json!({ "podSecurityContext": { "supplementalGroups": [5, 0] }, "privilegedMode": true }),
-    ] {
-        assert!(
-            errors(bad)[0]
-                .0
-                .ends_with("supplementalGroups must be greater than 0")
-        );
-    }
     for privileged in [
+        json!({ "podSecurityContext": { "fsGroup": 0, "supplementalGroups": [5, 0] } }),
         json!({ "privilegedMode": true }),
         json!({ "securityContext": { "runAsUser": 0, "runAsGroup": 0 } }),
         json!({ "securityContext": { "runAsUser": 1000, "runAsGroup": 0 }, "privilegedMode": true }),
@@ -542,6 +553,11 @@ fn restore_source_target_and_options_are_validated() {
             json!({ "onMissingSnapshot": "Ask" }),
             "has an unsupported value",
         ),
+        (
+            "spec.mover.cache.mode",
+            json!("Persistent"),
+            "Persistent is not supported",
+        ),
         ("spec.target.pvc.capacity", json!("0"), "capacity must be a size"),
         (
             "spec.target.pvc.capacity",
@@ -641,5 +657,47 @@ fn overflowing_durations_are_rejected() {
     ] {
         let spec = serde_json::from_value(with(&base, path, json!("99999999999999999999h"))).unwrap();
         assert_eq!(repository(&spec), [Violation(format!("{path} is too large"))]);
+    }
+}
+
+#[test]
+fn repository_and_maintenance_jobs_cannot_be_elevated() {
+    let base = json!({
+        "backend": { "filesystem": { "volume": { "pvc": { "name": "c" } } } },
+        "encryption": { "passwordSecretRef": { "name": "s" } },
+    });
+    for settings in [
+        json!({ "securityContext": { "privileged": true } }),
+        json!({ "podSecurityContext": { "runAsUser": 0 } }),
+    ] {
+        for path in ["spec.moverDefaults", "spec.maintenance.mover"] {
+            let errors = repository(&serde_json::from_value(with(&base, path, settings.clone())).unwrap());
+            assert!(
+                errors[0].0.starts_with(path) && errors[0].0.contains("elevates"),
+                "{errors:?}"
+            );
+        }
+        let spec = json!({ "repository": { "name": "r" }, "mover": settings });
+        assert_eq!(maintenance(&serde_json::from_value(spec).unwrap()).len(), 1);
+    }
+}
+
+#[test]
+fn source_path_override_must_be_a_clean_absolute_path() {
+    for (path, errors) in [
+        ("/data", 0),
+        ("/a/.b", 0),
+        ("data", 1),
+        ("/", 1),
+        ("/data/", 1),
+        ("/a/../b", 1),
+    ] {
+        let source = json!({ "pvc": { "name": "p" }, "sourcePathOverride": path });
+        let spec = json!({ "repository": { "name": "r" }, "sources": [source] });
+        assert_eq!(
+            policy(&serde_json::from_value(spec).unwrap()).len(),
+            errors,
+            "{path}"
+        );
     }
 }

@@ -62,6 +62,8 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
             repository_annotation: None,
         }),
         threshold: 10,
+        protected_until: Default::default(),
+        histories: Default::default(),
         snapshots,
     }
 }
@@ -239,7 +241,7 @@ fn mass_prune_after_edit_is_held_and_message_gives_the_command() {
     let message = held.held.unwrap();
     assert!(
         message.contains(
-            "kubectl -n a annotate snapshotpolicy/p kopiur.home-operations.com/allow-mass-prune=\"3\" --overwrite"
+            "kubectl -n a annotate snapshotpolicy/p kopiur.home-operations.com/allow-mass-prune=\""
         ),
         "{message}"
     );
@@ -251,16 +253,11 @@ fn mass_prune_after_edit_is_held_and_message_gives_the_command() {
     assert_eq!(pruned(&facts).len(), 10);
     facts.threshold = 10;
     let mut policy = facts.policy.as_ref().clone();
-    policy.metadata.annotations = Some([(names::ALLOW_MASS_PRUNE.to_owned(), "3".to_owned())].into());
-    facts.policy = Arc::new(policy.clone());
-    assert_eq!(pruned(&facts).len(), 10);
-    policy.metadata.generation = Some(4);
-    facts.policy = Arc::new(policy.clone());
-    assert!(pruned(&facts).is_empty(), "for one generation only");
-    policy.status =
-        Some(serde_json::from_value(json!({ "retention": { "completedGeneration": 4 } })).unwrap());
-    facts.policy = Arc::new(policy);
-    assert_eq!(pruned(&facts).len(), 10, "routine");
+    for (value, count) in [("3", 0), (message.split('"').nth(1).unwrap(), 10)] {
+        policy.metadata.annotations = Some([(names::ALLOW_MASS_PRUNE.to_owned(), value.to_owned())].into());
+        facts.policy = Arc::new(policy.clone());
+        assert_eq!(pruned(&facts).len(), count, "{value}");
+    }
 }
 
 #[test]
@@ -329,15 +326,15 @@ fn mass_prune_is_held_after_editing_any_retention_field() {
         assert_eq!(held.retained.prune.len(), count, "{keep}");
         let message = held.held.unwrap();
         assert!(
-            message.contains(&format!("would prune {count} Snapshots at once"))
-                && message.contains("allow-mass-prune=\"3\""),
+            message.contains(&format!("would prune {count} Snapshots"))
+                && message.contains("allow-mass-prune="),
             "{message}"
         );
         let mut policy = facts.policy.as_ref().clone();
         policy.status =
             Some(serde_json::from_value(json!({ "retention": { "completedGeneration": 3 } })).unwrap());
         facts.policy = Arc::new(policy);
-        assert_eq!(pruned(&facts).len(), count, "ordinary pruning is never held");
+        assert!(pruned(&facts).is_empty(), "the cause of the loss does not matter");
     }
 }
 

@@ -136,6 +136,7 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
         | Wait::RepositoryNotConnected
         | Wait::RepositorySuspended
         | Wait::DeletionsPaused
+        | Wait::MinimumAge(_)
         | Wait::MemberTooLarge => Outcome::Waits,
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! `--keep-*` flags simulate replacing `spec.retention`, including the approval that a large prune after an
 //! edit needs (`docs/design.md` 3.7). The cluster is not changed. The preview assumes that no backup finishes
-//! meanwhile.
+//! meanwhile, and does not know about the prunes of the last 24 hours.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::policy::Retention;
 use holdfast_cache::keys::ObjectKey;
-use holdfast_cache::retention::{completed, decide, observe};
+use holdfast_cache::retention::{completed, decide, history, observe};
 use holdfast_core::retention::KeepReason;
 use jiff::Timestamp;
 use serde::Serialize;
@@ -172,12 +172,20 @@ pub fn forecast(
             key.name, key.namespace, key.namespace
         )
     })?;
+    let histories = history::estimate(observe(&cache, key, Arc::clone(&policy)), now);
+    // The operator's own message has the valid approval value.
+    let conditions = policy.status.iter().flat_map(|status| &status.conditions);
+    let current_hold = conditions
+        .filter(|c| c.type_ == holdfast_api::conditions::MASS_PRUNE_HELD && c.status == "True")
+        .find_map(|c| edited.is_none().then(|| c.message.clone()));
     let policy = match &edited {
         Some(retention) => Arc::new(edit(&policy, retention)),
         None => policy,
     };
-    let facts = observe(&cache, key, policy);
-    let decision = decide(&facts, now);
+    let mut facts = observe(&cache, key, policy);
+    facts.histories = histories;
+    let mut decision = decide(&facts, now);
+    decision.held = current_hold.or(decision.held);
     let sizes: BTreeMap<&str, i64> = cluster
         .snapshots
         .iter()

@@ -26,10 +26,13 @@ pub enum Remedy {
     DeleteBytesAndWriteOff,
     /// Backups reference the data, and nothing would confirm its deletion.
     DeleteBackupsAndWriteOff,
+    /// A directory whose contents current backups may need.
+    ShortenRetention,
 }
 
 impl Remedy {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
+        Self::ShortenRetention,
         Self::WaitForDriver,
         Self::LookAtDriver,
         Self::DeleteBytes,
@@ -41,6 +44,10 @@ impl Remedy {
 
     fn message(self) -> &'static str {
         match self {
+            Self::ShortenRetention => {
+                "bucket directories with backup data and WAL that restores may need: shorten the driver's \
+                 retention or prune with its tools; later listings free the quota"
+            }
             Self::DeleteBytesAndWriteOff => {
                 "no Backup references the data, and Holdfast cannot detect its deletion: delete it with \
                  the driver's tools if it still exists, then write the artifacts off"
@@ -81,6 +88,7 @@ impl Remedy {
         let observable = listed || (is_velero && deletion == Deletion::Requested);
         let purge_failed = matches!(record.reason, Reason::PurgeFailed | Reason::PurgeUnproven);
         match record.state {
+            State::Retained if record.is_prefix() => Some(Self::ShortenRetention),
             State::PendingPurge if observable => Some(Self::WaitForDriver),
             State::Retained if purge_failed => Some(Self::LookAtDriver),
             State::Retained if listed => Some(Self::DeleteBytes),

@@ -133,7 +133,7 @@ fn details(namespace: &Namespace, style: Style) -> String {
             parts.in_flight.to_string(),
         ),
         (
-            "unaccounted: data of no known backup (not charged)",
+            "unaccounted: data of unclear ownership (not charged)",
             parts.unaccounted.map_or_else(|| "not measured".to_owned(), bytes),
         ),
         ("written off (not charged)", bytes(parts.written_off)),
@@ -222,6 +222,7 @@ fn frees(suggestion: &Suggestion, style: Style) -> String {
             ))
         }
         Remedy::WaitForDriver
+        | Remedy::ShortenRetention
         | Remedy::DeleteBackups
         | Remedy::DeleteBackupsAndBytes
         | Remedy::DeleteBackupsAndWriteOff => {}

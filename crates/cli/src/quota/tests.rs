@@ -467,8 +467,8 @@ fn apply(ledger: &mut Ledger, changes: impl FnOnce(&Ledger) -> Vec<Change>) {
 fn list_bucket(ledger: &mut Ledger, key: &str, now: Timestamp) {
     let scope = holdfast_api::ledger::scope::scope(&cluster().stores.unwrap()[0]).unwrap();
     let mut listing = ListingAccumulator::begin(ledger, scope, now);
-    listing.object("tenant-a/other", MIB);
-    listing.object(key, 1);
+    listing.object("tenant-a/other", MIB, now);
+    listing.object(key, 1, now);
     apply(ledger, |ledger| {
         evaluate(ledger, &listing.finish(now), now).changes
     });
@@ -511,5 +511,38 @@ fn following_advice_frees_quota_with_every_driver() {
             }
             assert!(!ledger.get("x").unwrap().state.is_charged(), "{} {key}", row.kind);
         }
+    }
+}
+
+#[test]
+fn write_off_selectors_match_unreferenced_backups_of_the_namespace() {
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: write_off::Args,
+    }
+    let now: Timestamp = "2026-01-03T00:00:00Z".parse().unwrap();
+    let select = |line: &str| {
+        let command = <Command as clap::Parser>::try_parse_from(
+            ["write-off"].into_iter().chain(line.split_whitespace()),
+        )
+        .ok()?;
+        Some(command.args.names(&ledger(&records()), "tenant-a", now).join(","))
+    };
+    for (line, expected) in [
+        ("--all", Some("etcd-2,etcd-3")),
+        (
+            "--application control --strategy Etcd --older-than 47h",
+            Some("etcd-2,etcd-3"),
+        ),
+        ("--application other", Some("")),
+        ("--strategy CNPG", Some("")),
+        ("--older-than 49h", Some("")),
+        ("etcd-6", Some("etcd-6")),
+        ("etcd-6 --all", None),
+        ("", None),
+        ("--yes", None),
+    ] {
+        assert_eq!(select(line).as_deref(), expected, "{line}");
     }
 }

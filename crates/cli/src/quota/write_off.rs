@@ -9,7 +9,7 @@ use holdfast_api::ledger::{Artifact, ArtifactStatus, convert};
 use holdfast_api::names;
 use holdfast_core::quota::transitions::{WriteOff, write_off};
 use holdfast_core::quota::{Change, Ledger, Record, State};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use serde::Serialize;
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use super::permissions::{self, Permission};
 use super::reclaimable::count;
 use super::{artifacts, json, render, report};
-use crate::connect::{Connection, RequestInfo};
+use crate::connect::{Connection, RequestInfo, list};
 use crate::failure::{Code, failure};
 use crate::style::{Style, bytes};
 use crate::waves::Output;
@@ -29,14 +29,69 @@ use crate::{MANAGER, prompt};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Names of the Artifacts, as shown by `kubectl get artifacts`.
-    #[arg(required = true, value_name = "ARTIFACT")]
+    #[arg(
+        value_name = "ARTIFACT",
+        required_unless_present = "Selector",
+        conflicts_with = "Selector"
+    )]
     artifacts: Vec<String>,
+    #[command(flatten)]
+    selector: Selector,
     /// Skip the confirmation prompt.
     #[arg(long)]
     yes: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
+}
+
+// Not a doc comment: clap would use it as the command's description.
+#[derive(Debug, clap::Args)]
+struct Selector {
+    /// Select all backups of the namespace that no Backup object references.
+    #[arg(long)]
+    all: bool,
+    /// Like --all, but only backups of the application with this name.
+    #[arg(long, value_name = "NAME")]
+    application: Option<String>,
+    /// Like --all, but only backups of this strategy kind, such as CNPG.
+    #[arg(long, value_name = "KIND")]
+    strategy: Option<String>,
+    /// Like --all, but only backups older than this, such as 720h.
+    #[arg(long, value_name = "DURATION")]
+    older_than: Option<SignedDuration>,
+}
+
+impl Args {
+    /// The names given, or else those that the selectors match. Directories must be named explicitly, because
+    /// they can hold current backups.
+    pub fn names(&self, ledger: &Ledger, namespace: &str, now: Timestamp) -> Vec<String> {
+        if !self.artifacts.is_empty() {
+            return self.artifacts.clone();
+        }
+        let Selector {
+            application,
+            strategy,
+            older_than,
+            ..
+        } = &self.selector;
+        let matches = |record: &&Record| {
+            let kind = record.subject.strategy().map(|strategy| &strategy.kind);
+            let age = record.backup_time().map(|at| now.duration_since(at));
+            matches!(record.state, State::Retained | State::PendingPurge)
+                && !record.is_prefix()
+                && application
+                    .as_ref()
+                    .is_none_or(|name| *name == record.application.name)
+                && (strategy.is_none() || strategy.as_ref() == kind)
+                && age >= *older_than
+        };
+        ledger
+            .of_namespace(namespace)
+            .filter(matches)
+            .map(|record| record.name.clone())
+            .collect()
+    }
 }
 
 const PERMISSIONS: [Permission; 2] = [
@@ -96,8 +151,16 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let objects = read(&api, &args.artifacts).await?;
     let username = permissions::username(connection).await?;
     let ledger = Ledger::of(objects.iter().map(convert::record));
-    let mut plan = plan(&ledger, &args.artifacts, &username, Timestamp::now());
-    let without_status = objects.iter().filter(|object| object.status.is_none());
+    let names = args.names(&ledger, &connection.namespace, Timestamp::now());
+    let mut plan = plan(&ledger, &names, &username, Timestamp::now());
+    let without_status = objects.iter().filter(|object| {
+        object.status.is_none()
+            && object
+                .metadata
+                .name
+                .as_ref()
+                .is_some_and(|name| names.contains(name))
+    });
     plan.rejected.extend(without_status.map(|object| {
         format!(
             "Artifact {} has no status yet: try again in a moment",
@@ -137,20 +200,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         }
     }
     if !output.failed.is_empty() {
-        let code = if output.written_off.is_empty() {
-            return Err(anyhow!("nothing was written off: {}", output.failed.join("; ")));
-        } else {
-            Code::Partial
-        };
-        let done: Vec<&str> = output.written_off.iter().map(|item| item.name.as_str()).collect();
-        return Err(failure(
-            code,
-            format!(
-                "written off: {}; not written off: {}",
-                done.join(", "),
-                output.failed.join("; ")
-            ),
-        ));
+        return Err(write_error(&output));
     }
     match args.output {
         Output::Json => json(&output),
@@ -158,7 +208,17 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 }
 
+/// Fetches the named Artifacts, or all of them if none is named.
 async fn read(api: &Api<Artifact>, requested: &[String]) -> Result<Vec<Artifact>> {
+    if requested.is_empty() {
+        let request = RequestInfo {
+            verb: "list",
+            plural: "artifacts",
+            name: None,
+            namespace: None,
+        };
+        return list(api).await.map_err(|error| request.failed(error));
+    }
     let mut objects = Vec::new();
     for name in requested.iter().collect::<BTreeSet<_>>() {
         let request = RequestInfo {
@@ -258,6 +318,9 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
 }
 
 fn after(output: &JsonOutput, style: Style) -> String {
+    if output.written_off.is_empty() && output.already.is_empty() {
+        return "No Artifact matches the selectors.\n".to_owned();
+    }
     let mut text = String::new();
     if !output.written_off.is_empty() {
         text.push_str(&format!(
@@ -274,4 +337,16 @@ fn after(output: &JsonOutput, style: Style) -> String {
         ));
     }
     text
+}
+
+fn write_error(output: &JsonOutput) -> anyhow::Error {
+    let failed = output.failed.join("; ");
+    if output.written_off.is_empty() {
+        return anyhow!("nothing was written off: {failed}");
+    }
+    let done: Vec<&str> = output.written_off.iter().map(|item| item.name.as_str()).collect();
+    failure(
+        Code::Partial,
+        format!("written off: {}; not written off: {failed}", done.join(", ")),
+    )
 }

@@ -2,19 +2,15 @@
 //! timestamp (`docs/design.md` 3.4).
 //!
 //! - An acknowledgement takes effect only once it is recorded in the repository's status.
-//! - A timestamp slightly in the future is clamped, so it covers only deletions that were pending when first
-//!   seen.
-//! - An invalid timestamp, or one beyond clock skew, is reported and ignored until the annotation changes. In
-//!   a GitOps manifest it would otherwise approve all future deletions.
+//! - A future timestamp is clamped, so it covers only the deletions that were pending when it was first seen.
+//! - A malformed or rejected value is reported and ignored. The caller rejects a future value that was clamped before
+//!   or that the repository was created with; in a GitOps manifest it would approve every later deletion.
 //!
 //! The caller re-reads the annotation from the API server before it creates a delete Job.
 
 use super::facts::{RecordedAcknowledgement, RepositoryFacts};
 use super::plan::AcknowledgementChange;
-use jiff::{SignedDuration, Timestamp};
-
-/// Maximum tolerated clock skew of an acknowledgement.
-pub const MAX_CLOCK_SKEW: SignedDuration = SignedDuration::from_mins(5);
+use jiff::Timestamp;
 
 /// The effect of an acknowledgement annotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,7 +19,7 @@ pub struct Acknowledgement {
     pub in_force: Option<Timestamp>,
     /// The required status update.
     pub change: AcknowledgementChange,
-    /// The annotation is malformed or too far in the future.
+    /// The annotation is malformed or rejected.
     pub invalid: bool,
 }
 
@@ -59,11 +55,10 @@ pub fn read(
             change: AcknowledgementChange::Keep,
             invalid: false,
         },
-        Some(_) | None
-            if is_ahead(parsed, newest_pending, now)
-                || repository.rejected_acknowledgement.as_deref() == Some(value) =>
-        {
-            without(true)
+        Some(_) | None if repository.rejected_acknowledgement.as_deref() == Some(value) => without(true),
+        // Whether a future value was used before is known only once the physical repository is.
+        Some(_) | None if !repository.connected && clamp(parsed, newest_pending, now) < parsed => {
+            without(false)
         }
         Some(_) | None => Acknowledgement {
             in_force: None,
@@ -84,10 +79,12 @@ pub fn clamp(value: Timestamp, newest_pending: Option<Timestamp>, now: Timestamp
     value.min(newest_pending.map_or(now, |newest| newest.max(now)))
 }
 
-/// Whether `value` is further in the future than clock skew explains.
-#[must_use]
-pub fn is_ahead(value: Timestamp, newest_pending: Option<Timestamp>, now: Timestamp) -> bool {
-    value.duration_since(clamp(value, newest_pending, now)) > MAX_CLOCK_SKEW
+/// The values in the status that must never be clamped again: a clamped one and a rejected one.
+pub fn used_values(repository: &RepositoryFacts) -> impl Iterator<Item = Timestamp> {
+    let recorded = repository.recorded_acknowledgement.as_ref();
+    let clamped = recorded.and_then(|record| parse(&record.value).filter(|at| *at > record.effective));
+    let rejected = repository.rejected_acknowledgement.as_deref().and_then(parse);
+    clamped.into_iter().chain(rejected)
 }
 
 /// Parses exactly `YYYY-MM-DDTHH:MM:SS[.fraction](Z|±HH:MM)` (RFC 3339). A missing offset, a space or a
@@ -120,6 +117,8 @@ pub fn parse(value: &str) -> Option<Timestamp> {
     };
     let zulu = matches!(offset, b"Z" | b"z");
     let signed = matches!(offset.first(), Some(b'+' | b'-')) && matches(offset.get(1..)?, b"dd:dd");
+    // The conventional "end of time" is one day beyond the range of `Timestamp`.
+    let value = value.replacen("9999-12-31", "9999-12-28", 1);
     if zulu || signed { value.parse().ok() } else { None }
 }
 

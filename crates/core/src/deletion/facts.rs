@@ -27,6 +27,8 @@ pub struct DeletionQueue {
     /// Unacknowledged external deletions submitted in the last day, without duplicates. Used only by
     /// [`SlidingWindow`].
     pub fired: Vec<SubmittedDeletion>,
+    /// When each member, by UID, reaches `spec.deletionProtection.minimumAge`. Empty if that is not set.
+    pub protected_until: BTreeMap<String, Timestamp>,
     /// Whether the caches behind these facts have synced.
     pub cache: CacheSync,
     /// Another operator manages this API group, so nothing is decided (`docs/design.md` 3.8).

@@ -3,7 +3,7 @@
 //! A hold message gives the count, threshold and repository, and the commands to approve the deletions or
 //! keep the data. A wait message says how the wait ends. No message promises a periodic rescan.
 
-use super::ack::{MAX_CLOCK_SKEW, parse, render};
+use super::ack::{parse, render};
 use super::facts::{MemberFacts, Owner, RepositoryKey, Sharing};
 use super::plan::{Decision, RepositoryPlan};
 use super::verdict::{OrphanReason, ReleaseReason, RetainReason, Verdict, Wait, Withdraw};
@@ -136,12 +136,10 @@ pub fn invalid_acknowledgement(keys: AnnotationKeys<'_>, value: &str) -> String 
     let shown: String = value.chars().take(64).collect();
     if parse(value).is_some() {
         return format!(
-            "the annotation {} has the value {shown:?}, which was more than {} minutes in the future \
-             when first seen and would approve later deletions too. The value is ignored and \
-             mass-deletion protection stays active; use the timestamp from the MassDeletionHeld \
-             condition",
-            keys.allow_mass_deletion,
-            MAX_CLOCK_SKEW.as_mins()
+            "the annotation {} has the value {shown:?}, which was future-dated and has been used before or \
+             was set when the repository was created. The value is ignored and mass-deletion protection \
+             stays active; use the timestamp from the MassDeletionHeld condition",
+            keys.allow_mass_deletion
         );
     }
     format!(
@@ -347,6 +345,13 @@ pub fn waiting(wait: Wait) -> String {
         Wait::BackingOff(until) => {
             return format!(
                 "the last deletion attempt failed, see status.deletion.lastError; retrying at {}",
+                render(until)
+            );
+        }
+        Wait::MinimumAge(until) => {
+            return format!(
+                "the snapshot is younger than the repository's spec.deletionProtection.minimumAge; the \
+                 deletion continues at {}",
                 render(until)
             );
         }

@@ -139,7 +139,7 @@ pub struct RepositoryPlan {
     pub key: RepositoryKey,
     /// Update to `status.deletionProtection.acknowledgement`.
     pub acknowledgement: AcknowledgementChange,
-    /// An ignored annotation value: malformed or too far in the future. Reported once as
+    /// An ignored annotation value: malformed or rejected. Reported once as
     /// `InvalidMassDeletionAck`.
     pub invalid_acknowledgement: Option<String>,
     /// Update to `status.deletionProtection.heldThrough`.

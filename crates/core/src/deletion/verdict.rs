@@ -242,6 +242,8 @@ pub enum Wait {
     BackingOff(Timestamp),
     /// This Snapshot alone exceeds the job spec's size limit.
     MemberTooLarge,
+    /// The snapshot is younger than the repository's `minimumAge` until this time.
+    MinimumAge(Timestamp),
     /// Collecting further deletions until this time.
     QuietWindow(Timestamp),
     /// The queue already has an active delete Job.
@@ -290,6 +292,7 @@ impl Wait {
             Self::RepositoryBackingOff(_) => "RepositoryBackingOff",
             Self::BackingOff(_) => "BackingOff",
             Self::MemberTooLarge => "MemberTooLarge",
+            Self::MinimumAge(_) => "MinimumAge",
             Self::QuietWindow(_) => "QuietWindow",
             Self::BatchLive => "BatchLive",
             Self::JobNotStarted => "JobNotStarted",

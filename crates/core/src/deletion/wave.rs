@@ -50,6 +50,9 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
     let facts = QueueFacts::new(queue, repositories, settings);
     let mut evaluations: Vec<Evaluation<'_>> =
         members.into_iter().map(|member| facts.guard(member)).collect();
+    for member in &mut evaluations {
+        member.apply_minimum_age(queue, now);
+    }
     let acknowledgements = facts.acknowledgements(&evaluations, now);
     let breaker = facts.count(&mut evaluations, &acknowledgements, queue, now);
     for member in &mut evaluations {
@@ -63,7 +66,9 @@ pub fn wave(queue: &DeletionQueue, settings: &Settings, now: Timestamp) -> Plan 
     for member in &evaluations {
         requeue.waits(member.verdict, member.deferred_by);
     }
-    let latch_needed = evaluations.iter().any(|m| m.latched && m.could_be_destructive);
+    let latch_needed = evaluations
+        .iter()
+        .any(|m| m.latched && m.could_be_destructive && !m.is_too_young());
     let plans = facts.repository_plans(&evaluations, acknowledgements, breaker, latch_needed, now);
     let latch = facts.queue_latch(&plans, latch_needed, queue.latch.as_ref());
     Plan {
@@ -236,7 +241,7 @@ impl<'a> QueueFacts<'a> {
         queue: &DeletionQueue,
         now: Timestamp,
     ) -> Breaker {
-        let mut count = 0;
+        let (mut count, mut too_young, mut came_of_age) = (0, 0, false);
         for member in evaluations.iter_mut() {
             // An acknowledgement does not cover a Snapshot that records another repository object.
             let recorded_here = match (&member.member.pin, &member.member.repository) {
@@ -249,7 +254,21 @@ impl<'a> QueueFacts<'a> {
                 .filter(|_| recorded_here)
                 .and_then(|index| acknowledgements[index].in_force)
                 .is_some_and(|effective| member.member.deleted_at <= effective);
-            count += usize::from(member.could_be_destructive && !member.covered);
+            if !member.could_be_destructive || member.covered {
+                continue;
+            }
+            if member.is_too_young() {
+                too_young += 1;
+            } else {
+                count += 1;
+                let until = queue.protected_until.get(&member.member.uid);
+                came_of_age |= until.is_some_and(|until| member.member.deleted_at < *until && *until <= now);
+            }
+        }
+        // Deletions below the minimum age hold nothing while they wait. They all count once the first is old enough,
+        // or they would pass the breaker one at a time.
+        if came_of_age {
+            count += too_young;
         }
         // Count unresolved Snapshots under the queue's least protective setting.
         let opted_in = self
@@ -388,6 +407,19 @@ impl<'a> QueueFacts<'a> {
 }
 
 impl Evaluation<'_> {
+    /// Makes an external deletion wait, even if acknowledged, until the snapshot has the minimum age.
+    fn apply_minimum_age(&mut self, queue: &DeletionQueue, now: Timestamp) {
+        let until = queue.protected_until.get(&self.member.uid);
+        if let (Guarded::External, Some(until)) = (self.guarded, until.filter(|until| **until > now)) {
+            self.verdict = Verdict::Wait(Wait::MinimumAge(*until));
+            self.guarded = Guarded::Decided(self.verdict, self.rule);
+        }
+    }
+
+    fn is_too_young(&self) -> bool {
+        matches!(self.verdict, Verdict::Wait(Wait::MinimumAge(_)))
+    }
+
     /// Applies rule 9 if no earlier rule matched.
     fn apply_breaker(&mut self, breaker: Breaker) {
         match self.guarded {

@@ -27,6 +27,8 @@ pub struct Request {
     pub uid: String,
     /// The application to back up.
     pub application: Application,
+    /// `spec.backupClassName`.
+    pub class: String,
     /// Result of an uncached lookup of the name.
     pub name_exists: NameExists,
     /// The requested operation.
@@ -169,6 +171,8 @@ string_enum! {
         NoLimit => "NoLimit",
         /// The job fits within all limits.
         WithinLimit => "WithinLimit",
+        /// A limit is reached, but the application is due a run that lets its driver prune.
+        Floor => "Floor",
     }
 }
 string_enum! {
@@ -215,7 +219,7 @@ impl Decision {
     pub fn reserves(&self, request: &Request) -> bool {
         match self {
             // Reserve even without a limit, because a limit may be set before the job is observed.
-            Self::Admit(AdmitReason::WithinLimit | AdmitReason::NoLimit) => {
+            Self::Admit(AdmitReason::WithinLimit | AdmitReason::NoLimit | AdmitReason::Floor) => {
                 !request.dry_run && request.operation == Operation::Create
             }
             Self::AlreadyExists | Self::Reject { .. } => false,

@@ -8,8 +8,9 @@
 //! Callers must remember request outcomes, because Velero removes successful requests immediately. Success is
 //! final: later requests for the same backup fail only because nothing is left to delete.
 
-use super::record::{Record, State};
-use super::transitions::Evidence;
+use super::ledger::Change;
+use super::record::{Reason, Record, State};
+use super::transitions::{Evidence, released};
 use jiff::{SignedDuration, Timestamp};
 
 /// How long a Velero Backup must stay absent to count as deleted. Velero recreates Backups from the bucket
@@ -90,6 +91,15 @@ pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<E
         }
         (Request::Pending | Request::None, DriverObject::NeverSeen | DriverObject::Exists) => None,
     }
+}
+
+/// Releases a backup that its driver pruned while the Backup object remains. This takes a successful deletion
+/// request, not just a missing driver object. For data that a listing has found, the listing decides instead.
+#[must_use]
+pub fn pruned(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Change> {
+    let deleted = facts.request == Request::Succeeded && matches!(facts.driver_object, DriverObject::Gone(_));
+    (deleted && record.state == State::Attributed && record.listing.is_none())
+        .then(|| Change::Write(Box::new(released(record, Reason::PurgeProven, now))))
 }
 
 /// The state of a run according to the driver's objects.

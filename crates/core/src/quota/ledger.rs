@@ -5,7 +5,7 @@
 //! ledger must hold every record and have a single writer.
 
 use super::identity::{Location, StrategyKind};
-use super::record::{Application, BackupEntry, Record, RemoveReason, State};
+use super::record::{Application, BackupEntry, Record, RemoveReason, SizeSource, State};
 use super::string_enum;
 use super::usage::Usage;
 use jiff::{SignedDuration, Timestamp};
@@ -89,6 +89,10 @@ struct Namespace {
     records: NameSet,
     usage: Usage,
     in_flight: NameSet,
+    /// Charged prefix records.
+    prefixes: NameSet,
+    /// Attributed records by the directory names of their application.
+    attributed: HashMap<String, NameSet>,
     /// Known sizes, sorted to find the largest.
     sizes: BTreeSet<(i64, Name)>,
     /// Known sizes of each application, by when they were attributed.
@@ -260,16 +264,32 @@ impl Ledger {
     /// The usage of a namespace.
     #[must_use]
     pub fn usage(&self, namespace: &str) -> Usage {
-        self.namespaces
-            .get(namespace)
-            .map(|known| known.usage)
-            .unwrap_or_default()
+        let known = self.namespaces.get(namespace);
+        self.attribute_prefixes(namespace, known.map(|known| known.usage).unwrap_or_default())
+    }
+
+    /// A directory counts as attributed while its application has Backups. A directory without an application
+    /// belongs to the whole namespace.
+    fn attribute_prefixes(&self, namespace: &str, mut usage: Usage) -> Usage {
+        let Some(known) = self.namespaces.get(namespace) else {
+            return usage;
+        };
+        for prefix in self.resolve(Some(&known.prefixes)) {
+            let name = &prefix.application.name;
+            if known.attributed.contains_key(name) || (name.is_empty() && !known.attributed.is_empty()) {
+                usage.attribute(prefix);
+            }
+        }
+        usage
     }
 
     /// The usage of a namespace, recomputed from its records.
     #[must_use]
     pub fn recount(&self, namespace: &str) -> Usage {
-        Usage::count_all(self.records().filter(|record| record.namespace() == namespace))
+        self.attribute_prefixes(
+            namespace,
+            Usage::count_all(self.records().filter(|record| record.namespace() == namespace)),
+        )
     }
 
     /// The runs in progress in a namespace.
@@ -363,7 +383,23 @@ impl Namespace {
         if record.state == State::InFlight {
             update_set(&mut self.in_flight, name, add);
         }
-        let Some(bytes) = record.size.bytes else {
+        if record.is_prefix() {
+            if record.state == State::Retained {
+                update_set(&mut self.prefixes, name, add);
+            }
+            return;
+        }
+        if record.state == State::Attributed {
+            for directory in record.application.directory_names() {
+                update_index(&mut self.attributed, directory, name, add);
+            }
+        }
+        // A listing measures only the metadata of a Velero backup, which says nothing about the next one's size.
+        let is_partial = record.size.source == SizeSource::Measured
+            && record
+                .location()
+                .is_some_and(|at| at.place.starts_with("velero://"));
+        let Some(bytes) = record.size.bytes.filter(|_| !is_partial) else {
             return;
         };
         let at = (record.times.attributed_at, name.clone());

@@ -15,6 +15,7 @@ pub mod admission;
 pub mod amount;
 pub mod capability;
 pub mod driver;
+pub mod floor;
 pub mod identity;
 pub mod inventory;
 pub mod ledger;

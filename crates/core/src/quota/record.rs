@@ -5,11 +5,14 @@
 //! measurement of the storage can lower a size.
 
 use super::amount::MAX_QUANTITY;
-use super::capability::EffectiveCapabilities;
-use super::identity::{Identity, StrategyKind};
+use super::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
+use super::identity::{ArtifactId, Identity, Location, StrategyKind};
 use super::string_enum;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
+
+/// The strategy group and kind that mark a prefix record.
+const PREFIX_STRATEGY: (&str, &str) = ("ledger.backups.cozystack.io", "Prefix");
 
 string_enum! {
     /// The lifecycle state of a record.
@@ -71,6 +74,12 @@ string_enum! {
         BackupMoved => "BackupMoved",
         /// Retained: a run may have written data but has no Backup.
         NoBackupRecorded => "NoBackupRecorded",
+        /// Retained: a started run failed or timed out, and no listing has measured its leftovers.
+        FailedRun => "FailedRun",
+        /// Retained: the bytes in a tenant's directory that no backup names.
+        MeasuredPrefix => "MeasuredPrefix",
+        /// Released: other records account for the data of a failed or timed-out run.
+        Superseded => "Superseded",
         /// Attributed or Retained: a listing found previously released data.
         Reappeared => "Reappeared",
         /// Released: the driver confirmed the deletion.
@@ -135,6 +144,15 @@ impl Reason {
                 "a BackupJob may have written data, but no Backup references it; delete any leftover \
                  data, then free the quota with `kubectl holdfast quota write-off`"
             }
+            Self::FailedRun => {
+                "the BackupJob failed or timed out after it started and may have left data; it counts \
+                 against the quota until a BackupStore lists its storage or an administrator writes it off"
+            }
+            Self::MeasuredPrefix => {
+                "this bucket directory holds data that no Backup names by key, such as WAL; it counts \
+                 against the size limit and may be needed by current backups"
+            }
+            Self::Superseded => "any data of this BackupJob is now counted by other Artifacts",
             Self::Reappeared => {
                 "a bucket listing found data that was considered deleted, so it counts against the quota \
              again"
@@ -183,6 +201,8 @@ string_enum! {
         Claim => "claim",
         /// A listing.
         Measured => "measured",
+        /// The bytes are charged through the prefix record of their directory.
+        Prefix => "prefix",
         /// No size is reported.
         Unknown => "unknown",
     }
@@ -202,6 +222,12 @@ impl Size {
     pub const UNKNOWN: Self = Self {
         bytes: None,
         source: SizeSource::Unknown,
+    };
+
+    /// The size of a backup whose bytes are charged through its directory.
+    pub const IN_PREFIX: Self = Self {
+        bytes: None,
+        source: SizeSource::Prefix,
     };
 
     /// Sanitizes a Backup's `sizeBytes`: absent, zero and negative mean unknown, and large values are
@@ -288,6 +314,17 @@ pub struct Application {
     pub name: String,
 }
 
+impl Application {
+    /// The names that drivers give this application's directory: its own name, or its Helm release name.
+    #[must_use]
+    pub fn directory_names(&self) -> [String; 2] {
+        [
+            self.name.clone(),
+            format!("{}-{}", self.kind.to_lowercase(), self.name),
+        ]
+    }
+}
+
 /// A Backup that refers to a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupEntry {
@@ -322,7 +359,7 @@ pub struct Times {
     pub started_at: Option<Timestamp>,
     /// The first Backup was seen.
     pub attributed_at: Option<Timestamp>,
-    /// The newest Backup was seen.
+    /// The newest Backup was seen. For unmeasured data without Backups, the last Backup was created.
     pub last_backup_at: Option<Timestamp>,
     /// The last Backup, or the run's BackupJob, was deleted.
     pub deleted_at: Option<Timestamp>,
@@ -379,6 +416,66 @@ pub struct Record {
 }
 
 impl Record {
+    /// A new prefix record, which charges the bytes in a directory that no backup names.
+    pub(super) fn prefix(namespace: &str, at: Location, application: &str, now: Timestamp) -> Self {
+        let (group, kind) = (PREFIX_STRATEGY.0.to_owned(), PREFIX_STRATEGY.1.to_owned());
+        let identity = Identity {
+            namespace: namespace.to_owned(),
+            strategy: StrategyKind {
+                group: group.clone(),
+                kind: kind.clone(),
+            },
+            artifact_id: ArtifactId::At(at),
+        };
+        Self {
+            name: identity.record_name(),
+            subject: Subject::Artifact(identity),
+            state: State::Retained,
+            reason: Reason::MeasuredPrefix,
+            size: Size::UNKNOWN,
+            effective: EffectiveCapabilities {
+                capabilities: CONSERVATIVE,
+                from: DeclaredBy::Unknown,
+            },
+            backups: BTreeMap::new(),
+            application: Application {
+                group,
+                kind,
+                name: application.to_owned(),
+            },
+            job: None,
+            namespace_uid: None,
+            shared_across_namespaces: false,
+            written_off_by: None,
+            times: Times {
+                recorded_at: Some(now),
+                ..Times::default()
+            },
+            listing: None,
+        }
+    }
+
+    /// Whether the record charges a directory rather than a backup. Such a record adds to size only.
+    #[must_use]
+    pub fn is_prefix(&self) -> bool {
+        self.subject
+            .strategy()
+            .is_some_and(|strategy| (strategy.group.as_str(), strategy.kind.as_str()) == PREFIX_STRATEGY)
+    }
+
+    /// The storage location, if known.
+    #[must_use]
+    pub fn location(&self) -> Option<&Location> {
+        self.subject.identity()?.location()
+    }
+
+    /// When the newest Backup was created. For a run without a Backup, when the run was last known to be active.
+    #[must_use]
+    pub fn backup_time(&self) -> Option<Timestamp> {
+        let created = self.backups.values().filter_map(|backup| backup.created_at).max();
+        created.or(self.times.last_backup_at).or(self.times.recorded_at)
+    }
+
     /// The namespace that is charged.
     #[must_use]
     pub fn namespace(&self) -> &str {

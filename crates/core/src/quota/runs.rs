@@ -4,7 +4,7 @@
 //! - A started run keeps counting after its BackupJob is deleted, because the driver may still be writing.
 //! - A job that no controller starts stops counting after 24 hours.
 //! - A run and its Backup are never both counted.
-//! - A run that wrote data, or was deleted midway with no known outcome, is charged even without a Backup.
+//! - A run that may have written data is charged even without a Backup.
 //!
 //! A Backup has its BackupJob's name and is created before the job succeeds, but the two watches may deliver
 //! them in either order (`docs/design.md` 4.1).
@@ -13,6 +13,7 @@ use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
 use super::identity::{ArtifactId, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
+use super::transitions::{RELEASED_TTL, released};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
 
@@ -97,9 +98,15 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
         .get(&fact.job.uid)
         .filter(|record| record.state == State::InFlight);
     if ledger.has_backup_for(&fact.namespace, &fact.job.name, fact.job.created_at) {
+        // A run that outlasted its deadline was charged as failed.
+        let timed_out = artifact_of(&seen(recorded, fact, now))
+            .and_then(|identity| ledger.get(&identity.record_name()))
+            .filter(|record| record.reason == Reason::FailedRun)
+            .map(|record| Change::Write(Box::new(released(record, Reason::Superseded, now))));
         return recorded
             .map(|run| remove(run, RemoveReason::Recorded))
             .into_iter()
+            .chain(timed_out)
             .collect();
     }
     let seen = seen(recorded, fact, now);
@@ -117,6 +124,9 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
             (None, ResultLookup::Absent) => Vec::new(),
         };
     }
+    if recorded.is_none() && is_missed_failure(ledger, fact, now) {
+        return charge_failed(ledger, &seen, now).into_iter().collect();
+    }
     let ended = match (fact.phase, fact.driver) {
         (_, DriverRun::Completed) => {
             return recorded
@@ -128,7 +138,7 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
         (_, DriverRun::Unobserved | DriverRun::Running) => deadline_passed(group, &seen, now),
     };
     match (recorded, ended) {
-        (Some(run), Some(reason)) => vec![remove(run, reason)],
+        (Some(_), Some(reason)) => end_failed(ledger, &seen, reason, now),
         (None, Some(_)) => Vec::new(),
         (Some(run), None) if *run == seen => Vec::new(),
         (_, None) => vec![Change::Write(Box::new(seen))],
@@ -217,11 +227,7 @@ fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp)
     if overwrote_charged {
         return None;
     }
-    let identity = Identity {
-        namespace: run.namespace().to_owned(),
-        strategy,
-        artifact_id: ArtifactId::BackupUid(run.name.clone()),
-    };
+    let identity = artifact_of(run)?;
     Some(Record {
         name: identity.record_name(),
         subject: Subject::Artifact(identity),
@@ -232,6 +238,45 @@ fn retained_record(ledger: &Ledger, run: &Record, data: RunData, now: Timestamp)
         },
         ..run.moved(State::Retained, Reason::NoBackupRecorded)
     })
+}
+
+fn artifact_of(run: &Record) -> Option<Identity> {
+    Some(Identity {
+        namespace: run.namespace().to_owned(),
+        strategy: run.subject.strategy()?.clone(),
+        artifact_id: ArtifactId::BackupUid(run.name.clone()),
+    })
+}
+
+/// Whether a job failed without ever being observed as running. An older record in the namespace shows that the
+/// job does not predate the ledger. The age limit prevents a second charge after the first is garbage collected.
+fn is_missed_failure(ledger: &Ledger, fact: &RunFact, now: Timestamp) -> bool {
+    let is_older = |record: &Record| {
+        record
+            .times
+            .recorded_at
+            .is_some_and(|at| Some(at) < fact.job.created_at)
+    };
+    fact.phase == Phase::Failed
+        && fact.driver != DriverRun::Running
+        && fact
+            .started_at
+            .is_some_and(|at| now.duration_since(at) < RELEASED_TTL)
+        && ledger.of_namespace(&fact.namespace).any(is_older)
+}
+
+/// Charges a failed or timed-out run that had started, because it may have left data.
+fn charge_failed(ledger: &Ledger, run: &Record, now: Timestamp) -> Option<Change> {
+    retained_record(ledger, run, RunData::MayOverwrite, now)
+        .filter(|record| run.times.started_at.is_some() && ledger.get(&record.name).is_none())
+        .map(|record| Change::Write(Box::new(record.moved(State::Retained, Reason::FailedRun))))
+}
+
+fn end_failed(ledger: &Ledger, run: &Record, reason: RemoveReason, now: Timestamp) -> Vec<Change> {
+    charge_failed(ledger, run, now)
+        .into_iter()
+        .chain([remove(run, reason)])
+        .collect()
 }
 
 /// Whether a deleted BackupJob had started.
@@ -305,7 +350,7 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
     match end {
         RunEnd::Completed if has_result => vec![remove(run, RemoveReason::Recorded)],
         RunEnd::Completed => charge_without_backup(ledger, run, Some(run), RunData::Separate, now),
-        RunEnd::Failed => vec![remove(run, RemoveReason::RunOver)],
+        RunEnd::Failed => end_failed(ledger, run, RemoveReason::RunOver, now),
     }
 }
 
@@ -332,7 +377,7 @@ pub fn overdue(group: StrategyGroup<'_>, ledger: &Ledger, run: &Record, now: Tim
             Change::Write(Box::new(retained)),
             remove(run, RemoveReason::DeadlinePassed),
         ],
-        None => vec![remove(run, reason)],
+        None => end_failed(ledger, run, reason, now),
     }
 }
 

@@ -8,7 +8,9 @@
 use super::capability::{Capabilities, DeclaredBy, Deletion, EffectiveCapabilities};
 use super::identity::{self, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
-use super::record::{Application, BackupEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
+use super::record::{
+    Application, BackupEntry, Reason, Record, RemoveReason, Size, SizeSource, State, Subject, Times,
+};
 use super::runs::StrategyGroup;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
@@ -108,7 +110,11 @@ fn updated_record(
     now: Timestamp,
 ) -> Option<Record> {
     let Some(record) = ledger.get(name) else {
-        return Some(new_record(fact, identity, name, now));
+        let mut record = new_record(fact, identity, name, now);
+        record.times.admitted_at = ledger
+            .runs_named(&fact.namespace, &fact.name)
+            .find_map(|run| run.times.admitted_at);
+        return Some(record);
     };
     let known = record.backups.contains_key(&fact.uid);
     let before = record.backups.get(&fact.uid);
@@ -163,6 +169,7 @@ fn updated_record(
         // Earlier listings saw the data of a previous run.
         renewed.listing = None;
         renewed.times.last_backup_at = Some(now);
+        renewed.times.admitted_at = None;
         renewed.effective = more_conservative(renewed.effective, fact.effective);
     }
     renewed.backups.insert(fact.uid.clone(), entry(before, fact));
@@ -304,6 +311,10 @@ fn without_backup(record: &Record, uid: &str, removal: BackupRemoval, now: Times
     rest.backups.remove(uid);
     if !rest.backups.is_empty() {
         return rest;
+    }
+    // Listings match data by backup time, which is long before the first observation on a new installation.
+    if record.size.source != SizeSource::Measured {
+        rest.times.last_backup_at = record.backup_time();
     }
     match record.state {
         State::Attributed => {

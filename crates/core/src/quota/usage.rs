@@ -4,7 +4,7 @@
 //! removed with the values it was added with. Reported totals saturate and are never negative.
 
 use super::amount::clamp;
-use super::record::{Record, State};
+use super::record::{Record, SizeSource, State};
 
 /// Storage usage summed over ledger records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -40,6 +40,13 @@ impl Usage {
         self.change(record, -1);
     }
 
+    /// Moves the bytes of a retained record to the attributed total.
+    pub(super) fn attribute(&mut self, record: &Record) {
+        let bytes = i128::from(record.size.bytes.unwrap_or(0).max(0));
+        self.retained -= bytes;
+        self.attributed += bytes;
+    }
+
     fn change(&mut self, record: &Record, sign: i64) {
         let bytes = i128::from(record.size.bytes.unwrap_or(0).max(0)) * i128::from(sign);
         match record.state {
@@ -53,9 +60,13 @@ impl Usage {
             State::Released => {}
             State::WrittenOff => self.written_off += bytes,
         }
-        if record.state.is_charged() {
+        if record.state.is_charged() && !record.is_prefix() {
             self.count += sign;
-            self.unreported += if record.size.bytes.is_none() { sign } else { 0 };
+            self.unreported += if record.size.bytes.is_none() && record.size.source != SizeSource::Prefix {
+                sign
+            } else {
+                0
+            };
             self.shared += if record.shared_across_namespaces { sign } else { 0 };
         }
     }

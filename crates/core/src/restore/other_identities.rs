@@ -27,11 +27,14 @@ pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScop
     if wanted.path.is_none() || same_path().any(is_requested) {
         return BTreeSet::new();
     }
+    // Unrelated policies often share an overridden path such as `/data`, so the path alone identifies nothing.
+    let overridden = wanted.path.as_deref().is_some_and(|path| !is_pvc_path(path));
     let other_paths = candidates
         .iter()
-        .filter(|c| is_requested(c) && !is_pvc_path(&c.path))
+        .filter(|c| is_requested(c) && (overridden || !is_pvc_path(&c.path)))
         .map(|c| format!("{}@{}:{}", c.username, c.hostname, c.path));
     same_path()
+        .filter(|c| !overridden || c.username == wanted.username)
         .filter(|c| in_scope(c, wanted, scope))
         .map(|c| format!("{}@{}", c.username, c.hostname))
         .chain(other_paths)

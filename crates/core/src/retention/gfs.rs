@@ -84,6 +84,10 @@ pub enum KeepReason {
     Pinned,
     /// Another object that is kept records the same snapshot.
     SameSnapshot,
+    /// A later backup is much smaller ([`super::shrink`]).
+    SourceShrank,
+    /// Younger than the repository's `minimumAge`.
+    MinimumAge,
 }
 
 impl KeepReason {
@@ -100,6 +104,8 @@ impl KeepReason {
             Self::Annual => "keepAnnual",
             Self::Pinned => "pinned",
             Self::SameSnapshot => "sameSnapshot",
+            Self::SourceShrank => "sourceShrank",
+            Self::MinimumAge => "minimumAge",
         }
     }
 }

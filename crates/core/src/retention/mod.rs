@@ -10,6 +10,7 @@ pub mod history;
 pub mod justify;
 pub mod mass;
 pub mod recreated;
+pub mod shrink;
 pub mod stamp;
 
 pub use gfs::{Completed, Keep, KeepReason, Retained, retain};

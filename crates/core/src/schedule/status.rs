@@ -1,8 +1,8 @@
 //! Derives a SnapshotSchedule's `Ready` condition from the scheduling decision.
 
-use super::{MAX_POLICIES, ScheduleWait};
+use super::{MAX_POLICIES, ScheduleWait, Timetable};
 use crate::reasons::ScheduleState;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 /// Returns the status, reason and message. Waiting for the previous backup is normal and counts as ready.
 #[must_use]
@@ -48,4 +48,19 @@ pub fn ready_condition(
         ),
     };
     (ready, wait.as_str(), message.into())
+}
+
+/// When a policy's backups become overdue: 15 minutes after the second scheduled time since `last_success`. `None`
+/// if no run was started since then, so that resuming or editing a schedule does not make it overdue.
+#[must_use]
+pub fn overdue_at(
+    timetable: &Timetable,
+    last_success: Timestamp,
+    last_run: Option<Timestamp>,
+) -> Option<Timestamp> {
+    last_run.filter(|at| *at >= last_success)?;
+    let second = timetable
+        .next_after(timetable.next_after(last_success).ok()?)
+        .ok()?;
+    second.checked_add(SignedDuration::from_mins(15)).ok()
 }

@@ -6,6 +6,7 @@ mod adopt;
 mod deletion;
 mod differential;
 mod health;
+mod history;
 mod identity;
 mod maintenance;
 mod maintenance_managed;

@@ -179,6 +179,23 @@ fn other_identities_are_scoped_to_namespace() {
 }
 
 #[test]
+fn overridden_path_is_matched_by_username() {
+    let scope = SearchScope {
+        namespace: None,
+        cluster: None,
+    };
+    let mut query = wanted(0, None);
+    query.path = Some("/data".into());
+    let mut all = ["/data", "/data", "/pvc/a"].map(|path| candidate("i", path, 1, None));
+    all[0].username = "unrelated".into();
+    all[1].hostname = "n.old".into();
+    assert_eq!(
+        Vec::from_iter(other_names(&all, &query, &scope)),
+        ["p@n.old", "p@n:/pvc/a"]
+    );
+}
+
+#[test]
 fn other_paths_are_reported_except_other_pvcs() {
     let scope = SearchScope {
         namespace: Some("n".into()),

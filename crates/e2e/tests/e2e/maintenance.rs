@@ -183,7 +183,7 @@ async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
 
     let api: Api<Maintenance> = lab.api(ns);
     api.delete(NAME, &DeleteParams::background()).await?;
-    until("it to be gone", Duration::from_secs(30), || async {
+    until("the Maintenance to be gone", Duration::from_secs(30), || async {
         Ok(match api.get_opt(NAME).await? {
             None => Poll::Ready(()),
             Some(_) => Poll::Pending("still exists".into()),

@@ -467,7 +467,7 @@ async fn invalid_restore_specs_are_rejected() -> Result<()> {
             "the Snapshot determines the repository",
         ),
         (
-            with(&["mover"], json!({ "securityContext": { "runAsGroup": 0 } })),
+            with(&["mover"], json!({ "securityContext": { "runAsUser": -1 } })),
             "0 requires privilegedMode: true",
         ),
         (
@@ -478,8 +478,8 @@ async fn invalid_restore_specs_are_rejected() -> Result<()> {
             "0 requires privilegedMode: true",
         ),
         (
-            with(&["mover"], json!({ "securityContext": { "capabilities": {} } })),
-            "spec.mover.securityContext.capabilities is not supported",
+            with(&["mover"], json!({ "throttle": {} })),
+            "spec.mover.throttle is not supported",
         ),
         (
             with(&["options"], json!({ "parallel": 8 })),

@@ -225,6 +225,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
                 "spec.parameters",
                 Some(json!({ "epoch": { "minDuration": "59m" } })),
             ),
+(kind, "spec.parameters", Some(json!({ "blobRetention": { "governance": { "period": "1h" }, "compliance": { "period": "30d" } } }))),
             (kind, "spec.identityDefaults", Some(json!({ "cluster": "La.b" }))),
             (kind, "spec.backend.filesystem", None),
             (kind, "spec.backend.filesystem.volume.pvc", None),
@@ -242,14 +243,13 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             _ => objects::repository(NS, "r", "claim", "secret", None),
         };
         kopia["spec"]["engine"] = json!("Kopia");
-        kopia["spec"]["backend"] = bucket(kind, json!({ "prefix": "prod" }));
+        kopia["spec"]["backend"] = bucket(kind, json!({ "pointInTime": "2026-01-01T00:00:00Z" }));
+        kopia["spec"]["create"] = json!({ "enabled": true });
         list.push((kind, "spec", Some(kopia["spec"].clone())));
-        // The Secret's namespace is required for one kind and forbidden for the other.
-        let other = match kind {
-            "ClusterRepository" => bucket("Repository", json!({})),
-            _ => bucket("ClusterRepository", json!({})),
-        };
-        list.push((kind, "spec.backend", Some(other)));
+        // Only a ClusterRepository may name the Secret's namespace.
+        if kind == "Repository" {
+            list.push((kind, "spec.backend", Some(bucket("ClusterRepository", json!({})))));
+        }
     }
     for (kind, place) in [
         ("Repository", "spec.moverDefaults"),
@@ -257,12 +257,13 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ("SnapshotPolicy", "spec.mover"),
         ("Restore", "spec.mover"),
         ("Maintenance", "spec.mover"),
+        ("Repository", "spec.maintenance.mover"),
+        ("ClusterRepository", "spec.maintenance.mover"),
     ] {
         for settings in [
             json!({ "podLabels": { "job-name": "x" } }),
             json!({ "podAnnotations": { "batch.kubernetes.io/job-index": "1" } }),
             json!({ "cache": { "capacity": "large" } }),
-            json!({ "cache": { "mode": "Persistent" } }),
         ] {
             list.push((kind, place, Some(settings)));
         }
@@ -320,11 +321,6 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             "spec.encryption.passwordSecretRef.namespace",
             Some(json!("elsewhere")),
         ),
-        (
-            "ClusterRepository",
-            "spec.encryption.passwordSecretRef.namespace",
-            None,
-        ),
         ("ClusterRepository", "spec.allowedNamespaces.selector", None),
         (
             "ClusterRepository",
@@ -359,22 +355,22 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         (
             "SnapshotPolicy",
             "spec.mover",
-            Some(json!({ "securityContext": { "runAsGroup": 0 } })),
+            Some(json!({ "securityContext": { "runAsUser": -1 } })),
         ),
         (
             "SnapshotPolicy",
             "spec.mover",
-            Some(json!({ "podSecurityContext": { "fsGroup": 0 } })),
+            Some(json!({ "inheritSecurityContextFrom": {} })),
         ),
         (
             "Restore",
             "spec.mover",
-            Some(json!({ "securityContext": { "runAsGroup": 0 } })),
+            Some(json!({ "securityContext": { "runAsUser": -1 } })),
         ),
         (
             "Restore",
             "spec.mover",
-            Some(json!({ "podSecurityContext": { "fsGroup": 0 } })),
+            Some(json!({ "cache": { "mode": "Persistent" } })),
         ),
         (
             "ClusterRepository",
@@ -387,6 +383,16 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             Some(json!({ "all": false })),
         ),
         ("SnapshotPolicy", "spec.repository", None),
+        (
+            "SnapshotPolicy",
+            "spec.sources[].sourcePathOverride",
+            Some(json!("data")),
+        ),
+        (
+            "Repository",
+            "spec.catalog.fallbackNamespace",
+            Some(json!("other")),
+        ),
         (
             "SnapshotPolicy",
             "spec.identity",
@@ -423,7 +429,12 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             Some(json!({ "ignoreRules": ["!kept"] })),
         ),
         ("SnapshotPolicy", "spec.sources", Some(json!([claim(), claim()]))),
-        ("SnapshotPolicy", "spec.copyMethod", Some(json!("Snapshot"))),
+        ("SnapshotPolicy", "spec.staging", Some(json!({}))),
+        (
+            "SnapshotPolicy",
+            "spec.groupBy",
+            Some(json!("VolumeGroupSnapshot")),
+        ),
         ("SnapshotPolicy", "spec.sources", Some(json!([{}]))),
         ("SnapshotPolicy", "spec.sources[].readOnly", Some(json!(false))),
         (

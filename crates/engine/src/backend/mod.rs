@@ -3,10 +3,13 @@
 
 pub(crate) mod auth;
 pub(crate) mod lock;
+pub(crate) mod object_lock;
 
 use crate::Password;
+use object_store::{Certificate, ClientOptions};
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Where a repository is stored.
 #[derive(Debug, Clone)]
@@ -47,6 +50,44 @@ pub struct S3Credentials {
     pub secret: Password,
     /// `AWS_SESSION_TOKEN`.
     pub session: Option<Password>,
+}
+
+/// Per request, long enough for a pack over a slow link.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+impl Bucket {
+    /// The region to sign requests for. Self-hosted servers accept any.
+    pub(crate) fn signing_region(&self) -> &str {
+        self.region.as_deref().unwrap_or("us-east-1")
+    }
+
+    pub(crate) fn url(&self) -> String {
+        let scheme = if self.disable_tls { "http" } else { "https" };
+        match &self.endpoint {
+            Some(endpoint) => format!("{scheme}://{endpoint}"),
+            None => format!("https://s3.{}.amazonaws.com", self.signing_region()),
+        }
+    }
+
+    pub(crate) fn client_options(&self) -> Result<ClientOptions, String> {
+        let options = ClientOptions::new()
+            .with_allow_http(self.disable_tls)
+            .with_allow_invalid_certificates(self.insecure_skip_verify)
+            .with_timeout(TIMEOUT)
+            .with_connect_timeout(Duration::from_secs(15));
+        let Some(pem) = &self.ca_bundle else {
+            return Ok(options);
+        };
+        let certificates = Certificate::from_pem_bundle(pem.as_bytes())
+            .map_err(|cause| format!("cannot parse the CA bundle: {cause}"))?;
+        if certificates.is_empty() {
+            return Err("the CA bundle contains no certificate".to_owned());
+        }
+        Ok(certificates.into_iter().fold(
+            options.with_no_system_certificates(true),
+            ClientOptions::with_root_certificate,
+        ))
+    }
 }
 
 impl From<&Path> for Location {

@@ -61,7 +61,7 @@ const SNAPSHOT_READ: [&str; 5] = [
 ];
 
 /// Messages that indicate corrupt, truncated or missing repository data.
-const DAMAGE: [&str; 5] = [
+pub(super) const DAMAGE: [&str; 5] = [
     ": invalid checksum at ",
     ": BLOB not found",
     ": content not found",

@@ -1,9 +1,11 @@
 //! Format options of a new Kopia repository, and the parameters that can be changed later.
 
 use super::Connection;
-use super::classify::{self, Phase};
+use super::classify::Phase;
 use super::command::{Access, Call};
-use crate::{EngineError, ErrorClass};
+use crate::backend::object_lock;
+use crate::{EngineError, ErrorClass, Location};
+use jiff::Timestamp;
 use std::time::Duration;
 
 /// Repository format and parameters. `None` keeps kopia's default or the current value.
@@ -19,6 +21,8 @@ pub struct Format {
     pub ecc: Option<(String, u32)>,
     /// Minimum epoch duration. Indexes are compacted only after their epoch ends.
     pub epoch_min: Option<Duration>,
+    /// S3 Object Lock mode (`GOVERNANCE`, `COMPLIANCE`, or `none` with a zero period) and period.
+    pub blob_retention: Option<(String, Duration)>,
 }
 
 impl Format {
@@ -42,43 +46,85 @@ impl Format {
     }
 }
 
+/// Prefixes of the blobs that kopia locks: packs, indexes and the format. Logs and sessions are not needed.
+const LOCKED_PREFIXES: [&str; 6] = ["p", "q", "x", "n", "kopia.repository", "kopia.blobcfg"];
+
 impl Connection {
-    /// Sets the minimum epoch duration if it differs, and verifies the change.
-    pub(super) fn set_epoch_duration(&self) -> Result<(), EngineError> {
+    /// The `repository set-parameters` flags for the configured parameters that differ from the repository's.
+    fn parameter_changes(&self, context: &str) -> Result<Vec<String>, EngineError> {
+        let status = self.full_status(context, Phase::Working)?;
+        let mut flags = Vec::new();
+        let epoch = Duration::from_nanos(status.content_format.epoch_parameters.min_epoch_duration);
+        if let Some(wanted) = self.format.epoch_min.filter(|wanted| *wanted != epoch) {
+            flags.push(format!("--epoch-min-duration={}s", wanted.as_secs()));
+        }
+        let retention = status.blob_retention;
+        let current = (
+            retention.retention_mode.unwrap_or_else(|| "none".to_owned()),
+            Duration::from_nanos(retention.retention_period),
+        );
+        if let Some((mode, period)) = self
+            .format
+            .blob_retention
+            .as_ref()
+            .filter(|wanted| **wanted != current)
+        {
+            flags.push(format!("--retention-mode={mode}"));
+            flags.push(format!("--retention-period={}s", period.as_secs()));
+        }
+        Ok(flags)
+    }
+
+    pub(super) fn set_parameters(&self) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot set the repository parameters";
-        let Some(wanted) = self.format.epoch_min else {
+        if self.format.epoch_min.is_none() && self.format.blob_retention.is_none() {
             return Ok(());
-        };
-        let current = || {
-            let status = self.full_status(CONTEXT, Phase::Working)?;
-            let nanoseconds = status.content_format.epoch_parameters.min_epoch_duration;
-            Ok::<_, EngineError>(Duration::from_nanos(nanoseconds))
-        };
-        if current()? == wanted {
+        }
+        let changes = self.parameter_changes(CONTEXT)?;
+        if changes.is_empty() {
             return Ok(());
         }
         self.writable(CONTEXT)?;
         self.verify_identity(CONTEXT)?;
-        let flag = format!("--epoch-min-duration={}s", wanted.as_secs());
-        let call = Call::new(
-            CONTEXT,
-            Access::ReadWrite,
-            ["repository", "set-parameters", &flag],
-        );
-        let result = self.session.run(&call)?;
-        if !result.success {
-            return Err(classify::failed(CONTEXT, Phase::Working, &result));
-        }
-        let found = current()?;
-        if found == wanted {
+        let arguments = ["repository", "set-parameters"]
+            .into_iter()
+            .chain(changes.iter().map(String::as_str));
+        self.run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
+        let unapplied = self.parameter_changes(CONTEXT)?;
+        if unapplied.is_empty() {
             return Ok(());
         }
-        let why = format!(
-            "the minimum epoch duration is {} s after the update, expected {} s",
-            found.as_secs(),
-            wanted.as_secs()
-        );
-        let advice = "Check `kopia repository status` and make sure that no other client sets this parameter";
+        let why = format!("{} had no effect", unapplied.join(" "));
+        let advice = "Check `kopia repository status` and make sure that no other client sets the parameters";
         Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice))
     }
+
+    pub(super) fn lock_blobs(&self, timeout: Duration) -> Result<Option<Timestamp>, EngineError> {
+        const CONTEXT: &str = "cannot extend the object locks";
+        let (Location::Bucket(bucket), Some((mode, period))) = (&self.at, &self.format.blob_retention) else {
+            return Ok(None);
+        };
+        let advice = "Check spec.backend.s3.region and the s3:PutObjectRetention permission";
+        let failed = |why: String| EngineError::new(ErrorClass::Failed, CONTEXT, why, advice);
+        // Computed before listing: kopia locks any blob written later for at least as long.
+        let until = Timestamp::now()
+            .checked_add(*period)
+            .and_then(|until| until.round(jiff::Unit::Second))
+            .map_err(|cause| failed(cause.to_string()))?;
+        let names = self.ids(CONTEXT, "blob")?.into_iter().map(|blob| blob.id);
+        let names: Vec<String> = names.filter(|name| needs_lock(name)).collect();
+        object_lock::extend(bucket, &names, mode, until, timeout)
+            .map_err(|cause| failed(cause.to_string()))?;
+        Ok(Some(until))
+    }
+}
+
+/// A lock cannot be undone, so unrelated objects that merely share a prefix are left alone.
+fn needs_lock(name: &str) -> bool {
+    LOCKED_PREFIXES.iter().any(|prefix| {
+        name.strip_prefix(prefix).is_some_and(|rest| {
+            rest.bytes()
+                .all(|byte| byte.is_ascii_hexdigit() || b"-_nrsw".contains(&byte))
+        })
+    })
 }

@@ -61,7 +61,7 @@ fn marked(info: &Info) -> Option<u64> {
         .iter()
         .find(|extra| extra.kind == "snapshotGCStats")?;
     let stat = |name: &str| stats.data.get(name).and_then(serde_json::Value::as_u64);
-    Some(stat("unreferencedRecentContentSize")? + stat("deletedContentSize")?)
+    stat("unreferencedRecentContentSize")?.checked_add(stat("deletedContentSize")?)
 }
 
 /// The line `Total: 273638` of `blob stats --raw`.

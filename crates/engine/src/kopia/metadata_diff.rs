@@ -6,6 +6,7 @@
 use super::Connection;
 use super::command::{Access, Call};
 use crate::restore::{posix_mode, whole_seconds};
+use crate::selection::Selectable;
 use crate::{Attribute, Existing, Mismatch, RestoreOptions};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -32,9 +33,9 @@ struct Directory {
 }
 
 /// kopia omits fields that are zero.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 pub(super) struct Entry {
-    name: String,
+    pub(super) name: String,
     /// `d` (directory), `f` (file) or `s` (symlink).
     #[serde(rename = "type")]
     kind: String,
@@ -43,28 +44,47 @@ pub(super) struct Entry {
     mode: String,
     mtime: Option<Timestamp>,
     #[serde(default)]
-    pub(super) uid: u32,
+    uid: u32,
     #[serde(default)]
-    pub(super) gid: u32,
-    obj: String,
+    gid: u32,
+    pub(super) obj: String,
+    #[serde(default)]
+    size: u64,
     summ: Option<Summary>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Summary {
+    #[serde(default)]
+    size: u64,
     #[serde(default)]
     files: u64,
     /// Newest mtime in the directory, which kopia restores as the directory's own mtime.
     max_time: Option<Timestamp>,
 }
 
+impl Selectable for Entry {
+    fn is_directory(&self) -> bool {
+        self.kind == "d"
+    }
+
+    fn access(&self) -> (u32, u32, u32) {
+        (self.uid, self.gid, self.mode())
+    }
+}
+
 impl Entry {
-    pub(super) fn mode(&self) -> u32 {
+    /// Size of the file, or of all files under the directory.
+    pub(super) fn bytes(&self) -> u64 {
+        self.summ.as_ref().map_or(self.size, |summary| summary.size)
+    }
+
+    fn mode(&self) -> u32 {
         posix_mode(u32::from_str_radix(&self.mode, 8).unwrap_or_default())
     }
 
-    fn differences(&self, found: &Metadata, options: &RestoreOptions) -> Vec<Attribute> {
+    pub(super) fn differences(&self, found: &Metadata, options: &RestoreOptions) -> Vec<Attribute> {
         let mut differences = Vec::new();
         if options.owners && (self.uid, self.gid) != (found.uid(), found.gid()) {
             differences.push(Attribute::Owner(self.uid, self.gid));
@@ -95,11 +115,11 @@ struct PendingDirectory {
 /// Takes the directories for the next invocation.
 fn next_batch(pending: &mut VecDeque<PendingDirectory>) -> Vec<PendingDirectory> {
     let mut batch: Vec<PendingDirectory> = Vec::new();
-    let mut files = 0;
+    let mut files = 0_u64;
     // An object stored in several chunks has a different prefix and must be fetched alone.
     let is_single_chunk = |directory: &PendingDirectory| directory.id.starts_with('k');
     while let Some(directory) = pending.front() {
-        files += directory.files;
+        files = files.saturating_add(directory.files);
         let fits = batch.len() < MAX_DIRECTORIES
             && files <= MAX_FILES
             && is_single_chunk(directory)

@@ -13,6 +13,8 @@ mod classify;
 mod command;
 mod foreign_objects;
 mod format;
+#[cfg(test)]
+mod fuzz_tests;
 mod layout;
 mod maintenance;
 mod metadata_diff;
@@ -23,17 +25,19 @@ mod restore;
 mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
+mod verify;
 
 use crate::{
-    BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer, PIN,
-    Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo, SourceIdentity,
-    TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
+    BackupRequest, Damage, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location, Maintainer,
+    PIN, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
+    SourceIdentity, TAG_CLUSTER, TAG_OMITTED, TAG_SNAPSHOT, request,
 };
 pub use cache::{Cache, CacheLimits};
 use classify::Phase;
 pub use command::BINARY_VARIABLE;
 use command::{Access, Call, Output, Session};
 pub use format::Format;
+use jiff::Timestamp;
 use layout::Contents;
 pub use layout::FORMAT;
 use output::{Manifest, Row, Status};
@@ -61,6 +65,7 @@ pub struct Kopia {
     /// `None` uses kopia's default sizes.
     cache: Option<Cache>,
     format: Format,
+    point_in_time: Option<Timestamp>,
 }
 
 impl Kopia {
@@ -82,6 +87,15 @@ impl Kopia {
         }
     }
 
+    /// Opens versioned S3 buckets read-only, as they were at this time.
+    #[must_use]
+    pub fn with_point_in_time(self, point_in_time: Option<Timestamp>) -> Self {
+        Self {
+            point_in_time,
+            ..self
+        }
+    }
+
     /// Sets the repository format and parameters.
     #[must_use]
     pub fn with_format(self, format: Format) -> Self {
@@ -93,6 +107,7 @@ struct Connection {
     session: Session,
     cache: Option<Cache>,
     format: Format,
+    point_in_time: Option<Timestamp>,
     at: Location,
     unique_id: String,
 }
@@ -210,6 +225,7 @@ impl Connection {
             session: Session::new(binary, password, &at, cache_dir)?,
             cache: engine.cache.clone(),
             format: engine.format.clone(),
+            point_in_time: engine.point_in_time,
             at,
             unique_id: String::new(),
         })
@@ -230,6 +246,10 @@ impl Connection {
             Location::Bucket(bucket) => {
                 arguments.push("s3".into());
                 arguments.extend(self.session.bucket(bucket));
+                arguments.extend(
+                    self.point_in_time
+                        .map(|time| format!("--point-in-time={time}").into()),
+                );
             }
         }
         arguments.extend(CONNECTION.map(Into::into));
@@ -260,6 +280,14 @@ impl Connection {
 
     /// Connects for writing, once.
     fn writable(&self, context: &str) -> Result<(), EngineError> {
+        if self.point_in_time.is_some() {
+            return Err(EngineError::new(
+                ErrorClass::Failed,
+                context,
+                "spec.backend.s3.pointInTime makes the repository read-only",
+                "Use this repository only for restores",
+            ));
+        }
         if self.session.connected(Access::ReadWrite) {
             return Ok(());
         }
@@ -267,7 +295,12 @@ impl Connection {
     }
 
     fn status(&self, context: &str, phase: Phase) -> Result<String, EngineError> {
-        Ok(self.full_status(context, phase)?.unique_id)
+        let id = self.full_status(context, phase)?.unique_id;
+        // A past state gets its own id. Otherwise its listing would be applied to the live repository's Snapshots.
+        Ok(match self.point_in_time {
+            Some(time) => format!("{id}-{}", time.as_second()),
+            None => id,
+        })
     }
 
     fn full_status(&self, context: &str, phase: Phase) -> Result<Status, EngineError> {
@@ -454,6 +487,9 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
     if let Some(omitted) = omitted {
         arguments.push(format!("--tags={TAG_OMITTED}:{omitted}").into());
     }
+    if let Some(count) = request.options.parallel_reads {
+        arguments.push(format!("--parallel={count}").into());
+    }
     if let Some(percent) = request.options.force_hash_percent {
         arguments.push(format!("--force-hash={percent}").into());
     }
@@ -588,6 +624,10 @@ impl Repository for Connection {
         self.restore_to(id, to, options, meter)
     }
 
+    fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
+        self.find_damage(snapshots, read_percent)
+    }
+
     fn check(&self, depth: Depth) -> Result<(), EngineError> {
         self.check_all(depth)
     }
@@ -605,7 +645,11 @@ impl Repository for Connection {
     }
 
     fn apply_parameters(&self) -> Result<(), EngineError> {
-        self.set_epoch_duration()
+        self.set_parameters()
+    }
+
+    fn extend_locks(&self, timeout: std::time::Duration) -> Result<Option<Timestamp>, EngineError> {
+        self.lock_blobs(timeout)
     }
 
     fn expiring(&self, sources: &[SourceIdentity]) -> Result<Vec<SourceIdentity>, EngineError> {

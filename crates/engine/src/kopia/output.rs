@@ -23,6 +23,11 @@ pub(super) fn is_manifest_id(text: &str) -> bool {
     text.len() == ID_LENGTH && is_hex(text)
 }
 
+/// Directory object ids start with `k`, after the markers for indirection and compression.
+pub(super) fn is_directory_id(id: &str) -> bool {
+    id.trim_start_matches(['I', 'Z']).starts_with('k')
+}
+
 /// Whether `text` is lowercase hexadecimal.
 pub(super) fn is_hex(text: &str) -> bool {
     text.bytes()
@@ -140,7 +145,9 @@ impl Manifest {
         let root = self.root_entry.as_ref().and_then(|root| root.obj.clone());
         let summary = self.root_entry.as_ref().and_then(|root| root.summ.as_ref());
         // Clients that omit `--fail-fast` save snapshots with failed entries as complete.
-        let files_failed = summary.map_or(0, |summary| summary.num_failed + summary.num_ignored_errors);
+        let files_failed = summary.map_or(0, |summary| {
+            summary.num_failed.saturating_add(summary.num_ignored_errors)
+        });
         let size_bytes = self
             .root_entry
             .map(|root| root.summ.map_or(root.size, |summary| summary.size));
@@ -231,6 +238,16 @@ pub(super) struct Status {
     pub(super) unique_id: String,
     #[serde(default)]
     pub(super) content_format: ContentFormat,
+    #[serde(default)]
+    pub(super) blob_retention: BlobRetention,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct BlobRetention {
+    pub(super) retention_mode: Option<String>,
+    /// Nanoseconds.
+    pub(super) retention_period: u64,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -117,6 +117,7 @@ impl EffectivePolicy {
             compressor,
             never_compress,
             force_hash_percent: _,
+            parallel_reads: _,
         } = options;
         let mut flags = Vec::new();
         if !self.keeps_all() {

@@ -5,19 +5,23 @@
 use super::classify::Phase;
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
 use super::{Connection, output};
+use crate::selection::{Selectable, Selection, make_writable, set_access};
 use crate::{
-    EngineError, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions, Restored,
+    EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored,
     SYSTEM_DIRECTORIES, Skipped,
 };
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 const CONTEXT: &str = "cannot restore the snapshot";
+
+/// Bounds the memory used for skipped entries whose messages were lost.
+const MAX_UNNAMED: usize = 100_000;
 
 /// Flags of `snapshot restore`.
 fn flags(options: &RestoreOptions) -> Vec<&'static str> {
@@ -96,7 +100,7 @@ fn restored_files(stderr: &str) -> Option<u64> {
 }
 
 /// Parses the `ignored error <reason> on <path>` messages of `--ignore-errors`.
-fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
+pub(super) fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
     let stderr = format!("\n{stderr}");
     let (messages, summary) = stderr.rsplit_once("\nRestored ").unwrap_or((&stderr, ""));
     let parse = |message: &str| {
@@ -122,7 +126,7 @@ fn skipped_entries(stderr: &str, to: &Path) -> Vec<Skipped> {
         .and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
     if let Some(total) = total.filter(|total| *total > skipped.len()) {
         skipped.resize(
-            total,
+            usize::min(total, skipped.len() + MAX_UNNAMED),
             Skipped {
                 path: "(unknown)".into(),
                 reason: "kopia's output was truncated".to_owned(),
@@ -174,15 +178,6 @@ fn parents<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> HashSet<&'a Path> {
     paths.flat_map(|path| path.ancestors().skip(1)).collect()
 }
 
-/// Best effort: if the entry stays read-only, kopia reports the write error.
-fn make_writable(path: &Path) {
-    if let Ok(found) = fs::symlink_metadata(path)
-        && found.mode() & 0o200 == 0
-    {
-        let _ = fs::set_permissions(path, fs::Permissions::from_mode(found.mode() | 0o700));
-    }
-}
-
 impl Connection {
     pub(super) fn restore_to(
         &self,
@@ -198,14 +193,13 @@ impl Connection {
             )));
         };
         let bytes = snapshot.sizes.map_or(0, |sizes| sizes.size_bytes);
-        progress.set_total(bytes);
+
         let mut to = std::path::absolute(to).map_err(|cause| EngineError::target(to, cause))?;
-        // Directory object ids start with `k`, after the markers for indirection and compression.
-        let root = snapshot
-            .root
-            .as_deref()
-            .filter(|id| id.trim_start_matches(['I', 'Z']).starts_with('k'));
+        let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
         options.check_deletion(root.is_some())?;
+        if !options.paths.is_empty() {
+            return self.restore_selected(id, root, &to, options, progress);
+        }
         if !options.sparse {
             check_symlinks(&to, options)?;
         }
@@ -214,17 +208,77 @@ impl Connection {
             // For a snapshot of a single file, kopia expects the path of the file.
             fs::create_dir_all(&to).map_err(|cause| EngineError::target(&to, cause))?;
             to.extend(Path::new(&snapshot.source.path).file_name());
-        } else if options.existing == Existing::Replace {
-            self.unlock_target(root, &to, options);
         }
-        let stderr = self.run_restore(id, &to, options, progress)?;
-        let skipped = skipped_entries(&stderr, &to);
+        self.restore_entry(id, root, bytes, &to, options, progress)
+    }
+
+    fn restore_selected(
+        &self,
+        id: &str,
+        root: Option<&str>,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        let selection = Selection::parse(&options.paths)?;
+        let mut found = BTreeMap::new();
+        let walked = self.walk(root, |path, entry| {
+            let is_needed = selection.leads_through(path) && path.file_name() == Some(entry.name.as_ref());
+            if is_needed {
+                found.insert(path.to_owned(), entry.clone());
+            }
+            Ok(is_needed)
+        });
+        if let Err(why) = walked {
+            self.check_reachable()?;
+            return Err(EngineError::not_restored(why));
+        }
+        for path in found.keys().filter(|path| selection.contains(path)) {
+            if to.join(path).is_dir() {
+                check_symlinks(&to.join(path), options)?;
+            }
+        }
+        selection.restore(&found, to, options, progress, |path, entry| {
+            let (source, target) = (format!("{id}/{}", path.display()), to.join(path));
+            let directory = entry.is_directory().then_some(entry.obj.as_str());
+            let mut restored = self
+                .restore_entry(&source, directory, entry.bytes(), &target, options, progress)?
+                .under(path);
+            if directory.is_none() {
+                restored.mismatches = Some(Vec::new());
+            }
+            if let (Some(mismatches), Ok(metadata)) = (&mut restored.mismatches, target.symlink_metadata()) {
+                let differences = entry.differences(&metadata, options).into_iter();
+                mismatches.extend(differences.map(|attribute| Mismatch {
+                    path: path.display().to_string(),
+                    attribute,
+                }));
+            }
+            Ok(restored)
+        })
+    }
+
+    /// Restores `source`, a snapshot id with an optional path. `root` is its object id if it is a directory.
+    fn restore_entry(
+        &self,
+        source: &str,
+        root: Option<&str>,
+        bytes: u64,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        if root.is_some() && options.existing == Existing::Replace {
+            self.unlock_target(root, to, options);
+        }
+        let stderr = self.run_restore(source, bytes, to, options, progress)?;
+        let skipped = skipped_entries(&stderr, to);
         let mismatches = if skipped.is_empty() {
-            self.verify_metadata(root, &to, options)
+            root.and_then(|_| self.verify_metadata(root, to, options))
         } else {
             // An outage must not be reported as lost files.
             self.check_reachable()?;
-            self.finish_directories(root, &to, &skipped, options);
+            self.finish_directories(root, to, &skipped, options);
             None
         };
         Ok(Restored {
@@ -238,19 +292,23 @@ impl Connection {
     /// Runs kopia and returns its stderr.
     fn run_restore(
         &self,
-        id: &str,
+        source: &str,
+        bytes: u64,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<String, EngineError> {
         // Without `--mode`, a target named `*.tar` or `*.zip` makes kopia write an archive.
-        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", id].map(Into::into).into();
+        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", source]
+            .map(Into::into)
+            .into();
         arguments.push(to.into());
         arguments.extend(flags(options).into_iter().map(OsString::from));
+        progress.add_total(bytes);
         let reported = AtomicU64::new(0);
         let on_progress = |done: u64| {
             // kopia rounds the byte counts.
-            let done = done.min(progress.total());
+            let done = done.min(bytes);
             progress.add(done.saturating_sub(reported.fetch_max(done, Ordering::Relaxed)));
         };
         let mut call = Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout();
@@ -264,13 +322,13 @@ impl Connection {
             self.check_reachable()?;
         }
         let stderr = result?.stderr;
-        on_progress(progress.total());
+        on_progress(bytes);
         Ok(stderr)
     }
 
-    fn check_reachable(&self) -> Result<(), EngineError> {
+    pub(super) fn check_reachable(&self) -> Result<(), EngineError> {
         self.require_repository()?;
-        self.verify_identity(CONTEXT)
+        self.verify_identity("cannot read the repository")
     }
 
     /// Makes read-only entries writable if they are in the snapshot, from which kopia then restores their modes.
@@ -306,10 +364,7 @@ impl Connection {
             let directory = to.join(path);
             let is_parent = parents.contains(path) && !directory.is_symlink();
             if is_parent {
-                let _ = fs::set_permissions(&directory, fs::Permissions::from_mode(entry.mode()));
-                if options.owners {
-                    let _ = lchown(&directory, Some(entry.uid), Some(entry.gid));
-                }
+                set_access(&directory, entry, options);
             }
             Ok(is_parent)
         });
@@ -345,6 +400,7 @@ mod tests {
             sparse: true,
             strict_metadata: false,
             ignore_errors: false,
+            paths: Vec::new(),
         };
         assert_eq!(
             flags(&options),

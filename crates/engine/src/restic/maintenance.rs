@@ -36,7 +36,7 @@ impl Connection {
     }
 
     /// Pack files and their lengths.
-    fn packs(&self) -> RusticResult<BTreeMap<Id, u64>> {
+    pub(super) fn packs(&self) -> RusticResult<BTreeMap<Id, u64>> {
         let backend = self.storage.backend(&self.source_errors)?;
         let packs = backend.list_with_size(FileType::Pack)?;
         Ok(packs

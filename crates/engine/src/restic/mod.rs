@@ -15,9 +15,10 @@ mod s3;
 mod source_errors;
 mod storage;
 mod tree;
+mod verify;
 
 use crate::{
-    BackupOptions, BackupRequest, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location,
+    BackupOptions, BackupRequest, Damage, Depth, Effort, Engine, EngineError, ErrorClass, Listing, Location,
     Maintainer, Password, ProgressCounter, Reclaimed, Repository, RestoreOptions, Restored, SnapshotInfo,
     request,
 };
@@ -319,6 +320,7 @@ fn exclusions(
         compressor,
         never_compress,
         force_hash_percent: _,
+        parallel_reads: _,
     } = &request.options;
     let other = compressor.as_deref().is_some_and(|name| name != "zstd") || !never_compress.is_empty();
     if *ignore_file_errors || *ignore_dir_errors || ignore_unknown_types.is_some() || other {
@@ -489,6 +491,10 @@ impl Repository for Connection {
         const CONTEXT: &str = "cannot restore the snapshot";
         let id = parse_id(CONTEXT, id)?;
         catch_panic(CONTEXT, || self.restore_to(id, to, options, meter))
+    }
+
+    fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
+        catch_panic(verify::CONTEXT, || self.find_damage(snapshots, read_percent))
     }
 
     fn check(&self, depth: Depth) -> Result<(), EngineError> {

@@ -13,6 +13,7 @@ use crate::restore::{
     Attribute, Existing, Mismatch, ProgressCounter, RestoreOptions, Restored, Skipped, posix_mode,
     whole_seconds,
 };
+use crate::selection::{Selectable, Selection, make_writable};
 use crate::{EngineError, ErrorClass, Repository, SYSTEM_DIRECTORIES};
 use rustic_core::repofile::{BlobType, Node, NodeType, SnapshotFile, SnapshotId};
 use rustic_core::{
@@ -20,7 +21,7 @@ use rustic_core::{
     RepositoryOptions, RusticError, RusticProgress, RusticResult,
 };
 use std::cell::Cell;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
@@ -51,7 +52,7 @@ impl RusticProgress for Bytes {
         false
     }
     fn set_length(&self, len: u64) {
-        self.0.set_total(len);
+        self.0.add_total(len);
     }
     fn set_title(&self, _title: &str) {}
     fn inc(&self, inc: u64) {
@@ -98,30 +99,26 @@ impl Connection {
         let reader = Reader::open(self, progress).map_err(|e| failed(CONTEXT, &e))?;
         let root = Root::find(&reader.indexed, &file, to).map_err(|e| reader.error(Path::new("/"), &e))?;
         options.check_deletion(root.is_volume)?;
-        let skipped = reader.find_unreadable(&root, options.ignore_errors)?;
-        let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
-        let nodes = entries(Walk::new(&reader.indexed, &root, &unreadable));
-        let mut untouched = unreadable.clone();
-        match options.existing {
-            Existing::Replace => {
-                progress.start_writing();
-                remove_conflicts(nodes.clone(), to, options.delete_extra)?;
-            }
-            Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
-            Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
+        if options.paths.is_empty() {
+            reader.restore(&root, to, options, progress)
+        } else {
+            reader.restore_selected(&root, to, options, progress)
         }
-        progress.start_writing();
-        reader.write(Walk::new(&reader.indexed, &root, &untouched), to, options)?;
-        if options.delete_extra {
-            verify_extra_deleted(nodes.clone(), to)?;
-        }
-        if let Some(directory) = &root.directory {
-            root_dir::set(directory, to, options);
-        }
-        Ok(Restored {
-            skipped,
-            ..compare(nodes, to, options)?
-        })
+    }
+}
+
+impl Selectable for Node {
+    fn is_directory(&self) -> bool {
+        self.is_dir()
+    }
+
+    fn access(&self) -> (u32, u32, u32) {
+        let meta = &self.meta;
+        (
+            meta.uid.unwrap_or(0),
+            meta.gid.unwrap_or(0),
+            meta.mode.map_or(0o755, posix_mode),
+        )
     }
 }
 
@@ -153,6 +150,98 @@ impl<'a> Reader<'a> {
             connection,
             indexed,
             budget,
+        })
+    }
+
+    fn restore(
+        &self,
+        root: &Root,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        let skipped = self.find_unreadable(root, options.ignore_errors)?;
+        let unreadable: HashSet<PathBuf> = skipped.iter().map(|entry| entry.path.clone()).collect();
+        let nodes = entries(Walk::new(&self.indexed, root, &unreadable));
+        let mut untouched = unreadable.clone();
+        match options.existing {
+            Existing::Replace => {
+                progress.start_writing();
+                remove_conflicts(nodes.clone(), to, options.delete_extra)?;
+            }
+            Existing::Reject => check_no_conflicts(nodes.clone(), to)?,
+            Existing::Keep => untouched.extend(existing_files(nodes.clone(), to)?),
+        }
+        progress.start_writing();
+        self.write(Walk::new(&self.indexed, root, &untouched), to, options)?;
+        if options.delete_extra {
+            verify_extra_deleted(nodes.clone(), to)?;
+        }
+        if let Some(directory) = &root.directory {
+            root_dir::set(directory, to, options);
+        }
+        Ok(Restored {
+            skipped,
+            ..compare(nodes, to, options)?
+        })
+    }
+
+    fn restore_selected(
+        &self,
+        root: &Root,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+    ) -> Result<Restored, EngineError> {
+        let selection = Selection::parse(&options.paths)?;
+        let children = |path: &Path, node: &Node| match node.subtree.filter(|_| node.is_dir()) {
+            Some(id) => self
+                .indexed
+                .get_tree(&id)
+                .map(|tree| tree.nodes)
+                .map_err(|error| self.error(path, &error)),
+            None => Ok(Vec::new()),
+        };
+        let mut found = BTreeMap::new();
+        let mut pending = vec![(PathBuf::new(), root.children.clone())];
+        while let Some((parent, nodes)) = pending.pop() {
+            for node in nodes {
+                let path = parent.join(node.name());
+                if selection.leads_through(&path) && path.file_name() == Some(&*node.name()) {
+                    pending.push((path.clone(), children(&path, &node)?));
+                    found.insert(path, node);
+                }
+            }
+        }
+        let restore = |children, directory: &Path, options: &RestoreOptions| {
+            let root = Root {
+                directory: None,
+                children,
+                is_volume: false,
+            };
+            self.restore(&root, &to.join(directory), options, progress)
+                .map(|restored| restored.under(directory))
+        };
+        let keep_siblings = RestoreOptions {
+            delete_extra: false,
+            ..options.clone()
+        };
+        selection.restore(&found, to, options, progress, |path, node| {
+            // A directory's contents come first, so that deletion stays inside it and its own metadata is set last.
+            let contents = node
+                .is_dir()
+                .then(|| {
+                    make_writable(&to.join(path));
+                    restore(children(path, node)?, path, options)
+                })
+                .transpose()?;
+            let mut itself = node.clone();
+            itself.subtree = None;
+            let mut restored = restore(vec![itself], path.parent().unwrap_or(path), &keep_siblings)?;
+            if let Some(contents) = contents {
+                restored.merge(contents);
+            }
+            Ok(restored)
         })
     }
 

@@ -13,8 +13,7 @@ use jiff::{SignedDuration, Timestamp};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::path::Path;
 use object_store::{
-    Certificate, ClientOptions, Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
-    PutPayload, RetryConfig,
+    Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, RetryConfig,
 };
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use std::fmt;
@@ -22,14 +21,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
-/// Per request, long enough for a pack over a slow link.
-const TIMEOUT: Duration = Duration::from_secs(300);
-
 /// Maximum time that a creation may take between writing its key and its config.
 const CREATION_GRACE: SignedDuration = SignedDuration::from_hours(1);
-
-/// Default region. Self-hosted servers accept any.
-const REGION: &str = "us-east-1";
 
 /// A blocking S3 client for one bucket and prefix.
 pub(super) struct Client {
@@ -52,25 +45,11 @@ impl Client {
             let advice = "Check the repository's spec.backend.s3 and the Secret and ConfigMap it references";
             EngineError::new(ErrorClass::Failed, context, why, advice)
         };
-        let mut options = ClientOptions::new()
-            .with_allow_http(bucket.disable_tls)
-            .with_allow_invalid_certificates(bucket.insecure_skip_verify)
-            .with_timeout(TIMEOUT)
-            .with_connect_timeout(Duration::from_secs(15));
-        if let Some(pem) = &bucket.ca_bundle {
-            let all = Certificate::from_pem_bundle(pem.as_bytes())
-                .map_err(|cause| unusable(format!("cannot parse the CA bundle: {cause}")))?;
-            if all.is_empty() {
-                return Err(unusable("the CA bundle contains no certificate".to_owned()));
-            }
-            options = options.with_no_system_certificates(true);
-            for certificate in all {
-                options = options.with_root_certificate(certificate);
-            }
-        }
+        let options = bucket.client_options().map_err(unusable)?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&bucket.name)
-            .with_region(bucket.region.as_deref().unwrap_or(REGION))
+            .with_region(bucket.signing_region())
+            .with_endpoint(bucket.url())
             .with_access_key_id(&bucket.keys.id)
             .with_secret_access_key(bucket.keys.secret.expose())
             .with_virtual_hosted_style_request(false)
@@ -80,10 +59,6 @@ impl Client {
                 retry_timeout: Duration::from_secs(120),
                 ..RetryConfig::default()
             });
-        if let Some(endpoint) = &bucket.endpoint {
-            let scheme = if bucket.disable_tls { "http" } else { "https" };
-            builder = builder.with_endpoint(format!("{scheme}://{endpoint}"));
-        }
         if let Some(session) = &bucket.keys.session {
             builder = builder.with_token(session.expose());
         }

@@ -73,7 +73,11 @@ impl Setup {
         self.back_up(BackupOptions::default()).unwrap().id
     }
 
-    fn restore(&self, id: &str, configure: fn(&mut RestoreOptions)) -> Result<Restored, EngineError> {
+    fn restore(
+        &self,
+        id: &str,
+        configure: impl FnOnce(&mut RestoreOptions),
+    ) -> Result<Restored, EngineError> {
         let mut options = RestoreOptions::default();
         configure(&mut options);
         self.repository
@@ -173,6 +177,8 @@ on_both_engines!(
     single_file_snapshot_restores_into_target,
     corrupt_blob_loses_only_its_file,
     missing_pack_is_damage,
+    selection_changes_only_selected_paths,
+    invalid_selection_writes_nothing,
     default_omissions_are_reported,
     non_utf8_names_are_preserved_or_fail_backup,
     force_hash_detects_change_with_same_size_and_mtime,
@@ -447,4 +453,58 @@ fn default_omissions_are_reported(mut setup: Setup) {
     }
     assert!(target.join("a").exists());
     assert_eq!(omitted.contains("extended attributes"), is_kopia && has_xattrs);
+}
+
+fn selection_changes_only_selected_paths(mut setup: Setup) {
+    let (source, target) = (setup.fixture.source(), setup.target());
+    setup.write("private/file", "file");
+    for directory in ["private", "sub"] {
+        fs::set_permissions(source.join(directory), fs::Permissions::from_mode(0o750)).unwrap();
+    }
+    std::os::unix::fs::symlink("a", source.join("link")).unwrap();
+    let mut expected = tree(&source);
+    setup.write("private/unselected", "");
+    let id = setup.snapshot();
+    fs::create_dir(&target).unwrap();
+    for name in ["a", "extra"] {
+        fs::write(target.join(name), "live").unwrap();
+    }
+    expected.extend(tree(&target));
+    fs::create_dir(target.join("sub")).unwrap();
+    for name in ["sub/b", "sub/extra"] {
+        fs::write(target.join(name), "live").unwrap();
+    }
+    let paths = ["/sub/", "sub/b", "private/file", "link"]
+        .map(str::to_owned)
+        .into();
+    let restored = setup
+        .restore(&id, |o| (o.paths, o.delete_extra) = (paths, true))
+        .unwrap();
+    assert_eq!(tree(&target), expected);
+    assert_eq!((restored.files, restored.mismatches), (2, Some(Vec::new())));
+}
+
+fn invalid_selection_writes_nothing(mut setup: Setup) {
+    let target = setup.target();
+    std::os::unix::fs::symlink("sub", setup.fixture.source().join("link")).unwrap();
+    setup.write("existing", "old");
+    let id = setup.snapshot();
+    fs::create_dir(&target).unwrap();
+    fs::write(target.join("existing"), "live").unwrap();
+    std::os::unix::fs::symlink(".", target.join("sub")).unwrap();
+    let before = tree(&target);
+    for (path, why) in [
+        ("missing", "not in the snapshot"),
+        ("link/b", "through a symlink"),
+        ("sub/b", "symlink in the target"),
+        ("../a", "`..`"),
+        ("existing", "exists in the target"),
+    ] {
+        let paths = vec!["a".to_owned(), path.to_owned()];
+        let error = setup
+            .restore(&id, |o| (o.paths, o.existing) = (paths, Existing::Reject))
+            .unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+        assert_eq!(tree(&target), before);
+    }
 }

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod cli;
+mod cli_differential;
 mod conformance;
-mod differential;
 mod fake;
 mod fidelity;
 mod kopia;

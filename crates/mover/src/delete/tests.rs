@@ -219,6 +219,7 @@ fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<Stri
         | OperationResult::Restore(_)
         | OperationResult::Maintained { .. }
         | OperationResult::Pinned { .. }
+        | OperationResult::Verified(_)
         | OperationResult::NotOwner { .. } => None,
     };
     (result_codes, message)

@@ -85,6 +85,7 @@ fn creates_backs_up_and_deletes() {
         snapshots: 0,
         expiring: Some(Expiring::default()),
         parameters_refused: None,
+        protected_until: None,
     };
     assert_eq!((again.code, &again.outcome().result), (Some(0), &empty));
     assert_eq!(again.outcome().unique_id, fixture.unique_id);
@@ -164,6 +165,7 @@ fn bootstrap_survives_parameter_and_policy_errors() {
         // Unknown, as opposed to zero sources.
         expiring: None,
         parameters_refused: Some(why),
+        protected_until: None,
     } = &run.outcome().result
     else {
         panic!("{}", run.message);
@@ -187,6 +189,7 @@ fn backup_applies_options_tags_and_description() {
         compressor: Some("zstd".to_owned()),
         never_compress: vec![".jpg".to_owned()],
         force_hash_percent: None,
+        parallel_reads: None,
     };
     let mut other = fixture.item("uid-1");
     other.source.path = "/pvc/other".to_owned();
@@ -233,6 +236,7 @@ fn bootstrap_applies_format_and_cache_settings() {
         hash: Some("BLAKE3-256".to_owned()),
         ecc: Some(("REED-SOLOMON-CRC32".to_owned(), 5)),
         epoch_min_seconds: Some(6 * 3600),
+        ..KopiaFormat::default()
     });
     spec.repository.cache = Some(CacheSizes {
         contents: [11, 12],
@@ -332,4 +336,17 @@ fn omissions_are_reported_also_by_a_retried_job() {
         let omitted = fixture.back_up(0..1).remove(0).omitted.unwrap();
         assert!(omitted.contains("hard links"), "{omitted}");
     }
+}
+
+#[test]
+fn parallel_reads_are_passed_to_kopia() {
+    let Some(fixture) = fixture() else { return };
+    let calls = fixture.path("calls");
+    let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
+    let mut item = fixture.item("uid");
+    item.options.parallel_reads = Some(3);
+    let mut command = fixture.command(&fixture.spec(Operation::Backup { items: vec![item] }));
+    command.env("KOPIA_BIN", wrapper);
+    assert_eq!(fixture.finish(command).taken()[0].size_bytes, 1500);
+    assert!(fs::read_to_string(calls).unwrap().contains("--parallel=3"));
 }

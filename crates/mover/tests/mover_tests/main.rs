@@ -4,9 +4,11 @@
 mod batch_of_200;
 mod kopia;
 mod listing;
+mod object_lock;
 mod operations;
 mod pins;
 mod privileged;
 mod restores;
 mod support;
+mod verify;
 mod volumes;

@@ -49,6 +49,7 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
         source: source(),
         start_time: Some(taken.start_time),
         to: fixture.path("target").to_str().unwrap().to_owned(),
+        paths: Vec::new(),
         options: WriteOptions {
             existing,
             delete_extra: false,
@@ -259,4 +260,17 @@ fn ignore_errors_is_never_a_plain_success() {
     let message = &run.outcome().error.as_ref().unwrap().message;
     assert!(message.contains(r#"["a", "sub/b"]"#), "{message}");
     assert_eq!(fs::read(fixture.path("target/sub/new")).unwrap(), b"new");
+}
+
+#[test]
+fn selection_restores_into_non_empty_target() {
+    let fixture = Fixture::new();
+    let taken = fixture.back_up(0..1).remove(0);
+    fixture.directory("target/live", 0o755);
+    let mut item = restore_item(&fixture, &taken, Existing::Reject);
+    item.paths = vec!["sub/b".to_owned()];
+    let run = fixture.run(Operation::Restore { item });
+    assert_eq!((run.code, run.class()), (Some(0), None), "{}", run.message);
+    assert_eq!(fs::read(fixture.path("target/sub/b")).unwrap().len(), 500);
+    assert!(!fixture.path("target/a").exists());
 }

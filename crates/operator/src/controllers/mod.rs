@@ -9,6 +9,7 @@ pub mod repository;
 pub mod restore;
 pub mod schedule;
 mod snapshot;
+pub mod verification;
 pub mod watch;
 mod worker;
 

@@ -46,7 +46,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> JoinSet<()> {
             Kind::Repository,
             Dirty::Repository
         );
-        spawn!(policy::reconcile, policies, Kind::SnapshotPolicy, Dirty::Policy);
+        spawn!(reconcile_policy, policies, Kind::SnapshotPolicy, Dirty::Policy);
         spawn!(
             schedule::reconcile,
             schedules,
@@ -151,6 +151,9 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
         if !ctx.leadership.is_leader() {
             continue;
         }
+        if let Err(error) = crate::jobs::reclaim_staged_volumes(&ctx).await {
+            tracing::warn!(%error, "cannot reclaim temporary volumes; retrying in an hour");
+        }
         match deletion::gc::collect_garbage(&ctx, ctx.clock.now()).await {
             Ok(()) | Err(Error::Conflict | Error::NotLeader) => {}
             Err(error @ (Error::Api(_) | Error::Build(_))) => {
@@ -173,4 +176,14 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
         }
         None => Ok(Next::Settled),
     }
+}
+
+/// Reconciles a SnapshotPolicy's retention and verification. A failure of one does not skip the other.
+async fn reconcile_policy(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
+    let retention = Box::pin(policy::reconcile(ctx, key)).await;
+    let verification = Box::pin(super::verification::reconcile(ctx, key)).await;
+    Ok(match (retention?, verification?) {
+        (Next::After(a), Next::After(b)) => Next::After(a.min(b)),
+        (Next::Settled, next) | (next, _) => next,
+    })
 }

@@ -119,5 +119,6 @@ fn bucket(s3: &S3Backend) -> BucketAccess {
         disable_tls: tls.disable_tls,
         insecure_skip_verify: tls.insecure_skip_verify,
         private_ca: tls.ca_bundle_ref.is_some(),
+        point_in_time: s3.point_in_time,
     }
 }

@@ -47,6 +47,8 @@ pub enum BlockReason {
     OtherMaintenanceRunning,
     /// A pin Job holds the repository lock.
     WaitingForPinJob,
+    /// Too many backups and restores are running.
+    ConcurrencyLimitReached,
     /// The namespace is terminating or missing.
     NoPlaceToRun,
     /// An unrelated Job has the same name.
@@ -75,7 +77,7 @@ macro_rules! convert {
 }
 
 convert!(BackupReason,
-    [MissingCredentialsKey, CredentialProjectionNotAllowed, ProjectedSecretTaken, DeletionsRunning, JobNameTaken],
+    [ConcurrencyLimitReached, MissingCredentialsKey, CredentialProjectionNotAllowed, ProjectedSecretTaken, DeletionsRunning, JobNameTaken],
     _ => JobRefused);
 convert!(restore::Reason, [CredentialProjectionNotAllowed, ProjectedSecretTaken, JobNameTaken],
     MissingCredentialsKey => MissingCredentialsSecret, _ => JobRefused);

@@ -3,9 +3,15 @@
 //! The cache limits always fit the volume, because the kubelet evicts a pod that exceeds an `emptyDir` size
 //! limit.
 
-use holdfast_api::mover::MoverCache;
+use super::{BlockReason, Mover, StartError, blocked, job_name, managed_metadata, short_hash};
+use crate::context::{Context, Error};
+use crate::runtime::read::find;
+use crate::runtime::write::WriteError;
+use holdfast_api::mover::{CacheMode, MoverCache};
+use holdfast_api::names;
 use holdfast_core::quota::amount;
 use holdfast_protocol::work::CacheSizes;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
 
 /// Share of the volume that the cache may fill. The rest is for kopia's temporary files.
@@ -43,23 +49,84 @@ fn capacity(cache: &MoverCache) -> Option<u64> {
 /// Returns an `emptyDir` volume, or a generic ephemeral volume if a StorageClass is set.
 #[must_use]
 pub fn volume(cache: &MoverCache) -> Value {
-    let Some(class) = &cache.storage_class_name else {
+    if cache.storage_class_name.is_none() {
         let mut directory = json!({});
         if let Some(capacity) = &cache.capacity {
             directory["sizeLimit"] = json!(capacity);
         }
         return json!({ "name": "cache", "emptyDir": directory });
-    };
+    }
+    json!({ "name": "cache", "ephemeral": { "volumeClaimTemplate": { "spec": pvc_spec(cache) } } })
+}
+
+fn pvc_spec(cache: &MoverCache) -> Value {
     let size = cache.capacity.clone().unwrap_or_else(|| {
         let sizes = sizes(cache);
         let hard = u64::from(sizes.contents[1]) + u64::from(sizes.metadata[1]);
         format!("{}Mi", (hard * 100).div_ceil(USABLE_PERCENT))
     });
-    json!({ "name": "cache", "ephemeral": { "volumeClaimTemplate": { "spec": {
+    json!({
         "accessModes": ["ReadWriteOnce"],
-        "storageClassName": class,
+        "storageClassName": cache.storage_class_name,
         "resources": { "requests": { "storage": size } },
-    } } } })
+    })
+}
+
+/// The name of the persistent cache PVC, if the mover uses one. A cache cannot be reused with another repository,
+/// user or volume spec, or on another node if its storage is local, so each combination gets its own PVC.
+fn pvc_name(mover: &Mover) -> Option<String> {
+    let cache = mover.cache().filter(|c| c.mode == Some(CacheMode::Persistent))?;
+    let owner = mover.cache_owner.as_ref()?;
+    let inputs = json!([
+        owner.uid,
+        mover.repository.unique_id(),
+        mover.settings.user(),
+        mover.privileged,
+        pvc_spec(cache),
+        mover.annotations.get(names::SOURCE_NODE)
+    ]);
+    let hash = short_hash(&inputs.to_string());
+    Some(job_name(&format!("holdfast-cache-{}-{hash}", owner.key.name)))
+}
+
+/// Returns the mover's persistent cache PVC, or else an ephemeral volume.
+pub(super) fn pod_volume(mover: &Mover, cache: &MoverCache) -> Value {
+    match pvc_name(mover) {
+        Some(name) => json!({ "name": "cache", "persistentVolumeClaim": { "claimName": name } }),
+        None => volume(cache),
+    }
+}
+
+/// Creates the persistent cache PVC if the mover needs one. It is garbage-collected with its owner.
+pub(super) async fn ensure_pvc(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
+    let (Some(name), Some(cache), Some(owner)) = (pvc_name(mover), mover.cache(), &mover.cache_owner) else {
+        return Ok(());
+    };
+    let api = ctx.api::<PersistentVolumeClaim>(&owner.key.namespace);
+    let cause = match find(&api, &name).await? {
+        Some(pvc) if pvc.metadata.deletion_timestamp.is_none() => return Ok(()),
+        Some(_) => "the PVC is terminating. Delete the finished Jobs that still mount it.".to_owned(),
+        None => {
+            let mut metadata = managed_metadata(&owner.key.namespace, &name);
+            metadata.owner_references = Some(vec![owner.reference()]);
+            let pvc = PersistentVolumeClaim {
+                metadata,
+                spec: Some(serde_json::from_value(pvc_spec(cache))?),
+                status: None,
+            };
+            match ctx.writer.create(&api, &pvc).await {
+                Ok(_) | Err(WriteError::Conflict) => return Ok(()),
+                Err(error) => match Error::from(error) {
+                    error if error.is_rejection() => error.to_string(),
+                    error => return Err(error.into()),
+                },
+            }
+        }
+    };
+    Err(blocked(
+        BlockReason::JobRefused,
+        format!("Cannot create the cache PVC {name}: {cause}"),
+    ))
 }
 
 #[cfg(test)]

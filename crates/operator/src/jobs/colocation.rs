@@ -106,7 +106,11 @@ async fn holder(client: &Client, namespace: &str, pvc: &str) -> Result<Option<Ho
 }
 
 /// Returns the non-mover pods that reference `pvc`, running pods first.
-async fn consumers(client: &Client, namespace: &str, pvc: &str) -> Result<Vec<PodSpec>, kube::Error> {
+pub(super) async fn consumers(
+    client: &Client,
+    namespace: &str,
+    pvc: &str,
+) -> Result<Vec<PodSpec>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
     let mut pods = read::list(&api, &no_movers).await?;

@@ -4,6 +4,7 @@
 
 use super::output::{self, Output};
 use super::projection::ProjectedSecret;
+use super::stuck;
 use super::{BlockReason, Blocked, Mover, StartError, blocked};
 use crate::cache::views::JobView;
 use crate::context::{Context, Error};
@@ -30,6 +31,10 @@ pub async fn start_if(
     mover: Mover,
     precondition: impl Future<Output = Result<bool, Error>>,
 ) -> Result<Result<String, Blocked>, Error> {
+    let _slot = match StartError::split(super::limits::acquire(ctx, &mover).await)? {
+        Ok(slot) => slot,
+        Err(blocked) => return Ok(Err(blocked)),
+    };
     let create = async {
         let _guard = acquire_lock(ctx, &mover).await?;
         if !precondition.await? {
@@ -83,7 +88,23 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
 }
 
 async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
-    let (job, key) = (mover.job()?, mover.key());
+    let (mut job, key) = (mover.job()?, mover.key());
+    let hash = stuck::settings_hash(
+        &ctx.settings.mover_image,
+        &mover.repository,
+        mover.overrides.as_ref(),
+    );
+    let annotations = job.metadata.annotations.get_or_insert_default();
+    annotations.insert(names::SETTINGS_HASH.into(), hash);
+    if let Some(seconds) = mover.startup_seconds {
+        annotations.insert(names::POD_STARTUP_SECONDS.into(), seconds.to_string());
+    }
+    // Covers every operation, whatever the origin of the settings.
+    if mover.settings.elevated_field().is_some() {
+        super::privileged::check(ctx, &mover.owner.kind, &mover.owner.key, BlockReason::JobRefused).await?;
+    }
+    super::mirror::apply(ctx, mover).await?;
+    super::cache_volume::ensure_pvc(ctx, mover).await?;
     let created = async {
         ensure_service_account(ctx, &key.namespace).await?;
         ctx.writer.create(&ctx.api(&key.namespace), &job).await
@@ -161,8 +182,16 @@ pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
 
 /// Sets `ttlSecondsAfterFinished`, so that the log stays available for a while. Record the result first.
 pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
+    set_ttl_or(ctx, job, DEFAULT_TTL_SECONDS).await
+}
+
+pub(super) async fn set_ttl_or(ctx: &Context, job: &JobView, default: i32) -> Result<(), Error> {
     let configured = job.annotation(names::KEEP_SECONDS).and_then(|s| s.parse().ok());
-    let change = json!({ "spec": { "ttlSecondsAfterFinished": configured.unwrap_or(DEFAULT_TTL_SECONDS) } });
+    let mut change = json!({ "spec": { "ttlSecondsAfterFinished": configured.unwrap_or(default) } });
+    if stuck::ended_early(job) || !job.is_terminal() {
+        // Makes the Job controller stop the pod and finish the Job.
+        change["spec"]["activeDeadlineSeconds"] = json!(1);
+    }
     patch(ctx, job, change).await
 }
 

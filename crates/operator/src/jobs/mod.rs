@@ -18,13 +18,18 @@ mod blocked;
 mod cache_volume;
 pub mod colocation;
 mod lifecycle;
+mod limits;
+mod mirror;
 mod mover;
 pub mod output;
 mod owner;
 mod prerequisites;
 pub mod privileged;
 pub mod projection;
+pub mod security;
 mod source;
+mod staging;
+mod stuck;
 
 pub use crate::cache::naming::{job_name, name_repository, short_hash};
 pub use blocked::{BlockReason, Blocked, StartError, blocked};
@@ -34,6 +39,8 @@ pub use output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
 pub use owner::Owner;
 pub use prerequisites::check_prerequisites;
 pub use source::Source;
+pub use staging::reclaim_staged_volumes;
+pub use stuck::replace_if_outdated;
 
 use holdfast_api::names;
 use kube::api::ObjectMeta;

@@ -38,17 +38,29 @@ pub struct Mover {
     pub project_credentials: bool,
     /// Whether to run as root. Call [`privileged::check`] first.
     pub privileged: bool,
+    /// The object that owns the cache PVC in `Persistent` mode. Without an owner, the cache is always ephemeral.
+    pub cache_owner: Option<Owner>,
     /// The PVC to restore into.
     pub target: Option<String>,
+    /// A volume source to mount in place of `target`, for a test restore.
+    pub scratch: Option<Value>,
     /// PVCs to mount read-only, each with its mount path.
     pub(super) sources: Vec<(String, String)>,
+    /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
+    pub(super) mirror: Option<String>,
     pub(super) name: String,
     pub(super) owner: Owner,
-    pub(super) repository: RepositoryView,
+    pub(super) repository: Box<RepositoryView>,
     pub(super) op: &'static str,
     pub(super) lock: Option<lock::Operation>,
     pub(super) settings: MoverDefaults,
-    backoff_limit: i32,
+    /// The Job's `backoffLimit`.
+    pub backoff_limit: i32,
+    /// Whether the pod is never replaced, not even after an eviction.
+    run_once: bool,
+    pub(super) startup_seconds: Option<i64>,
+    /// The object's own pod settings, without defaults or inherited values. Used to detect edits.
+    pub overrides: Option<MoverSpec>,
     /// Container fields that come from the operator's settings.
     container: Value,
 }
@@ -57,6 +69,7 @@ pub struct Mover {
 fn classify(operation: &Operation) -> (&'static str, Option<lock::Operation>) {
     match operation {
         Operation::Bootstrap { .. } => (names::OP_BOOTSTRAP, None),
+        Operation::Verify { .. } => (names::OP_VERIFY, None),
         Operation::List {} => (names::OP_LIST, None),
         Operation::Resolve { .. } => (names::OP_RESOLVE, None),
         Operation::Restore { .. } => (names::OP_RESTORE, None),
@@ -97,6 +110,7 @@ impl Mover {
     ) -> Self {
         let settings = &ctx.settings;
         let mut mover = Self::base(repository, owner, name.into(), operation);
+        mover.mirror = super::mirror::name(ctx, repository, &mover.owner.key.namespace);
         mover.document.cluster.clone_from(&ctx.cluster);
         mover.container =
             json!({ "image": settings.mover_image, "imagePullPolicy": settings.mover_pull_policy });
@@ -124,15 +138,21 @@ impl Mover {
             active_deadline_seconds: access::deadline(repository),
             project_credentials: false,
             privileged: false,
+            cache_owner: (op == names::OP_MAINTENANCE).then(|| owner.clone()),
             target: None,
+            scratch: None,
             sources: Vec::new(),
+            mirror: None,
             name,
             owner,
-            repository: repository.clone(),
+            repository: Box::new(repository.clone()),
             op,
             lock,
             settings: repository.mover_defaults(),
             backoff_limit: 0,
+            run_once: false,
+            startup_seconds: None,
+            overrides: None,
             container: Value::Null,
         }
     }
@@ -141,6 +161,17 @@ impl Mover {
     #[must_use]
     pub fn key(&self) -> ObjectKey {
         ObjectKey::new(&self.owner.key.namespace, &self.name)
+    }
+
+    /// Fails the Job when its first pod fails or is evicted.
+    pub fn run_once(&mut self) {
+        (self.backoff_limit, self.run_once) = (0, true);
+    }
+
+    /// Applies the result of [`super::security::backup_settings`], which is not part of the settings hash.
+    pub fn apply_inherited(&mut self, resolved: &MoverSpec) {
+        self.settings = resolved.over(&self.settings);
+        self.privileged = resolved.requests_privileges();
     }
 
     /// Adds a Job annotation.
@@ -153,6 +184,8 @@ impl Mover {
         if let Some(spec) = spec {
             self.settings = spec.over(&self.settings);
         }
+        self.overrides = spec.cloned();
+        self.startup_seconds = failure.and_then(|f| f.pod_startup_deadline_seconds);
         self.backoff_limit = failure.and_then(|f| f.backoff_limit).unwrap_or(2);
         self.active_deadline_seconds = failure
             .and_then(|f| f.active_deadline_seconds)
@@ -173,12 +206,16 @@ impl Mover {
     }
 
     pub(super) fn job(&self) -> Result<Job, BuildError> {
+        let on_eviction = if self.run_once { "Count" } else { "Ignore" };
         let mut labels = self.labels.clone();
         labels.insert(names::MANAGED_BY_LABEL.into(), names::MANAGED_BY.into());
         labels.insert(names::OP_LABEL.into(), self.op.into());
         labels.insert(names::OWNER_UID_LABEL.into(), self.owner.uid.clone());
         let mut annotations = json!(self.annotations);
         annotations[names::WORKS_FOR] = json!(self.owner.works_for);
+        if self.op == names::OP_RESTORE && self.repository.spec.concurrency.is_some() {
+            annotations[names::READS_FROM] = json!(self.repository.unique_id().unwrap_or_default());
+        }
         let kept_for_logs = [names::OP_BACKUP, names::OP_RESTORE].contains(&self.op);
         if let Some(seconds) = self.settings.ttl_seconds_after_finished.filter(|_| kept_for_logs) {
             annotations[names::KEEP_SECONDS] = json!(seconds.to_string());
@@ -205,9 +242,8 @@ impl Mover {
             "spec": {
                 "backoffLimit": self.backoff_limit,
                 "activeDeadlineSeconds": self.active_deadline_seconds,
-                // An eviction does not count as a failed attempt.
                 "podFailurePolicy": { "rules": [
-                    { "action": "Ignore", "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
+                    { "action": on_eviction, "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
                 ]},
                 "template": {
                     "metadata": { "labels": pod_labels, "annotations": pod_annotations },
@@ -231,7 +267,9 @@ impl Mover {
 
     fn projected_secret(&self) -> Option<String> {
         let secret = ProjectedSecret::new(&self.owner, &self.name);
-        self.project_credentials.then_some(secret.key.name)
+        self.project_credentials
+            .then_some(secret.key.name)
+            .or_else(|| self.mirror.clone())
     }
 
     /// The name and key of the Secret that holds the repository password.
@@ -244,7 +282,7 @@ impl Mover {
     }
 
     /// The cache settings, if the engine uses a local cache.
-    fn cache(&self) -> Option<&MoverCache> {
+    pub(super) fn cache(&self) -> Option<&MoverCache> {
         match self.document.repository.engine {
             EngineKind::Kopia => self.settings.cache.as_ref(),
             EngineKind::Restic => None,
@@ -307,7 +345,10 @@ impl Mover {
             read_only(mount(token, token_dir)),
             mount(json!({ "name": "tmp", "emptyDir": {} }), "/tmp"),
         ];
-        volumes.extend(self.cache().map(|c| mount(cache_volume::volume(c), CACHE_DIR)));
+        volumes.extend(
+            self.cache()
+                .map(|c| mount(cache_volume::pod_volume(self, c), CACHE_DIR)),
+        );
         volumes
     }
 
@@ -318,7 +359,7 @@ impl Mover {
             remote.secret = name;
         }
         let mut repository = backend.volume();
-        if self.target.is_some() || self.op == names::OP_RESOLVE {
+        if self.target.is_some() || matches!(self.op, names::OP_RESOLVE | names::OP_VERIFY) {
             repository = read_only(repository);
         }
         let mut volumes = vec![repository];
@@ -328,11 +369,15 @@ impl Mover {
             let volume = json!({ "name": format!("source-{n}"), "persistentVolumeClaim": pvc });
             volumes.push(read_only(mount(volume, path)));
         }
-        if let Some(pvc) = &self.target {
+        let target = self
+            .target
+            .as_ref()
+            .map(|pvc| json!({ "persistentVolumeClaim": { "claimName": pvc } }));
+        if let Some(mut volume) = target.or_else(|| self.scratch.clone()) {
             // kopia needs a writable parent directory.
             let (parent, _) = RESTORE_DIR.rsplit_once('/').unwrap_or_default();
             volumes.push(mount(json!({ "name": "beside-target", "emptyDir": {} }), parent));
-            let volume = json!({ "name": "target", "persistentVolumeClaim": { "claimName": pvc } });
+            volume["name"] = json!("target");
             volumes.push(mount(volume, RESTORE_DIR));
         }
         volumes
@@ -351,22 +396,7 @@ fn read_only((volume, mut mount): (Value, Value)) -> (Value, Value) {
 
 /// Applies user settings to the pod spec. `runAsNonRoot` stays set; only [`privileged`] lifts it.
 fn apply(settings: &MoverDefaults, pod: &mut Value) {
-    if let Some(context) = &settings.security_context {
-        let container = &mut pod["containers"][0]["securityContext"];
-        set(container, "runAsUser", context.run_as_user.as_ref());
-        set(container, "runAsGroup", context.run_as_group.as_ref());
-    }
-    if let Some(context) = &settings.pod_security_context {
-        let pod_context = &mut pod["securityContext"];
-        set(pod_context, "fsGroup", context.fs_group.as_ref());
-        set(
-            pod_context,
-            "supplementalGroups",
-            context.supplemental_groups.as_ref(),
-        );
-        let policy = context.fs_group_change_policy.as_ref();
-        set(pod_context, "fsGroupChangePolicy", policy);
-    }
+    super::security::apply(settings, pod);
     if let Some(resources) = &settings.resources {
         let requirements = &mut pod["containers"][0]["resources"];
         set(requirements, "limits", resources.limits.as_ref());

@@ -57,6 +57,9 @@ pub enum NoResult {
     /// The pod is unschedulable or its container cannot start.
     #[error("the pod has not started: {0}")]
     Pending(String),
+    /// The pod did not start within this many seconds.
+    #[error("podStartupDeadlineSeconds was exceeded after {0} s, because {1}")]
+    StartupTimeout(i64, String),
     /// The container is running.
     #[error("the pod has not finished")]
     Running,
@@ -73,7 +76,7 @@ pub enum NoResult {
 pub struct MoverJob {
     /// The cached Job.
     pub job: Arc<JobView>,
-    /// The state according to the Job controller.
+    /// The state, which is also final if only sidecars are left or the startup deadline has passed.
     pub state: JobState,
     /// The newest result. An unfinished Job can have one from a failed attempt.
     pub output: Output,
@@ -134,7 +137,7 @@ pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error
 
 /// Like [`observe`], for a caller that has already listed the pods.
 pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Result<MoverJob, Error> {
-    let (state, output) = (job.state(), newest_output(pods));
+    let (state, output) = (job.state(), newest_output(pods.clone()));
     let mut observed = MoverJob { job, state, output };
     if observed.output == Output::Missing(NoResult::NoPod)
         && !observed.is_finished()
@@ -143,6 +146,7 @@ pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Resul
     {
         observed.output = Output::Missing(NoResult::PodRejected(cause));
     }
+    super::stuck::detect(&mut observed, &pods, ctx.clock.now());
     Ok(observed)
 }
 
@@ -193,7 +197,14 @@ fn newest_output(mut pods: Vec<Pod>) -> Output {
 
 fn pod_output(pod: Pod) -> Output {
     let status = pod.status.unwrap_or_default();
-    let states = || status.container_statuses.iter().flatten().flat_map(|c| &c.state);
+    let states = || {
+        status
+            .container_statuses
+            .iter()
+            .flatten()
+            .filter(|c| c.name == "mover")
+            .flat_map(|c| &c.state)
+    };
     if let Some(terminated) = states().find_map(|state| state.terminated.as_ref()) {
         let message = terminated.message.as_deref().unwrap_or_default();
         let reason = terminated.reason.as_deref().unwrap_or("Error");
@@ -213,6 +224,7 @@ fn pod_output(pod: Pod) -> Output {
     let waiting = states().find_map(|state| state.waiting.as_ref());
     let unmet = status.conditions.iter().flatten().find(|c| c.status == "False");
     Output::Missing(match (waiting, unmet) {
+        _ if states().any(|state| state.running.is_some()) => NoResult::Running,
         (Some(waiting), _) if waiting.reason.as_deref() == Some("ContainerCreating") => NoResult::Creating,
         (Some(waiting), _) => pending([&waiting.reason, &waiting.message]),
         (None, Some(condition)) => pending([&condition.reason, &condition.message]),

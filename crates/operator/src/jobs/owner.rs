@@ -58,6 +58,10 @@ impl Owner {
     /// Whether the Job belongs to the object.
     #[must_use]
     pub fn owns(&self, job: &JobView) -> bool {
+        // A tenant can forge an owner reference, but admission reserves this label.
+        if job.label(names::OP_LABEL).is_none() {
+            return false;
+        }
         if self.controls {
             return job.is_of(&self.kind, &self.key, &self.uid);
         }

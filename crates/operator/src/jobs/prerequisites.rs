@@ -96,13 +96,17 @@ impl Credentials {
         repository: &RepositoryView,
         namespace: &str,
     ) -> Result<Self, StartError> {
-        let (mut all, api) = (Self::default(), ctx.api(namespace));
+        let mut all = Self::default();
+        let [api, backend_api] =
+            super::mirror::secret_namespaces(ctx, repository, namespace).map(|n| ctx.api::<Secret>(n));
         let password = &repository.spec.encryption.password_secret_ref;
         let mut data = all.load(&api, &password.name, &[&password.key]).await?;
         let value = data.remove(&password.key).unwrap_or_default();
         all.data.insert(names::PASSWORD_KEY.to_owned(), value);
         if let Backend::Remote(remote) = Backend::of(repository) {
-            let mut data = all.load(&api, &remote.secret, remote.required_keys).await?;
+            let mut data = all
+                .load(&backend_api, &remote.secret, remote.required_keys)
+                .await?;
             for key in [remote.required_keys, remote.optional_keys].concat() {
                 all.data.extend(data.remove_entry(key));
             }

@@ -2,7 +2,7 @@
 //! that.
 //!
 //! The permission is a Namespace annotation, read uncached just before the Job is created, so neither tenants
-//! nor the operator can grant it. All other pod hardening stays in place, and repository files keep their
+//! nor the operator can grant it. Repository files keep their
 //! usual owner.
 
 use super::backend::Backend;
@@ -33,8 +33,8 @@ pub async fn check<R>(ctx: &Context, kind: &str, key: &ObjectKey, reason: R) -> 
         return Ok(());
     }
     let message = format!(
-        "{kind} {key} requests a Job that runs as root (spec.mover.privilegedMode or \
-     runAsUser: 0), which the namespace does not allow. Remove the setting, or have an administrator run: \
+        "{kind} {key} requests a Job that runs as root or with other elevated privileges (spec.mover.privilegedMode \
+         or a security context), which the namespace does not allow. Remove the setting, or have an administrator run: \
      kubectl annotate namespace {namespace} {annotation}=true"
     );
     Err(blocked(reason, message))
@@ -47,8 +47,7 @@ pub fn set_permitted(list: &mut ConditionSet<'_>) {
 }
 
 fn configured_user(mover: &Mover) -> i64 {
-    let context = mover.settings.security_context.as_ref();
-    context.and_then(|c| c.run_as_user).unwrap_or(MOVER_UID)
+    mover.settings.user().unwrap_or(MOVER_UID)
 }
 
 /// The UID that a privileged mover switches to before it opens the repository. Other movers could not delete files
@@ -68,6 +67,13 @@ pub(super) fn elevate(mover: &Mover, pod: &mut Value) {
         Some(_) => RESTORE_CAPABILITIES.to_vec(),
     };
     capabilities.extend(repository_user(mover).map(|_| "SETUID"));
+    let container = mover.settings.security_context.as_ref();
+    let requested = container.and_then(|c| c.capabilities.as_ref()?.add.as_ref());
+    for capability in requested.into_iter().flatten() {
+        if !capabilities.contains(&capability.as_str()) {
+            capabilities.push(capability);
+        }
+    }
     // The default fsGroup would make the kubelet change the group of every file.
     let configured = mover.settings.pod_security_context.as_ref();
     if configured.and_then(|context| context.fs_group).is_none() {

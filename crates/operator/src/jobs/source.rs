@@ -1,13 +1,15 @@
 //! Makes the volume to back up available to the backup Job, and releases it afterwards.
 //!
-//! There is one [`Source`] variant per `copyMethod`. Every step must be idempotent, because a reconcile can be
-//! interrupted at any point.
+//! Every step is idempotent, because a reconcile can be interrupted at any point.
 
 use super::prerequisites::require_pvc;
+use super::staging::{self, CsiCopy};
+use super::stuck::DEFAULT_STARTUP_SECONDS;
 use super::{Mover, Owner, StartError, colocation};
 use crate::cache::views::{JobView, SnapshotView};
 use crate::context::{Context, Error};
-use holdfast_api::policy::SnapshotPolicySpec;
+use holdfast_api::policy::{CopyMethod, SnapshotPolicySpec};
+use holdfast_api::snapshot::Staged;
 use holdfast_core::reasons::BackupReason;
 use holdfast_protocol::SOURCE_DIR;
 
@@ -16,6 +18,8 @@ use holdfast_protocol::SOURCE_DIR;
 pub enum Source {
     /// Mounts the workload's own PVC read-only.
     Direct(String),
+    /// Mounts a temporary copy read-only, which keeps the kubelet from changing owners and modes.
+    Copy(CsiCopy),
 }
 
 impl Source {
@@ -23,20 +27,34 @@ impl Source {
     #[must_use]
     pub fn from_policy(policy: &SnapshotPolicySpec) -> Self {
         let pvc = policy.sources.first().and_then(|source| source.pvc.as_ref());
-        Self::Direct(pvc.map(|pvc| pvc.name.clone()).unwrap_or_default())
+        let pvc = pvc.map(|pvc| pvc.name.clone()).unwrap_or_default();
+        if policy.copy_method == CopyMethod::Direct {
+            return Self::Direct(pvc);
+        }
+        Self::Copy(CsiCopy {
+            pvc,
+            method: policy.copy_method,
+            snapshot_class: policy.volume_snapshot_class_name.clone(),
+            options: policy.staging.clone().unwrap_or_default(),
+        })
     }
 
-    /// The source that was recorded before it was prepared. It stays valid if the policy changes or is deleted.
+    /// The value of `status.staged`, which must be recorded before [`Source::prepare`] is called.
     #[must_use]
-    pub fn from_status(view: &SnapshotView) -> Option<Self> {
-        let resolved = view.status.as_ref()?.resolved.as_ref()?;
-        Some(Self::Direct(resolved.sources.first()?.pvc.clone()))
+    pub fn staged(&self, owner: &Owner) -> Option<Staged> {
+        let Self::Copy(copy) = self else {
+            return None;
+        };
+        Some(Staged {
+            volume_snapshot_name: (copy.method != CopyMethod::Clone).then(|| staging::name(owner)),
+            pvc_name: Some(staging::name(owner)),
+        })
     }
 
     /// The name of the workload's PVC.
     #[must_use]
     pub fn pvc(&self) -> &str {
-        let Self::Direct(pvc) = self;
+        let (Self::Direct(pvc) | Self::Copy(CsiCopy { pvc, .. })) = self;
         pvc
     }
 
@@ -48,26 +66,56 @@ impl Source {
 
     /// Checks that the source exists, without changing anything.
     pub async fn check(&self, ctx: &Context, namespace: &str) -> Result<(), StartError<BackupReason>> {
-        require_pvc(ctx, namespace, self.pvc(), BackupReason::SourcePvcMissing).await
-    }
-
-    /// Adds the volume and its scheduling constraints to the mover.
-    pub async fn prepare(&self, ctx: &Context, mover: &mut Mover) -> Result<(), StartError<BackupReason>> {
-        let Self::Direct(pvc) = self;
-        mover.sources.push((pvc.clone(), self.mount_path()));
-        Ok(colocation::colocate(&ctx.client, mover, pvc).await?)
-    }
-
-    /// Whether a pending Job can no longer mount the source and has to be re-created.
-    pub async fn has_moved(&self, ctx: &Context, job: &JobView) -> Result<bool, Error> {
-        let Self::Direct(pvc) = self;
-        Ok(colocation::is_misplaced(&ctx.client, job, pvc).await?)
-    }
-
-    /// Deletes the objects that [`Source::prepare`] created for this owner. A direct source has none.
-    pub async fn cleanup(&self, _ctx: &Context, _owner: &Owner) -> Result<(), Error> {
-        match self {
-            Self::Direct(_) => Ok(()),
+        require_pvc(ctx, namespace, self.pvc(), BackupReason::SourcePvcMissing).await?;
+        if let Self::Copy(copy) = self {
+            copy.inspect(ctx, namespace).await?;
         }
+        Ok(())
+    }
+
+    /// Creates the copy, if any, and adds the volume and its scheduling constraints to the mover.
+    pub async fn prepare(&self, ctx: &Context, mover: &mut Mover) -> Result<(), StartError<BackupReason>> {
+        let pvc = match self {
+            Self::Direct(pvc) => {
+                colocation::colocate(&ctx.client, mover, pvc).await?;
+                pvc.clone()
+            }
+            Self::Copy(copy) => {
+                copy.stage(ctx, &mover.owner).await?;
+                // The pod also waits for the PVC to be provisioned.
+                let extra = copy.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
+                let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
+                mover.startup_seconds = Some(seconds.saturating_add(extra));
+                staging::name(&mover.owner)
+            }
+        };
+        mover.sources.push((pvc, self.mount_path()));
+        Ok(())
+    }
+
+    /// Whether a pending Job can no longer mount the Snapshot's source and has to be re-created.
+    pub async fn has_moved(ctx: &Context, view: &SnapshotView, job: &JobView) -> Result<bool, Error> {
+        match view
+            .status
+            .as_ref()
+            .and_then(|s| s.resolved.as_ref()?.sources.first())
+        {
+            Some(source) => Ok(colocation::is_misplaced(&ctx.client, job, &source.pvc).await?),
+            None => Ok(false),
+        }
+    }
+
+    /// Whether the Snapshot may have a temporary copy.
+    #[must_use]
+    pub fn is_staged(view: &SnapshotView) -> bool {
+        view.status.as_ref().is_some_and(|status| status.staged.is_some())
+    }
+
+    /// Deletes the objects that [`Source::prepare`] created, even if the policy has changed since.
+    pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+        if Self::is_staged(view) {
+            staging::cleanup(ctx, &Owner::of(view)).await?;
+        }
+        Ok(())
     }
 }

@@ -54,6 +54,12 @@ impl ByRepository {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct BySchedule {
+    namespace: String,
+    schedule: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByPolicy {
     namespace: String,
     policy: String,
@@ -106,15 +112,29 @@ pub struct BackupMetrics {
     pending: Family<ByRepository, Gauge>,
     held: Family<ByRepository, Gauge>,
     completed: Family<Completed, Counter>,
+    prune_held: Family<ByPolicy, Gauge>,
     last_backup: Family<ByPolicy, Gauge>,
     restores: Family<ByResult, Histogram, fn() -> Histogram>,
     scheduled: Counter,
+    last_verified: Family<ByPolicy, Gauge>,
+    verification_failed: Family<ByPolicy, Gauge>,
+    schedule_stalled: Family<BySchedule, Gauge>,
     probe_failures: Family<ByProbeOutcome, Counter>,
     backend_failures: Family<ByRepository, Gauge>,
     backend_unavailable: Family<ByRepository, Gauge>,
     maintenance_runs: Family<MaintenanceRun, Counter>,
     maintenance_reclaimed: Family<ByRepository, Gauge>,
     maintenance_configured: Family<ByRepository, Gauge>,
+    locked_until: Family<LockLabels, Gauge>,
+    lock_period: Family<LockLabels, Gauge>,
+}
+
+/// Includes the namespace, so that a Repository with the same name elsewhere cannot hide a lapsing lock.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct LockLabels {
+    namespace: String,
+    repo_kind: RepositoryKind,
+    repo_name: String,
 }
 
 impl BackupMetrics {
@@ -160,7 +180,8 @@ impl BackupMetrics {
                 "Snapshot deletions held by mass-deletion protection",
             ),
             completed: runtime.metric("kopiur_snapshots_completed", "Finished backups, by result"),
-            last_backup: runtime.leader_gauge(
+            prune_held: runtime.leader_gauge("kopiur_policy_prune_held", "1 while a policy's pruning awaits approval"),
+last_backup: runtime.leader_gauge(
                 "kopiur_policy_last_backup_success_timestamp_seconds",
                 "Unix time at which a policy's last successful backup finished",
             ),
@@ -169,7 +190,13 @@ impl BackupMetrics {
                 "Duration of restores, by result",
                 Family::new_with_constructor(restore_durations as fn() -> _),
             ),
-            scheduled: runtime.metric(
+            schedule_stalled: runtime.leader_gauge(
+                "kopiur_schedule_stalled",
+                "1 while a schedule that is not suspended produces no successful backups",
+            ),
+            last_verified: runtime.leader_gauge("kopiur_snapshot_verified_timestamp_seconds", "Unix time of a policy's last successful verification"),
+verification_failed: runtime.leader_gauge("kopiur_policy_verification_failed", "1 while a policy's verification reports damage or cannot run"),
+scheduled: runtime.metric(
                 "kopiur_schedule_snapshots_created",
                 "Snapshots created by schedules",
             ),
@@ -190,7 +217,9 @@ impl BackupMetrics {
                 "kopiur_maintenance_last_reclaimed_bytes",
                 "Bytes of storage that the last maintenance run freed",
             ),
-            maintenance_configured: runtime.leader_gauge(
+            locked_until: runtime.leader_gauge("kopiur_repository_protected_until_timestamp_seconds", "Time until which S3 object locks protect all of the repository's data, or 0 if not locked yet"),
+lock_period: runtime.leader_gauge("kopiur_repository_lock_period_seconds", "Period of spec.parameters.blobRetention"),
+maintenance_configured: runtime.leader_gauge(
                 "kopiur_repository_maintenance_configured",
                 "1 if a Maintenance object covers the repository",
             ),
@@ -319,6 +348,28 @@ impl BackupMetrics {
         }
     }
 
+    /// Sets the Unix time until which data is locked and the lock period in seconds, or removes both gauges.
+    pub fn object_lock(
+        &self,
+        kind: RepositoryKind,
+        namespace: Option<&str>,
+        name: &str,
+        lock: Option<(i64, i64)>,
+    ) {
+        let labels = LockLabels {
+            namespace: namespace.unwrap_or_default().to_owned(),
+            repo_kind: kind,
+            repo_name: name.to_owned(),
+        };
+        if let Some((until, period)) = lock {
+            self.locked_until.get_or_create(&labels).set(until);
+            self.lock_period.get_or_create(&labels).set(period);
+        } else {
+            self.locked_until.remove(&labels);
+            self.lock_period.remove(&labels);
+        }
+    }
+
     /// Sets whether a Maintenance covers the repository object.
     pub fn maintenance_configured(&self, kind: RepositoryKind, name: &str, configured: bool) {
         let labels = ByRepository::of(kind, name);
@@ -338,6 +389,19 @@ impl BackupMetrics {
             .inc();
     }
 
+    /// Reports whether a policy's pruning awaits approval. The series exists only while it does.
+    pub fn prune_held(&self, namespace: &str, policy: &str, held: bool) {
+        let labels = ByPolicy {
+            namespace: namespace.to_owned(),
+            policy: policy.to_owned(),
+        };
+        if held {
+            self.prune_held.get_or_create(&labels).set(1);
+        } else {
+            self.prune_held.remove(&labels);
+        }
+    }
+
     /// Sets the time of a policy's last successful backup. `None` removes the series.
     pub fn last_backup(&self, namespace: &str, policy: &str, at: Option<jiff::Timestamp>) {
         let labels = ByPolicy {
@@ -354,6 +418,35 @@ impl BackupMetrics {
     /// Records the duration of a finished restore.
     pub fn restored(&self, result: BackupResult, seconds: f64) {
         self.restores.get_or_create(&ByResult { result }).observe(seconds);
+    }
+
+    /// Sets whether a schedule has stopped producing backups. `None` removes the series.
+    pub fn schedule_stalled(&self, key: &crate::cache::keys::ObjectKey, stalled: Option<bool>) {
+        let labels = BySchedule {
+            namespace: key.namespace.clone(),
+            schedule: key.name.clone(),
+        };
+        match stalled {
+            Some(stalled) => _ = self.schedule_stalled.get_or_create(&labels).set(stalled.into()),
+            None => _ = self.schedule_stalled.remove(&labels),
+        }
+    }
+
+    /// Sets a policy's verification gauges. `None` and `false` remove the respective series.
+    pub fn verification(&self, namespace: &str, policy: &str, at: Option<jiff::Timestamp>, failed: bool) {
+        let labels = ByPolicy {
+            namespace: namespace.to_owned(),
+            policy: policy.to_owned(),
+        };
+        for (gauge, value) in [
+            (&self.last_verified, at.map(|at| at.as_second())),
+            (&self.verification_failed, failed.then_some(1)),
+        ] {
+            match value {
+                Some(value) => _ = gauge.get_or_create(&labels).set(value),
+                None => _ = gauge.remove(&labels),
+            }
+        }
     }
 
     /// A schedule created a Snapshot.

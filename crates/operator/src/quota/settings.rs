@@ -15,6 +15,14 @@ pub struct QuotaArgs {
     /// Annotate a Plan to retry its rejected backup if quota is freed shortly after the scheduled time.
     #[arg(long = "quota-touch-plans", env = "HOLDFAST_QUOTA_TOUCH_PLANS", default_value_t = true, action = clap::ArgAction::Set)]
     pub touch_plans: bool,
+    /// Admit one backup above the quota every this many days for applications whose driver prunes only after
+    /// a new backup. 0 disables this.
+    #[arg(
+        long = "quota-floor-days",
+        env = "HOLDFAST_QUOTA_FLOOR_DAYS",
+        default_value_t = 7
+    )]
+    pub floor_days: u16,
     /// Comma-separated API groups of backup strategies, in addition to `strategy.backups.cozystack.io`.
     #[arg(
         long = "quota-strategy-groups",
@@ -47,6 +55,8 @@ pub struct QuotaSettings {
     pub strategy_groups: BTreeSet<String>,
     /// How long usage changes are collected before a ResourceQuota is updated.
     pub debounce: Duration,
+    /// The time between backups admitted above the quota; zero disables them.
+    pub floor: jiff::SignedDuration,
 }
 
 impl QuotaSettings {
@@ -66,6 +76,7 @@ impl QuotaSettings {
                 .chain(own)
                 .collect(),
             debounce: Duration::from_secs(1),
+            floor: jiff::SignedDuration::from_hours(24 * i64::from(settings.quota.floor_days)),
         }
     }
 }

@@ -3,27 +3,16 @@
 use crate::cache::Cache;
 use crate::cache::keys::RepositoryKey;
 use crate::cache::views::RepositoryView;
+pub use crate::cache::views::allows;
 use crate::context::{Context, Error};
 use crate::runtime::write::{WriteError, ignore_gone};
-use holdfast_api::repository::{AllowedNamespaces, OnProbeFailure, RepositoryPhase};
+use holdfast_api::repository::{OnProbeFailure, RepositoryPhase};
 use holdfast_api::{ClusterRepository, Repository, names};
 use holdfast_core::health::{self, Probe};
 use jiff::{SignedDuration, Timestamp};
 use kube::Api;
 use serde_json::json;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// Whether `spec.allowedNamespaces` matches a namespace. Matches nothing unless exactly one field is set.
-#[must_use]
-pub fn allows(allowed: &AllowedNamespaces, name: &str, labels: &BTreeMap<String, String>) -> bool {
-    match (&allowed.list, &allowed.selector, allowed.all) {
-        (Some(list), None, None) => list.iter().any(|n| n == name),
-        (None, Some(selector), None) => selector.selects(labels),
-        (None, None, Some(all)) => all,
-        _ => false,
-    }
-}
 
 /// Checks that `namespace` may use the repository. The error is a message for a condition.
 pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) -> Result<(), String> {
@@ -95,7 +84,15 @@ pub fn probe(view: &RepositoryView) -> Probe {
 #[must_use]
 pub fn deadline(view: &RepositoryView) -> i64 {
     let known = view.status.connection.as_ref().and_then(|c| c.deadline_seconds);
-    known.unwrap_or(health::FIRST_DEADLINE)
+    known.unwrap_or(0).max(initial_deadline(view))
+}
+
+/// The connection deadline before any timeout has extended it, in seconds.
+#[must_use]
+pub fn initial_deadline(view: &RepositoryView) -> i64 {
+    let bootstrap = view.spec.bootstrap.as_ref();
+    let configured = bootstrap.and_then(|b| b.failure_policy.as_ref()?.active_deadline_seconds);
+    configured.unwrap_or(health::FIRST_DEADLINE)
 }
 
 /// Extra seconds that a slow repository needs to connect, to be added to the deadline of other Jobs.

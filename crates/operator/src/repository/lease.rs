@@ -17,7 +17,7 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Part of the stored Lease name, for every engine.
 const ENGINE: &str = "Restic";
@@ -155,10 +155,37 @@ impl DeletionLease {
         self.update(ctx, [(names::QUEUE_KEPT_INCOMPLETE, at)]).await
     }
 
-    /// Whether the Lease records a hold or a journal gap, and so must not be garbage collected.
+    /// Future-dated acknowledgements that were clamped or rejected.
+    #[must_use]
+    pub fn used_acknowledgements(&self) -> BTreeSet<Timestamp> {
+        let values = self
+            .annotation(names::QUEUE_USED_ACKNOWLEDGEMENTS)
+            .map_or("", String::as_str);
+        values.split(',').filter_map(|value| value.parse().ok()).collect()
+    }
+
+    /// Stores the used acknowledgements if they have changed.
+    pub async fn set_used_acknowledgements(
+        &mut self,
+        ctx: &Context,
+        used: &BTreeSet<Timestamp>,
+    ) -> Result<(), Error> {
+        if *used == self.used_acknowledgements() {
+            return Ok(());
+        }
+        let values: Vec<String> = used.iter().map(ToString::to_string).collect();
+        self.update(
+            ctx,
+            [(names::QUEUE_USED_ACKNOWLEDGEMENTS, Some(values.join(",")))],
+        )
+        .await
+    }
+
+    /// Whether the Lease has state that must outlive the pending deletions.
     #[must_use]
     pub fn has_durable_state(&self) -> bool {
-        self.annotation(names::QUEUE_LATCH).is_some()
+        self.annotation(names::QUEUE_USED_ACKNOWLEDGEMENTS).is_some()
+            || self.annotation(names::QUEUE_LATCH).is_some()
             || self.annotation(names::QUEUE_KEPT_INCOMPLETE).is_some()
     }
 

@@ -27,6 +27,8 @@ pub struct Locks {
     repositories: std::sync::Mutex<HashMap<String, Arc<Mutex<()>>>>,
     /// Serializes counting and creating delete Jobs under the cluster-wide limit. Taken after a repository's lock.
     pub delete_job_limit: Mutex<()>,
+    /// Serializes counting and creating backup Jobs under `maxConcurrentJobs`. Taken before a repository's lock.
+    pub backup_job_limit: Mutex<()>,
 }
 
 impl Locks {
@@ -241,11 +243,13 @@ pub async fn unfinished_pod(
     }))
 }
 
-/// Lists the pods that the Job controls. The label alone is not trusted because any pod can carry it.
+/// Lists the pods that the Job controls.
 pub async fn pods(client: &kube::Client, job: &JobView) -> Result<Vec<Pod>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(client.clone(), &job.key().namespace);
     let selector = format!("batch.kubernetes.io/controller-uid={}", job.uid());
     let mut pods = list_pods(&api, &selector).await?;
+    // A tenant can forge an owner reference, but admission reserves this label.
+    pods.retain(|pod| pod.labels().contains_key(names::OP_LABEL));
     pods.retain(|pod| {
         pod.owner_references().iter().any(|owner| {
             let is_job = owner.kind == "Job" && owner.api_version.starts_with("batch/");

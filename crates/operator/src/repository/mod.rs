@@ -2,9 +2,11 @@
 //! is scanned, and which snapshots were recently deleted or retained.
 
 pub mod access;
+pub mod acknowledgement;
 pub mod adoption;
 pub mod backups;
 pub mod batch_log;
+pub mod history;
 pub mod journal;
 pub mod lease;
 pub mod lock;

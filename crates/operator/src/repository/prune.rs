@@ -30,7 +30,12 @@ pub async fn delete(
     kept: Option<&str>,
 ) -> Result<(), WriteError> {
     // The annotation expires, so read the clock for each Snapshot rather than once per reconcile.
-    let patch = annotations(cause, kept, ctx.clock.now());
+    let mut patch = annotations(cause, kept, ctx.clock.now());
+    // Retention did not count this prune as a loss. Without the time, switching the terminating Snapshot to
+    // `deletionPolicy: Delete` makes it an external deletion instead of bypassing both checks.
+    if cause == "retention" && !crate::cache::facts::deletes_data(view) {
+        patch["metadata"]["annotations"][PRUNED_AT] = Value::Null;
+    }
     let annotated = ctx.writer.update(view, patch).await?;
     ctx.writer.delete_unchanged(&annotated).await
 }

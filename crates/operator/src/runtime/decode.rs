@@ -155,6 +155,7 @@ mod tests {
     use super::*;
     use k8s_openapi::api::coordination::v1::Lease;
     use kube::core::{ObjectList, WatchEvent};
+    use proptest::{collection, prelude::*};
 
     /// Decodes `item` as a watch event and in a list, and checks that the next list item is unaffected.
     fn decode(item: &str) -> Decoded<Lease> {
@@ -172,6 +173,29 @@ mod tests {
         let decoded = decode(&json!({ "metadata": { "managedFields": entries } }).to_string());
         assert_eq!(decoded.meta().managed_fields.as_ref().unwrap().len(), 1);
         assert_eq!(decoded.into_object().unwrap().metadata.managed_fields, None);
+    }
+
+    fn any_json() -> impl Strategy<Value = Value> {
+        let leaf = prop_oneof![
+            any::<Option<bool>>().prop_map(Value::from),
+            any::<i64>().prop_map(Value::from),
+            any::<f32>().prop_map(Value::from),
+            ".{0,8}|[09]{4}-12-31T23:59:59Z".prop_map(Value::from),
+        ];
+        let key = "managedFields|fieldsV1|time|labels|ownerReferences|deletionTimestamp|renewTime|.";
+        leaf.prop_recursive(4, 32, 4, move |inner| {
+            let array = collection::vec(inner.clone(), 0..4).prop_map(Value::from);
+            let object = collection::btree_map(key, inner, 0..4).prop_map(|map| json!(map));
+            prop_oneof![array, object]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn arbitrary_json_never_breaks_a_list_or_watch(metadata in any_json(), spec in any_json()) {
+            decode(&spec.to_string());
+            decode(&json!({ "metadata": metadata, "spec": spec }).to_string());
+        }
     }
 
     #[test]

@@ -79,7 +79,7 @@ impl Foreign {
         Self::new(Presence::Unknown)
     }
 
-    /// No other operator, for tests.
+    /// For tests, and when the backup controllers are disabled.
     #[must_use]
     pub fn none() -> Self {
         Self::new(Presence::None)

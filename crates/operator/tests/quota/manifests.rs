@@ -123,13 +123,13 @@ async fn cozystack_manifests_are_applied_and_counted() {
             .map(|(key, value)| (key, value.0))
             .collect()
     };
-    // Two Etcd Backups (48 and 49 Mi), five of unknown size, and one succeeded job without a Backup.
+    // Two Etcd Backups (48 and 49 Mi), five of unknown size, and a succeeded and a timed-out job without one.
     tenant
         .fixture
         .until("tenant-acme to be counted", async || {
             let used = used("tenant-acme", "tenant-quota").await;
             used.get(SIZE).map(String::as_str) == Some("97Mi")
-                && used.get(COUNT).map(String::as_str) == Some("8")
+                && used.get(COUNT).map(String::as_str) == Some("9")
         })
         .await;
     tenant
@@ -152,7 +152,7 @@ async fn cozystack_manifests_are_applied_and_counted() {
         )
         .await;
     let unreported = "cozystack_backup_quota_unreported_artifacts{namespace=\"tenant-acme\"}";
-    assert_eq!(tenant.operator.metric(unreported), Some(6.0));
+    assert_eq!(tenant.operator.metric(unreported), Some(7.0));
 
     for name in of_manifests {
         namespaces

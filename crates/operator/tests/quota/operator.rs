@@ -85,6 +85,7 @@ impl TestOperator {
                     streaming_lists: false,
                     strategy_groups: BTreeSet::from([names::STRATEGY_GROUP.to_owned()]),
                     debounce: Duration::from_secs(1),
+                    floor: jiff::SignedDuration::ZERO,
                 };
                 let config = client_config().await;
                 let client = Client::try_from(config).expect("a client");
@@ -493,7 +494,7 @@ impl Tenant {
             match status.state {
                 ArtifactState::Attributed | ArtifactState::PendingPurge | ArtifactState::Retained => {
                     size += status.size_bytes.unwrap_or_default();
-                    count += 1;
+                    count += i64::from(status.reason.as_deref() != Some("MeasuredPrefix"));
                 }
                 ArtifactState::InFlight | ArtifactState::Released | ArtifactState::WrittenOff => {}
                 ArtifactState::Unknown => panic!("a record without a state: {status:?}"),

@@ -156,36 +156,32 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     tenant.quota().await;
     TestStore::put(&tenant, "one.db", 1 << 20);
     TestStore::put(&tenant, "two.db", 3 << 20);
-    TestStore::put(&tenant, "left-behind", 5);
+    TestStore::put(&tenant, "left-behind", 1 << 20);
     for name in ["one", "two"] {
         tenant.backup(name, MONGO, Some(&tenant.uri(name)), None).await;
     }
     tenant.until_used("0", "2").await;
     let archive = TestStore::open(&tenant).await;
-    tenant.until_used("4Mi", "2").await;
+    tenant.until_used("5Mi", "2").await;
     let status = archive
         .until("the store to be listed", |status| {
             is_ready(status, "True", "Listed")
         })
         .await;
-    let found = status.unaccounted.first().expect("unaccounted data");
-    assert_eq!(
-        (found.namespace.as_str(), found.objects, found.bytes),
-        (tenant.namespace(), 1, 5)
-    );
+    assert_eq!(status.unaccounted, [], "the leftover object is charged");
     assert_eq!(status.versioned, None, "the server does not report versioning");
     let last = status.last_complete_listing.expect("one");
-    assert_eq!((last.objects, last.bytes), (3, (4 << 20) + 5));
+    assert_eq!((last.objects, last.bytes), (3, 5 << 20));
 
     // Data deleted directly is released only after two listings.
     tenant.delete_backup("one").await;
     archive.prune("one.db");
     archive.list().await;
-    assert_eq!(tenant.fixture.used("cap").await[SIZE], "4Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "5Mi");
     archive.list().await;
-    tenant.until_used("3Mi", "1").await;
+    tenant.until_used("4Mi", "1").await;
 
-    // Releasing all remaining bytes requires approval.
+    // Releasing most of the remaining bytes requires approval.
     tenant.delete_backup("two").await;
     archive.prune("two.db");
     archive.list().await;
@@ -202,9 +198,9 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     );
     archive.annotate(names::APPROVE_RELEASE, "another").await;
     archive.list().await;
-    assert_eq!(tenant.fixture.used("cap").await[SIZE], "3Mi");
+    assert_eq!(tenant.fixture.used("cap").await[SIZE], "4Mi");
     archive.annotate(names::APPROVE_RELEASE, &pending.token).await;
-    tenant.until_used("0", "0").await;
+    tenant.until_used("1Mi", "0").await;
     archive
         .until("the approval to be recorded", |status| {
             let approval = status.approved_release.as_ref();

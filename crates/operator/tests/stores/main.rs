@@ -428,7 +428,7 @@ async fn invalid_responses_fail_the_listing() {
     let walk = || Listing::begin(&Ledger::default(), scope(&store).expect("a scope"), at(1));
     let page = |key: &str, next: Option<&str>| {
         FixedPage(Page {
-            objects: vec![(key.to_owned(), 1)],
+            objects: vec![(key.to_owned(), 1, at(0))],
             next: next.map(str::to_owned),
         })
     };

@@ -68,7 +68,7 @@ fn listed(id: &str, start_time: Timestamp) -> ListedSnapshot {
 impl Fixture {
     /// Creates policy `p` with a creation time one hour ago.
     fn adopter(&self, spec: Value) {
-        let mut full = json!({ "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] });
+        let mut full = json!({ "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] });
         for (key, value) in spec.as_object().unwrap() {
             full[key] = value.clone();
         }

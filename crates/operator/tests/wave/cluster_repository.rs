@@ -195,3 +195,32 @@ async fn unplaced_snapshots_are_reported_only_on_change() {
         );
     }
 }
+
+#[tokio::test]
+async fn fallback_namespace_receives_snapshots_without_a_namespace() {
+    for (allowed, placed) in [(json!(["backup", "spare"]), 1), (json!(["backup"]), 0)] {
+        let fixture = shared(4);
+        fixture.tenants(&[("spare", 0)]);
+        fixture.server.edit(SHARED, |r| {
+            r["spec"]["catalog"] = json!({ "fallbackNamespace": "spare" });
+            r["spec"]["allowedNamespaces"] = json!({ "list": allowed });
+        });
+        let listing = ["backup", "elsewhere"].map(|hostname| {
+            let mut snapshot = listed(hostname);
+            snapshot.source.hostname = hostname.into();
+            snapshot
+        });
+        let view = RepositoryView::cluster(serde_json::from_value(fixture.shared()).unwrap());
+        let started = Timestamp::now() + SignedDuration::from_secs(1);
+        apply_listing(&fixture.ctx, &view, started, &ScanRequest::default(), &listing)
+            .await
+            .unwrap();
+        let count = |namespace| {
+            fixture
+                .server
+                .under(path_in(namespace, "").trim_end_matches('/'))
+                .len()
+        };
+        assert_eq!((count("backup"), count("spare")), (1, placed));
+    }
+}

@@ -133,7 +133,7 @@ async fn pending_job_follows_its_volume() {
         let first = uid();
         let own = json!({
             "metadata": {
-                "name": "a-x", "namespace": "backup", "labels": { "batch.kubernetes.io/controller-uid": first },
+                "name": "a-x", "namespace": "backup", "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": first },
                 "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "a", "uid": first, "controller": true }],
             },
             "spec": { "nodeName": node, "containers": [] },

@@ -99,7 +99,7 @@ async fn failed_mount_is_unreachable_but_slow_pull_is_not() {
             json!({
                 "metadata": {
                     "name": "nas-bootstrap-x", "namespace": "backup", "uid": "of-pod",
-                    "labels": { "batch.kubernetes.io/controller-uid": uid },
+                    "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": uid },
                     "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "nas-bootstrap", "uid": uid, "controller": true }],
                 },
                 "status": { "phase": "Pending", "containerStatuses": [{
@@ -234,4 +234,109 @@ async fn periodic_refresh_scans_after_interval() {
         fixture.reconcile_repository().await;
         assert_eq!(fixture.listings_begun(), listed, "{catalog}");
     }
+}
+
+#[tokio::test]
+async fn volume_that_is_deleted_with_its_namespace_is_reported() {
+    let fixture = Fixture::new(10);
+    fixture
+        .server
+        .edit("/api/v1/namespaces/backup/persistentvolumeclaims/store", |pvc| {
+            pvc["spec"] = json!({ "volumeName": "pv" })
+        });
+    for (policy, at_risk) in [("Delete", true), ("Retain", false)] {
+        let volume =
+            json!({ "metadata": { "name": "pv" }, "spec": { "persistentVolumeReclaimPolicy": policy } });
+        fixture.server.put("/api/v1/persistentvolumes/pv", volume);
+        fixture.reconcile_repository().await;
+        let conditions = fixture.nas()["status"]["conditions"].to_string();
+        assert_eq!(
+            conditions.contains("kubectl patch pv pv"),
+            at_risk,
+            "{conditions}"
+        );
+    }
+}
+
+fn kopia_on_s3() -> Fixture {
+    let fixture = Fixture::new(10);
+    let keys = json!({ "AWS_ACCESS_KEY_ID": "eA==", "AWS_SECRET_ACCESS_KEY": "eA==" });
+    fixture.server.put(
+        "/api/v1/namespaces/backup/secrets/s3",
+        json!({ "metadata": { "name": "s3" }, "data": keys }),
+    );
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["engine"] = json!("Kopia");
+        r["spec"]["backend"] = json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "s3" } } } });
+    });
+    fixture
+}
+
+#[tokio::test]
+async fn object_locks_are_extended_when_due_even_during_a_hold() {
+    let fixture = kopia_on_s3();
+    let configure = |retention: Value| {
+        fixture.server.edit(&repository_path(), |r| {
+            r["spec"]["parameters"] = json!({ "blobRetention": retention });
+            r["spec"]["health"] = json!({ "probe": { "enabled": false } });
+            r["status"]["deletionProtection"] = json!({ "heldThrough": LONG_AGO });
+        });
+    };
+    // Runs one bootstrap Job that reports locks for this many more hours, and returns its settings.
+    let probe = async |hours: Option<i64>| {
+        fixture.server.edit(&repository_path(), |r| {
+            r["status"]["health"] = json!({ "lastProbeAt": LONG_AGO });
+            r["status"]["catalog"] = json!({ "lastRefreshAt": jiff::Timestamp::now() });
+        });
+        fixture.reconcile_repository().await;
+        let spec = crate::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
+        let until = hours.map(|hours| jiff::Timestamp::now() + jiff::SignedDuration::from_hours(hours));
+        fixture
+            .connects_with(json!({ "created": false, "snapshots": 0, "protectedUntil": until }))
+            .await;
+        spec["repository"]["kopia"].clone()
+    };
+    let status = || fixture.nas()["status"]["blobRetention"].clone();
+
+    configure(json!({ "compliance": { "period": "100h" } }));
+    let plain = json!({ "blobRetention": ["COMPLIANCE", 360_000] });
+    assert_eq!(probe(None).await, plain, "connecting does not wait for locks");
+    // A failed extension is retried, and 74 of 100 hours are not enough.
+    for hours in [None, Some(74), Some(100)] {
+        assert_eq!(probe(hours).await["extendLocksSeconds"], 3600);
+        assert_eq!(status()["protectedUntil"].is_string(), hours.is_some());
+    }
+    let protected = status();
+    assert_eq!(probe(None).await, plain);
+    assert_eq!(status(), protected);
+    let metrics = fixture.ctx.metrics.runtime.clone();
+    metrics.leader(true);
+    fixture.reconcile_repository().await;
+    assert!(metrics.text().contains("kopiur_repository_lock_period_seconds{"));
+
+    configure(json!({ "compliance": { "period": "24h" } }));
+    probe(None).await;
+    assert!(
+        status().is_null(),
+        "new data would expire before the recorded time"
+    );
+    configure(json!({ "governance": { "period": "24h" } }));
+    assert_eq!(probe(None).await["blobRetention"], json!(["GOVERNANCE", 86_400]));
+    configure(json!({ "disabled": true }));
+    assert_eq!(probe(None).await, json!({ "blobRetention": ["none", 0] }));
+}
+
+#[tokio::test]
+async fn point_in_time_is_passed_to_mover_and_disables_maintenance() {
+    let fixture = kopia_on_s3();
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["backend"]["s3"]["pointInTime"] = json!(LONG_AGO)
+    });
+    fixture.reconcile_repository().await;
+    let spec = crate::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
+    assert_eq!(spec["repository"]["bucket"]["pointInTime"], LONG_AGO);
+    assert_eq!(
+        fixture.condition(&fixture.nas(), "MaintenanceConfigured").1,
+        "MaintenanceDisabled"
+    );
 }

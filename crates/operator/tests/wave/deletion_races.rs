@@ -149,7 +149,7 @@ async fn pod_of_previous_job_with_same_name_is_ignored() {
             json!({
                 "metadata": { "name": name, "labels": {
                     "batch.kubernetes.io/job-name": "nas-bootstrap",
-                    "batch.kubernetes.io/controller-uid": uid,
+                    "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": uid,
                 }},
                 "status": { "containerStatuses": [{
                     "name": "mover", "image": "", "imageID": "", "ready": false, "restartCount": 0,
@@ -235,7 +235,7 @@ impl Fixture {
             json!({
                 "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
                 "metadata": { "name": "p", "namespace": "backup" },
-                "spec": { "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] },
+                "spec": { "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] },
             }),
         );
         self.snapshot(name, json!({}));

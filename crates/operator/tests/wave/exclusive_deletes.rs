@@ -77,7 +77,7 @@ fn pod(fixture: &Fixture, status: Value) {
         json!({
             "metadata": {
                 "name": "nightly-x", "namespace": "backup",
-                "labels": { "batch.kubernetes.io/controller-uid": "j-nightly" },
+                "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": "j-nightly" },
                 "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "nightly", "uid": "j-nightly", "controller": true }],
             },
             "status": status,

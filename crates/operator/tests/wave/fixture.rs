@@ -157,7 +157,7 @@ impl Fixture {
             json!({
                 "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "SnapshotPolicy",
                 "metadata": { "name": "p", "namespace": "backup", "uid": "policy", "generation": 1 },
-                "spec": { "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] },
+                "spec": { "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] },
             }),
         );
         self.server.put(
@@ -266,7 +266,7 @@ impl Fixture {
                     "namespace": namespace,
                     "labels": {
                         "batch.kubernetes.io/job-name": name,
-                        "batch.kubernetes.io/controller-uid": job["metadata"]["uid"],
+                        "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": job["metadata"]["uid"],
                     },
                     "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": name, "uid": job["metadata"]["uid"], "controller": true }],
                 },

@@ -298,7 +298,8 @@ async fn rejected_pod_is_reported_with_the_admission_error() {
     reconcile(&fixture).await;
     let (path, job) = run(&fixture.server).unwrap();
     fixture.server.edit(&path, |job| {
-        job["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+        job["metadata"]["creationTimestamp"] =
+            json!(jiff::Timestamp::now() - jiff::SignedDuration::from_secs(30));
     });
     let event = json!({
         "metadata": { "name": "e", "namespace": "backup" },

@@ -95,7 +95,7 @@ async fn managed_maintenance_follows_repository_spec() {
             "full": { "cron": "0 2 * * *", "jitter": "30m" },
             "timezone": "Asia/Kolkata",
         },
-        "failurePolicy": { "activeDeadlineSeconds": 4321, "backoffLimit": 5 },
+        "failurePolicy": { "activeDeadlineSeconds": 4321, "backoffLimit": 5, "podStartupDeadlineSeconds": 77 },
         "takeoverPolicy": "Force",
         "namespace": "backup",
     });

@@ -4,7 +4,8 @@
 //! Manifests are changed only where validation requires it (`docs/reference/manifests.md`).
 
 use crate::cluster_repository::{SHARED, shared};
-use crate::fixture::{Fixture, JOBS, snapshot_path};
+use crate::csi;
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::pod_fields::merge;
 use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
 use holdfast_operator::controllers::{reconcile_snapshot, repository as repositories, restore};
@@ -95,6 +96,9 @@ fn normalize(mut object: Value) -> String {
     ] {
         object["metadata"].as_object_mut().unwrap().remove(field);
     }
+    if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
+        annotations.remove(holdfast_api::names::SETTINGS_HASH);
+    }
     let owners = object.pointer_mut("/metadata/ownerReferences");
     if let Some(owners) = owners.and_then(Value::as_array_mut) {
         for owner in owners.iter_mut().filter(|owner| owner["kind"] == "Job") {
@@ -148,9 +152,7 @@ async fn backup_to(object: Value) -> String {
 
 #[tokio::test]
 async fn backup_to_existing_nfs_export() {
-    // The manifest omits the Secret's required namespace.
-    let namespace = json!({ "encryption": { "passwordSecretRef": { "namespace": "backup-system" } } });
-    let job = backup_to(repository("01-clusterrepo-nfs-adopt", &namespace)).await;
+    let job = backup_to(repository("01-clusterrepo-nfs-adopt", &json!({}))).await;
     insta::assert_snapshot!("01-clusterrepo-nfs-adopt", job);
 }
 
@@ -201,7 +203,7 @@ async fn populator_restores_as_root_with_projected_credentials() {
             "metadata": { "name": "wiki", "namespace": "apps", "uid": "policy-uid", "generation": 1 },
             "spec": {
                 "repository": { "kind": "ClusterRepository", "name": "objects" },
-                "sources": [{ "pvc": { "name": "wiki" } }],
+                "copyMethod": "Direct", "sources": [{ "pvc": { "name": "wiki" } }],
             },
         }),
     );
@@ -270,4 +272,32 @@ async fn populator_restores_as_root_with_projected_credentials() {
         .into_iter()
         .find(|(object_path, _)| !object_path.ends_with("/wiki"));
     insta::assert_snapshot!("14-restore-populator-and-pvc.claim", normalize(filled.unwrap().1));
+}
+
+#[tokio::test]
+async fn backup_from_volume_snapshot_with_persistent_cache() {
+    let name = "07-policy-full-gfs-retain-default";
+    let fixture = csi::csi(load(name).remove(0)["spec"].take());
+    let mut lake = shared(10).server.get(SHARED).unwrap();
+    lake["spec"]["engine"] = json!("Kopia");
+    fixture.server.remove(&repository_path());
+    csi::put(&fixture, &format!("{GROUP}/clusterrepositories"), "lake", lake);
+    csi::put(
+        &fixture,
+        csi::CLASSES,
+        "csi-ceph-blockpool",
+        json!({ "driver": "csi" }),
+    );
+    let pvc = fixture.server.get(csi::SOURCE).unwrap();
+    csi::put(
+        &fixture,
+        "/api/v1/namespaces/backup/persistentvolumeclaims",
+        "photos",
+        pvc,
+    );
+    csi::advance(&fixture).await;
+    let job = fixture
+        .job_of("a")
+        .unwrap_or_else(|| panic!("no Job: {:?}", fixture.server.get(&snapshot_path("a"))));
+    insta::assert_snapshot!("07-policy-full-gfs-retain-default", normalize(job));
 }

@@ -73,7 +73,7 @@ impl Cluster {
                     "apiVersion": "v1", "kind": "Pod",
                     "metadata": {
                         "name": uid, "namespace": api_path.namespace,
-                        "labels": { "batch.kubernetes.io/controller-uid": uid },
+                        "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": uid },
                         "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "", "uid": uid, "controller": true }],
                     },
                     "status": { "phase": "Succeeded", "containerStatuses": [{

@@ -9,7 +9,7 @@ use holdfast_operator::controllers::{maintenance, reconcile_snapshot, restore};
 use serde_json::{Value, json};
 
 /// Every mover setting, with non-default values.
-fn mover_settings() -> Value {
+pub fn mover_settings() -> Value {
     json!({
         "securityContext": { "runAsUser": 1050, "runAsGroup": 1051 },
         "podSecurityContext": { "fsGroup": 1052, "fsGroupChangePolicy": "Always", "supplementalGroups": [1053] },
@@ -93,7 +93,7 @@ impl Fixture {
     }
 
     /// Creates a Restore into the PVC `data`, merging `spec` into its spec.
-    fn restore_of(&self, spec: Value) {
+    pub fn restore_of(&self, spec: Value) {
         self.server.put(
             "/api/v1/namespaces/backup/persistentvolumeclaims/data",
             json!({ "metadata": { "name": "data", "uid": "data-uid" }, "spec": {} }),
@@ -114,7 +114,7 @@ impl Fixture {
         self.server.put(&restore_path(), object);
     }
 
-    async fn reconcile_restore(&self) {
+    pub async fn reconcile_restore(&self) {
         for _ in 0..4 {
             let key = ObjectKey::new("backup", "back");
             restore::reconcile(&self.ctx, &key).await.expect("reconcile");
@@ -122,7 +122,7 @@ impl Fixture {
     }
 
     /// The Job of a manual run of a Maintenance with this spec.
-    async fn maintenance_job(&self, spec: Value) -> Value {
+    pub async fn maintenance_job(&self, spec: Value) -> Value {
         let mut object = json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "Maintenance",
             "metadata": {
@@ -144,14 +144,14 @@ impl Fixture {
         self.only_job().1
     }
 
-    fn only_job(&self) -> (String, Value) {
+    pub fn only_job(&self) -> (String, Value) {
         let jobs = self.server.under(JOBS);
         assert_eq!(jobs.len(), 1, "{:?}", self.server.get(&restore_path()));
         jobs.into_iter().next().unwrap()
     }
 
     /// Finishes the resolve Job and returns the restore Job.
-    async fn writing_job(&self) -> Value {
+    pub async fn writing_job(&self) -> Value {
         self.reconcile_restore().await;
         let (path, _) = self.only_job();
         let found = json!({
@@ -226,7 +226,7 @@ fn assert_cache_settings(job: &Value) {
     );
 }
 
-fn kopia_fixture() -> Fixture {
+pub fn kopia_fixture() -> Fixture {
     let fixture = Fixture::new(10);
     fixture
         .server
@@ -471,4 +471,12 @@ async fn restore_repository_namespace_is_used_for_lookup() {
         .condition(&fixture.server.get(&restore_path()).unwrap(), "Ready")
         .2;
     assert!(fragment.contains("elsewhere"), "{fragment}");
+}
+
+#[tokio::test]
+async fn selection_is_passed_to_mover() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({ "selection": { "paths": ["a", "b/c"] } }));
+    let spec = work(&fixture.writing_job().await);
+    assert_eq!(spec["operation"]["restore"]["item"]["paths"], json!(["a", "b/c"]));
 }

@@ -21,7 +21,7 @@ impl Fixture {
         fixture
             .server
             .put(&format!("{CRD}/{name}"), json!({ "metadata": { "name": name } }));
-        let mut spec = json!({ "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }] });
+        let mut spec = json!({ "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }] });
         if let Some(mode) = on_policy_delete {
             spec["deletion"] = json!({ "onPolicyDelete": mode });
         }
@@ -140,7 +140,7 @@ async fn leftover_prune_annotation_does_not_bypass_breaker() {
                 "finalizers": ["kopiur.home-operations.com/policy-cleanup"],
             },
             "spec": {
-                "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }],
+                "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }],
                 "deletion": { "onPolicyDelete": "Delete" },
             },
         }),

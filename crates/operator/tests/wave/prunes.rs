@@ -308,7 +308,7 @@ impl Fixture {
                     "finalizers": ["kopiur.home-operations.com/policy-cleanup"],
                 },
                 "spec": {
-                    "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": "data" } }],
+                    "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }],
                     "retention": { "keepLatest": keep },
                 },
             }),
@@ -351,13 +351,14 @@ async fn mass_prune_after_edit_needs_approval_but_routine_prune_does_not() {
     let (status, reason, message) = fixture.condition(&policy, "MassPruneHeld");
     assert_eq!((status.as_str(), reason.as_str()), ("True", "ThresholdExceeded"));
     assert!(
-        message.contains("20 Snapshots") && message.contains("allow-mass-prune=\"2\""),
+        message.contains("20 Snapshots") && message.contains("allow-mass-prune="),
         "{message}"
     );
     assert_eq!(policy["status"]["retention"]["completedGeneration"], 1);
     assert_eq!(fixture.events_with_reason("MassPruneHeld").len(), 1);
     fixture.server.edit(&policy_path(), |p| {
-        p["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-prune"] = json!("2");
+        p["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-prune"] =
+            json!(message.split('"').nth(1));
     });
     fixture.retention().await;
     assert_eq!(fixture.pruned_count(), 20);
@@ -367,7 +368,7 @@ async fn mass_prune_after_edit_needs_approval_but_routine_prune_does_not() {
     let one = fixture.server.writes(&Method::PATCH, "/snapshots/").remove(0);
     let kept = one.body["metadata"]["annotations"][KEPT].as_str().unwrap();
     assert_eq!(kept.split(',').count(), 10);
-    // Later prunes are routine, regardless of their number.
+    // Prunes that new backups replace are routine, regardless of their number.
     fixture.server.edit(&policy_path(), |p| {
         p["metadata"]["annotations"] = json!({});
     });
@@ -419,7 +420,7 @@ async fn end_time_is_clamped_between_creation_and_now() {
                 "apiVersion": "v1", "kind": "Pod",
                 "metadata": {
                     "name": "nightly-x", "namespace": "backup",
-                    "labels": { "batch.kubernetes.io/controller-uid": "j-nightly" },
+                    "labels": { "kopiur.home-operations.com/op": "mover", "batch.kubernetes.io/controller-uid": "j-nightly" },
                     "ownerReferences": [{ "apiVersion": "batch/v1", "kind": "Job", "name": "nightly", "uid": "j-nightly", "controller": true }],
                 },
                 "status": { "phase": "Succeeded", "containerStatuses": [{

@@ -31,7 +31,7 @@ impl Fixture {
                 "labels": { "tier": "gold" },
                 "finalizers": ["kopiur.home-operations.com/policy-cleanup"],
             },
-            "spec": { "repository": { "name": "nas" }, "sources": [{ "pvc": { "name": name } }] },
+            "spec": { "repository": { "name": "nas" }, "copyMethod": "Direct", "sources": [{ "pvc": { "name": name } }] },
         });
         change(&mut policy);
         self.server
@@ -545,4 +545,40 @@ async fn scheduled_snapshots_follow_policy_deletion_default() {
             "{mode}: released without a Job only if the data is retained"
         );
     }
+}
+
+#[tokio::test]
+async fn schedule_without_successful_backups_is_not_ready() {
+    let fixture = Fixture::new(10);
+    fixture.policy_of("web", |_| {});
+    fixture.due_schedule(named("Forbid"));
+    let expect = async |ready: &str, reason: &str| {
+        fixture.schedule_now().await;
+        let condition = fixture.schedule_condition("Ready");
+        assert_eq!(condition.0, ready, "{condition:?}");
+        assert!(ready == "True" || condition.1 == reason, "{condition:?}");
+        let gauge = format!("schedule=\"nightly\"}} {}", u8::from(ready == "False"));
+        assert!(fixture.ctx.metrics.runtime.text().contains(&gauge));
+    };
+    expect("True", "").await;
+    let child = format!(
+        "{GROUP}/snapshots/{}",
+        fixture.children()[0]["metadata"]["name"].as_str().unwrap()
+    );
+    for (minutes, ready) in [(20, "True"), (40, "False")] {
+        for path in [schedule_path(), format!("{GROUP}/snapshotpolicies/web")] {
+            fixture
+                .server
+                .set_created(&path, Timestamp::now() - SignedDuration::from_mins(minutes));
+        }
+        expect(ready, "BackupsOverdue").await;
+    }
+    fixture
+        .server
+        .edit(&child, |s| s["status"]["phase"] = json!("Failed"));
+    expect("False", "BackupFailed").await;
+    fixture.server.edit(&child, |s| {
+        s["status"] = json!({ "phase": "Succeeded", "timing": { "endTime": Timestamp::now() } })
+    });
+    expect("True", "").await;
 }

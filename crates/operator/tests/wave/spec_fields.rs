@@ -179,7 +179,7 @@ async fn backup_options_are_passed_to_mover() {
     assert_eq!(actual, json!({ "ignore": usual }));
     let policy = json!({
         "compression": { "compressor": "s2-default", "neverCompress": ["*.jpg", ".gz"] },
-        "upload": { "forceHashPercent": 10 },
+        "upload": { "forceHashPercent": 10, "maxParallelFileReads": 2 },
         "files": { "ignoreRules": ["*.tmp"], "ignoreCacheDirs": false },
         "errorHandling": { "ignoreFileErrors": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false },
     });
@@ -188,7 +188,7 @@ async fn backup_options_are_passed_to_mover() {
         json!({
             "ignore": ["*.tmp"], "ignoreCacheDirs": false,
             "ignoreFileErrors": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false,
-            "compressor": "s2-default", "neverCompress": [".jpg", ".gz"], "forceHashPercent": 10,
+            "compressor": "s2-default", "neverCompress": [".jpg", ".gz"], "forceHashPercent": 10, "parallelReads": 2,
         })
     );
     let actual = backup_options("Kopia", json!({ "files": { "ignoreRules": [] } }))

@@ -157,3 +157,85 @@ async fn undecodable_deletion_blocks_only_repositories_it_could_belong_to() {
         assert_eq!(fixture.job().is_none(), blocks, "{namespace}");
     }
 }
+
+/// Copies an object from namespace `backup` to namespace `outsider`, which may not use the repository.
+fn copy_to_outsider(fixture: &Fixture, path: &str, name: &str, edit: impl FnOnce(&mut Value)) {
+    let mut object = fixture.server.get(path).unwrap();
+    for (field, value) in [("namespace", "outsider"), ("name", name), ("uid", name)] {
+        object["metadata"][field] = json!(value);
+    }
+    edit(&mut object);
+    let collection = path.rsplit_once('/').unwrap().0.replace("backup", "outsider");
+    fixture.server.put(&format!("{collection}/{name}"), object);
+}
+
+fn policy_path() -> String {
+    snapshot_path("p").replace("snapshots", "snapshotpolicies")
+}
+
+#[tokio::test]
+async fn outsider_snapshots_neither_hold_join_nor_share_a_deletion() {
+    let fixture = Fixture::new(3);
+    fixture.run("pending");
+    fixture.snapshot("a", json!({}));
+    copy_to_outsider(&fixture, &policy_path(), "p", |p| {
+        p["spec"]["repository"]["namespace"] = json!("backup")
+    });
+    for name in ["x", "y", "z", "kept"] {
+        copy_to_outsider(&fixture, &snapshot_path("a"), name, |s| {
+            s["status"]["resolved"] = Value::Null;
+            if name == "kept" {
+                s["metadata"].as_object_mut().unwrap().remove("deletionTimestamp");
+            }
+        });
+    }
+    fixture.reconcile().await;
+    let (_, job) = fixture.job().expect("a delete Job");
+    assert_eq!(job["metadata"]["annotations"][names::DELETE_MEMBERS], "u-a");
+}
+
+#[tokio::test]
+async fn outsider_policy_cannot_take_an_identity() {
+    let fixture = Fixture::new(3);
+    fixture.run("pending");
+    let identity = json!({ "username": "p", "hostname": "backup" });
+    let resolved = json!({ "identity": identity, "uniqueId": "id", "sourcePath": "/pvc/data" });
+    copy_to_outsider(&fixture, &policy_path(), "p", |p| {
+        p["spec"]["repository"]["namespace"] = json!("backup");
+        p["status"] = json!({ "resolved": resolved });
+    });
+    let (cache, key) = (&fixture.ctx.cache, ObjectKey::new("backup", "p"));
+    holdfast_operator::cache::identity::of(cache, &key, &cache.policy(&key).unwrap()).unwrap();
+}
+
+#[tokio::test]
+async fn outsider_job_cannot_pose_as_a_kopiur_deletion() {
+    let fixture = Fixture::new(3);
+    fixture.snapshot("a", json!({}));
+    let labels = json!({ names::MANAGED_BY_LABEL: names::FOREIGN_MANAGED_BY });
+    let job = json!({ "metadata": { "name": "backup-a-delete", "namespace": "outsider", "labels": labels } });
+    fixture
+        .server
+        .put("/apis/batch/v1/namespaces/outsider/jobs/backup-a-delete", job);
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some());
+}
+
+#[tokio::test]
+async fn result_of_a_pod_without_the_reserved_label_is_ignored() {
+    let fixture = Fixture::new(3);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    fixture.finish(&fixture.job().unwrap().0, Some("D"), None);
+    for (path, _) in fixture.server.under("/api/v1/namespaces/backup/pods") {
+        fixture.server.edit(&path, |pod| {
+            pod["metadata"]["labels"]
+                .as_object_mut()
+                .unwrap()
+                .remove(names::OP_LABEL);
+        });
+    }
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    assert!(fixture.server.get(&snapshot_path("a")).is_some());
+}

@@ -95,7 +95,10 @@ fn collect(schema: &Value, path: &str, rejected: &BTreeSet<String>, found: &mut 
     if rejected.contains(path) {
         return;
     }
-    if let Some(properties) = schema["properties"].as_object() {
+    if path.ends_with(".securityContext") || path.ends_with(".podSecurityContext") {
+        // Kubernetes types that are passed to the pod whole.
+        found.insert(path.to_owned());
+    } else if let Some(properties) = schema["properties"].as_object() {
         for (name, schema) in properties {
             collect(schema, &format!("{path}.{name}"), rejected, found);
         }

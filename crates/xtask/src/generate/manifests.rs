@@ -58,6 +58,10 @@ pub const EVIDENCE: &[(&str, Evidence)] = &[
         Evidence::Stored("wave__manifests__05-clusterrepo-s3-ca-deletion-guards.snap"),
     ),
     (
+        "07",
+        Evidence::Stored("wave__manifests__07-policy-full-gfs-retain-default.snap"),
+    ),
+    (
         "11",
         Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::schedule_with_jitter_runs"),
     ),
@@ -78,14 +82,6 @@ pub const EVIDENCE: &[(&str, Evidence)] = &[
         Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::external_maintenance_runs"),
     ),
 ];
-
-/// Alternatives to Helm values that the chart rejects.
-const INSTEAD: &[(&str, &str)] = &[(
-    "maxConcurrentJobs",
-    "remove it. Spread backups with `jitter` in `spec.schedule` or the repository's \
-         `spec.scheduleDefaults`, or limit them with a ResourceQuota on `pods`. \
-         `maxConcurrentDeleteJobs` limits deletions",
-)];
 
 /// `docs/reference/manifests.md`.
 pub fn page(workspace: &Path) -> Result<Generated> {
@@ -233,13 +229,8 @@ fn unknown_values(workspace: &Path, values: &Value) -> Result<Vec<String>> {
     collect_unknown(&schema, values, "", &mut unknown);
     Ok(unknown
         .iter()
-        .map(|path| format!("`{path}` is not a chart value: {}", instead(path)))
+        .map(|path| format!("`{path}` is not a chart value: remove it"))
         .collect())
-}
-
-fn instead(path: &str) -> &'static str {
-    let known = INSTEAD.iter().find(|(value, _)| *value == path);
-    known.map_or("remove it", |(_, instead)| instead)
 }
 
 fn collect_unknown(schema: &Value, values: &Value, path: &str, unknown: &mut Vec<String>) {
@@ -319,7 +310,7 @@ mod tests {
         assert_eq!(with_evidence(&stored).expect("a verdict"), "Accepted.");
         assert!(with_evidence(&[]).is_err(), "accepted without evidence");
         let jobs = verdict_for(json!({ "maxConcurrentJobs": 6 }));
-        assert!(jobs.contains("ResourceQuota on `pods`"), "{jobs}");
+        assert_eq!(jobs, "Accepted by the chart.");
         let mut bad = good;
         bad["paused"] = json!(true);
         assert_eq!(

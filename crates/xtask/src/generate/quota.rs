@@ -162,10 +162,10 @@ fn rejected(reason: RejectReason) -> &'static str {
 fn held(reason: HeldReason) -> &'static str {
     match reason {
         HeldReason::ManyRecords => {
-            "More than ten Artifacts are missing from two consecutive complete listings."
+            "More Artifacts of a namespace are missing than `spec.releaseThreshold.artifacts` allows."
         }
         HeldReason::HalfTheBytes => {
-            "The missing Artifacts make up more than half of the bytes charged for the store."
+            "More of a namespace's bytes are missing than `spec.releaseThreshold.percent` allows."
         }
         HeldReason::EmptyListing => "The listing was empty.",
     }

@@ -94,7 +94,7 @@ pub(super) fn section(
 
 const REPOSITORIES: &str = "Repository, ClusterRepository";
 
-const CONDITIONS: [(&str, &str, &str); 30] = [
+const CONDITIONS: &[(&str, &str, &str)] = &[
     (
         conditions::READY,
         "all kinds",
@@ -139,6 +139,12 @@ const CONDITIONS: [(&str, &str, &str); 30] = [
          unmanaged snapshots or a user runs the command in the message.",
     ),
     (
+        conditions::STORAGE_AT_RISK,
+        REPOSITORIES,
+        "The repository's PersistentVolume has the reclaim policy Delete (ReclaimPolicyDelete), so deleting \
+         its PVC or namespace destroys all backups. Set the reclaim policy to Retain.",
+    ),
+    (
         conditions::SHARED_REPOSITORY,
         REPOSITORIES,
         "Other objects point to the same physical repository, so their deletions are counted together \
@@ -159,8 +165,13 @@ const CONDITIONS: [(&str, &str, &str); 30] = [
     (
         conditions::MASS_PRUNE_HELD,
         "SnapshotPolicy",
-        "After a policy edit or an adoption, retention would prune at least as many snapshots as the \
-         threshold. The message has the approval command.",
+        "Within 24 hours, prunes would exceed new backups by the threshold, or leave that many past days \
+         without a snapshot. The message has the approval command.",
+    ),
+    (
+        conditions::SOURCE_SHRANK,
+        "SnapshotPolicy",
+        "A backup was less than a tenth of the size of an earlier one, which retention therefore keeps.",
     ),
     (
         conditions::IDENTITY_CHANGE_HELD,
@@ -416,7 +427,8 @@ fn after(wait: Wait, then: Timestamp) -> Option<Wait> {
         Wait::DeletionsPaused => Wait::RepositoryBackingOff(then),
         Wait::RepositoryBackingOff(_) => Wait::BackingOff(then),
         Wait::BackingOff(_) => Wait::MemberTooLarge,
-        Wait::MemberTooLarge => Wait::QuietWindow(then),
+        Wait::MemberTooLarge => Wait::MinimumAge(then),
+        Wait::MinimumAge(_) => Wait::QuietWindow(then),
         Wait::QuietWindow(_) => Wait::BatchLive,
         Wait::BatchLive => Wait::JobNotStarted,
         Wait::JobNotStarted => Wait::Withdrawing,

@@ -37,6 +37,11 @@ const INVALID: &[(&str, &str)] = &[
     ("crds.kept=false", "kept"),
     ("leaderElection.renewDeadlineSeconds=15", "renewDeadlineSeconds"),
     ("leaderElection.retryPeriodSeconds=5", "retryPeriodSeconds"),
+    ("backup.enabled=false,quota.enabled=false", "at least one"),
+    (
+        "quota.enabled=false,quota.enforcement=true",
+        "requires quota.enabled",
+    ),
     ("quota.enforced=true", "enforced"),
     ("quota.failurePolicy=Never", "failurePolicy"),
     ("quota.platformCRDs.installed=true", "installed"),
@@ -118,6 +123,7 @@ pub fn check(workspace: &Path, helm: PathBuf) -> Outcome {
     outcome.check("rbac.secrets", named_secrets(&chart));
     outcome.check("features.credentialProjection.enabled", projection(&chart));
     outcome.check("crds.enabled and crds.keep", crd_switches(&chart));
+    outcome.check("backup.enabled and quota.enabled", quota::check_halves(&chart));
     outcome.check("quota.*", quota::check(&chart));
     outcome.check("Kopiur values", compatibility::check(&chart));
     outcome.check("monitoring", monitoring::check(workspace, &chart));
@@ -185,7 +191,7 @@ fn crd_switches(chart: &Chart) -> Result<()> {
 
 /// The pod meets the restricted Pod Security Standard and has the expected probes and environment.
 fn restricted(objects: &[Value]) -> Result<()> {
-    const ENVIRONMENT: [&str; 18] = [
+    const ENVIRONMENT: [&str; 19] = [
         "POD_NAME",
         "POD_IP",
         "HOLDFAST_NAMESPACE",
@@ -201,6 +207,7 @@ fn restricted(objects: &[Value]) -> Result<()> {
         "HOLDFAST_QUOTA_ACCOUNTING",
         "HOLDFAST_QUOTA_ENFORCEMENT",
         "HOLDFAST_QUOTA_TOUCH_PLANS",
+        "HOLDFAST_QUOTA_FLOOR_DAYS",
         "HOLDFAST_QUOTA_STRATEGY_GROUPS",
         "RUST_LOG",
         "KOPIUR_LOG_FORMAT",

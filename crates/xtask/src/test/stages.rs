@@ -246,12 +246,17 @@ fn install(context: &Context) -> Result<Outcome> {
             // Reusing a leftover cluster would hide startup failures.
             drop(Cleanup(workspace, &[CLUSTER.to_owned()]));
         }
-        let running = cluster::up(&cluster::Options {
+        let mut running = cluster::up(&cluster::Options {
             workspace: workspace.clone(),
             name: CLUSTER.to_owned(),
             minor: Some(args.minor().to_owned()),
             control_plane_only: false,
         })?;
+        if sh::available("go") {
+            cluster::csi::enable(&mut running)?;
+        } else {
+            say("Go is not installed, so the tests that need a CSI driver will be skipped");
+        }
         image::load(&running, &deploy::build_testkit(workspace, "localhost")?)?;
     }
     let mut set = vec![

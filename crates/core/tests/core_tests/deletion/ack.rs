@@ -191,26 +191,21 @@ fn acknowledgement_does_not_cover_other_repository_object() {
     assert!(plan.repositories.iter().all(|repository| repository.count == 2));
 }
 
-/// In a GitOps manifest, such a value would approve every wave each time the Repository is recreated.
 #[test]
-fn case_22_far_future_value_stays_rejected() {
+fn case_22_far_future_value_is_clamped_unless_rejected_before() {
     let mut queue = queue(members(10, 100));
-    for (ahead, rejected) in [(300, false), (301, true), (1_000_000, true)] {
-        queue.repositories[0].acknowledgement = Some(t(1_000 + ahead).to_string());
+    for value in [
+        "9999-12-31T23:59:59Z".to_owned(),
+        t(1_301).to_string(),
+        t(1_001_000).to_string(),
+    ] {
+        queue.repositories[0].acknowledgement = Some(value);
         let plan = decide(&queue);
-        assert_eq!(
-            plan.repositories[0].invalid_acknowledgement.is_some(),
-            rejected,
-            "{ahead}"
-        );
-        let recorded = matches!(
-            plan.repositories[0].acknowledgement,
-            AcknowledgementChange::Record(_)
-        );
-        assert_eq!(recorded, !rejected, "{ahead}");
+        let change = &plan.repositories[0].acknowledgement;
+        assert!(matches!(change, AcknowledgementChange::Record(record) if record.effective == now()));
         assert_eq!(held(&plan), 10);
     }
-    // The value stays rejected after its time has passed.
+    // A rejected value stays rejected after its time has passed.
     queue.repositories[0].rejected_acknowledgement = queue.repositories[0].acknowledgement.clone();
     queue.members = members(10, 1_000_900);
     let later = wave(&queue, &Settings::default(), t(1_001_500));
@@ -226,7 +221,6 @@ fn case_22_far_future_value_stays_rejected() {
     ));
 }
 
-/// Older releases recorded such values.
 #[test]
 fn recorded_far_future_value_stays_effective() {
     let mut queue = queue(members(10, 100));

@@ -165,6 +165,7 @@ fn waits() -> Vec<Wait> {
         Wait::RepositoryBackingOff(t(0)),
         Wait::BackingOff(t(0)),
         Wait::MemberTooLarge,
+        Wait::MinimumAge(t(0)),
         Wait::QuietWindow(t(0)),
         Wait::BatchLive,
         Wait::JobNotStarted,
@@ -277,7 +278,7 @@ fn cancelled_job_message_gives_cause() {
 #[test]
 fn future_and_malformed_acknowledgements_are_distinguished() {
     let ahead = invalid_acknowledgement(KEYS, "2099-01-01T00:00:00Z");
-    assert!(ahead.contains("more than 5 minutes in the future"), "{ahead}");
+    assert!(ahead.contains("future-dated"), "{ahead}");
     let garbage = invalid_acknowledgement(KEYS, "yes");
     assert!(garbage.contains("not an RFC 3339 time"), "{garbage}");
 }

@@ -223,6 +223,7 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                         held_through,
                         thresholds: [(gone(), threshold)].into(),
                     }),
+                    protected_until: Default::default(),
                     fired: fired
                         .into_iter()
                         .enumerate()

@@ -410,6 +410,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
             _ => Some(stored_latch(DELETED, &[("own", 2)])),
         },
         fired: recent,
+        protected_until: Default::default(),
         members,
         unplaced: match at(Axis::Unplaced) {
             0 => Vec::new(),

@@ -14,6 +14,7 @@ fn request() -> Request {
         namespace: NS.into(),
         uid: "new".into(),
         application: app("billing"),
+        class: String::new(),
         name_exists: NameExists::Unobserved,
         operation: Operation::Create,
         dry_run: false,

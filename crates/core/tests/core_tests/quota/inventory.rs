@@ -14,6 +14,9 @@ fn scope() -> Scope {
         prefix: String::new(),
         layout: Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap(),
         strategy_kinds: BTreeSet::new(),
+        // Charging directories is tested in `prefixes`.
+        namespaces: BTreeSet::new(),
+        threshold: ReleaseThreshold::default(),
     }
 }
 
@@ -30,7 +33,7 @@ fn listing_of(
 ) -> (CompletedListing, Outcome) {
     let mut fold = ListingAccumulator::begin(ledger, scope, t(at));
     for (key, bytes) in objects {
-        fold.object(key, *bytes);
+        fold.object(key, *bytes, t(0));
     }
     let complete = fold.finish(t(at + 1));
     let outcome = evaluate(ledger, &complete, t(at + 2));
@@ -184,7 +187,7 @@ fn backup_recorded_during_listing_is_not_missed() {
     let objects = without(&keys, 1, GI);
     let mut fold = ListingAccumulator::begin(&ledger, scope(), t(300));
     for (key, bytes) in &objects {
-        fold.object(key, *bytes);
+        fold.object(key, *bytes, t(0));
     }
     let mut again = backup(&keys[0], GI);
     again.uid = "uid-again".into();
@@ -270,7 +273,7 @@ fn case_ledger_21_interrupted_listing_changes_nothing() {
     let (ledger, _) = listed(3, GI);
     let before = ledger.clone();
     let mut fold = ListingAccumulator::begin(&ledger, scope(), t(200));
-    fold.object("x", 1);
+    fold.object("x", 1, t(0));
     assert_eq!(fold.progress(), Sum { objects: 1, bytes: 1 });
     drop(fold);
     assert_eq!(ledger, before, "only a complete listing is evaluated");
@@ -304,7 +307,7 @@ fn tracked_namespaces_are_bounded() {
     let ledger = Ledger::default();
     let mut fold = ListingAccumulator::begin(&ledger, scope(), t(0));
     for n in 0..20_000 {
-        fold.object(&format!("made-up-{n}/a/b"), 1);
+        fold.object(&format!("made-up-{n}/a/b"), 1, t(0));
     }
     let complete = fold.finish(t(1));
     assert_eq!(complete.unaccounted.len(), 10_000);

@@ -14,6 +14,7 @@ mod history;
 mod identity;
 mod inventory;
 mod ledger;
+mod prefixes;
 mod publish;
 mod runs;
 mod support;

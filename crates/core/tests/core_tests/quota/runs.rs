@@ -162,7 +162,8 @@ fn case_webhook_3_deleted_job_counts_until_run_ends() {
     let changes = run_finished(&ledger, "job-r", RunEnd::Failed, t(90));
     assert_eq!(removed(&changes), [RemoveReason::RunOver]);
     apply(&mut ledger, changes);
-    assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 0), 0));
+    assert_eq!((usage(&ledger), in_flight(&ledger)), ((0, 0, 1), 0));
+    assert_eq!(remaining(&ledger), (State::Retained, Reason::FailedRun));
 }
 
 fn remaining(ledger: &Ledger) -> (State, Reason) {
@@ -377,10 +378,14 @@ fn run_ends_at_driver_deadline_or_after_a_day() {
         assert!(overdue(COZYSTACK_GROUP, &ledger, record, t(10 + seconds - 1)).is_empty());
         let changes = overdue(COZYSTACK_GROUP, &ledger, record, t(10 + seconds));
         assert_eq!(removed(&changes), [RemoveReason::DeadlinePassed], "{kind}");
+        apply(&mut ledger, changes);
+        assert_eq!(remaining(&ledger), (State::Retained, Reason::FailedRun), "{kind}");
+        observe(&mut ledger, &backup("r", GI), 20 + seconds);
+        seen(&mut ledger, &fact, 21 + seconds);
         assert_eq!(
-            changes.len(),
-            1,
-            "{kind}: the existing BackupJob will report the outcome"
+            usage(&ledger),
+            (GI, 0, 1),
+            "{kind}: a late Backup replaces the charge"
         );
     }
 }
@@ -406,7 +411,7 @@ fn all_combinations_of_job_phase_and_driver_state() {
                 (None | Pending | Phase::Running | Unknown, Unobserved | DriverRun::Running) => &[],
             };
             assert_eq!(ends, wanted, "{phase:?} {driver:?}");
-            let charged = i64::from(phase != Succeeded && driver == Completed);
+            let charged = i64::from(!wanted.is_empty());
             assert_eq!(usage(&ledger).2, charged, "{phase:?} {driver:?}");
         }
     }

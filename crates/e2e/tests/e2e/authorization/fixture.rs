@@ -26,6 +26,8 @@ pub type Response = Result<DynamicObject, kube::Error>;
 fn api(client: &Client, kind: &str, namespace: Option<&str>) -> Api<DynamicObject> {
     let (group, version) = match kind {
         "Job" => ("batch", "v1"),
+        "Deployment" => ("apps", "v1"),
+        "Pod" => ("", "v1"),
         "Namespace" | "Secret" => ("", "v1"),
         "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => ("rbac.authorization.k8s.io", "v1"),
         "ValidatingAdmissionPolicy" | "ValidatingAdmissionPolicyBinding" => {
@@ -181,6 +183,31 @@ impl Fixture {
         as_user(&self.kubeconfig, &self.namespace, Some(&name)).await
     }
 
+    /// A client for the Job controller's ServiceAccount.
+    pub async fn job_controller(&self) -> Result<User> {
+        let name = "system:serviceaccount:kube-system:job-controller";
+        as_user(&self.kubeconfig, &self.namespace, Some(name)).await
+    }
+
+    /// A suspended delete Job that the operator may create.
+    pub async fn mover_job(&self, name: &str) -> Result<Value> {
+        let deployments = api(&self.admin.client, "Deployment", Some(names::OPERATOR_NAMESPACE));
+        let operator = deployments.get("holdfast-operator").await?.data;
+        let env = operator["spec"]["template"]["spec"]["containers"][0]["env"].as_array();
+        let image = env
+            .into_iter()
+            .flatten()
+            .find(|v| v["name"] == "HOLDFAST_MOVER_IMAGE");
+        let mut job = batch_job(name);
+        let pod = &mut job["spec"]["template"]["spec"];
+        pod["serviceAccountName"] = json!(names::MOVER_SERVICE_ACCOUNT);
+        pod["automountServiceAccountToken"] = json!(false);
+        pod["securityContext"] = json!({ "runAsNonRoot": true });
+        pod["containers"][0]["image"] = image.context("no mover image")?["value"].clone();
+        pod["containers"][0]["securityContext"] = json!({ "allowPrivilegeEscalation": false });
+        Ok(job)
+    }
+
     /// Installs any missing Cozystack CRDs.
     pub async fn cozystack(&self) -> Result<()> {
         holdfast_e2e::cozystack::install(&self.admin.client).await
@@ -266,6 +293,7 @@ impl Fixture {
                     "snapshots", "snapshots/status", "repositories", "repositories/status",
                     "clusterrepositories", "clusterrepositories/status", "snapshotpolicies"] },
                 { "apiGroups": ["batch"], "verbs": edit, "resources": ["jobs"] },
+                { "apiGroups": [""], "verbs": ["get"], "resources": ["secrets"], "resourceNames": ["none"] },
             ]),
         )
         .await?;

@@ -5,6 +5,7 @@
 mod fixture;
 mod ledger;
 mod secrets;
+mod tenants;
 
 use anyhow::{Result, ensure};
 use holdfast_api::names;
@@ -120,6 +121,16 @@ async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
             allowed(
                 "the same threshold",
                 editor.patch(kind, name, threshold(json!(3))).await,
+            )?;
+            let age = |age: Option<&str>| json!({ "spec": { "deletionProtection": { "minimumAge": age } } });
+            allowed("a minimum age", editor.patch(kind, name, age(Some("2h"))).await)?;
+            for weak in [age(Some("119m")), age(None)] {
+                let response = editor.patch(kind, name, weak.clone()).await;
+                rejected(&format!("from 2h to {weak}"), response, &["remove or lower"])?;
+            }
+            allowed(
+                "a higher minimum age",
+                editor.patch(kind, name, age(Some("3h"))).await,
             )?;
             let window = |duration: &str, threshold: u32| {
                 let window = json!({ "duration": duration, "threshold": threshold });
@@ -499,7 +510,7 @@ async fn only_the_operator_manages_delete_jobs() -> Result<()> {
 
         allowed(
             "the operator's Job",
-            operator.create(batch_job("snapdel-one")).await,
+            operator.create(fixture.mover_job("snapdel-one").await?).await,
         )?;
         for (description, change) in [
             ("editing the job spec", work.clone()),
@@ -573,9 +584,13 @@ async fn policy_expressions_pass_type_checking() -> Result<()> {
             "protection",
             "repository-records",
             "snapshot-records",
-            "batch-jobs",
+            "mover-jobs",
+            "mover-pods",
+            "workloads",
+            "approver",
             "artifacts",
             "backup-stores",
+            "staging",
             "secrets",
         ] {
             let name = format!("holdfast-{name}");
@@ -625,4 +640,23 @@ async fn policy_editor_cannot_allow_privileged_movers() -> Result<()> {
         Ok(())
     })
     .await
+}
+
+#[tokio::test]
+async fn cluster_repository_secrets_require_get() -> Result<()> {
+    with("reference", async |fixture| {
+let (editor, ns) = (fixture.editor.dry(), &fixture.namespace);
+let password = |reference: Value| json!({ "encryption": { "passwordSecretRef": reference } });
+let keys = |reference: Value| json!({ "backend": { "s3": { "bucket": "b", "auth": { "secretRef": reference } } } });
+let (local, remote) = (json!({ "name": "x" }), json!({ "name": "x", "namespace": "vault" }));
+for (spec, namespace) in [(password(local.clone()), names::OPERATOR_NAMESPACE), (password(remote.clone()), "vault"), (keys(local.clone()), ns.as_str()), (keys(remote), "vault")] {
+let response = editor.create(fixture.repository("ClusterRepository", "new", &spec)).await;
+rejected("an unreadable Secret", response, &[&format!("Secret {namespace}/x"), "verb get"])?;
+}
+fixture.admin.patch("ClusterRepository", ns, json!({ "spec": password(local) })).await?;
+let change = async |spec: Value| editor.patch("ClusterRepository", ns, json!({ "spec": spec })).await;
+allowed("an unrelated edit", change(json!({ "suspend": true })).await)?;
+let response = change(json!({ "credentialProjection": { "allowed": true } })).await;
+rejected("projecting an unreadable Secret", response, &["verb get"])
+}).await
 }

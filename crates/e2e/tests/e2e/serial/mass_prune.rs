@@ -210,23 +210,26 @@ async fn keep_one_and_prune_the_others(large: &Scenario, prunes: usize) -> Resul
         api.patch(POLICY, &PatchParams::default(), &Patch::Merge(patch))
             .await
     };
-    let edited = change(json!({ "spec": { "retention": { "keepLatest": 1 } } })).await?;
-    let generation = edited.metadata.generation.context("a generation")?;
+    change(json!({ "spec": { "retention": { "keepLatest": 1 } } })).await?;
+
     let kind = conditions::MASS_PRUNE_HELD;
-    until("the mass prune to be held", Duration::from_secs(120), || async {
+    let message = until("the mass prune to be held", Duration::from_secs(120), || async {
         let list = api.get(POLICY).await?.status.unwrap_or_default().conditions;
-        Ok(if conditions::is_true(&list, kind) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending(describe_condition(&list, kind))
-        })
+        Ok(
+            if let Some(held) = conditions::get(&list, kind).filter(|c| c.status == "True") {
+                Poll::Ready(held.message.clone())
+            } else {
+                Poll::Pending(describe_condition(&list, kind))
+            },
+        )
     })
     .await?;
     ensure!(
         counted(&large.lab, &large.namespace).await? == prunes + 1,
         "a Snapshot was pruned before approval"
     );
-    let allow = json!({ names::ALLOW_MASS_PRUNE: generation.to_string() });
+    let approval = message.split('"').nth(1).context("an approval value")?;
+    let allow = json!({ names::ALLOW_MASS_PRUNE: approval });
     change(json!({ "metadata": { "annotations": allow } })).await?;
     Ok(())
 }

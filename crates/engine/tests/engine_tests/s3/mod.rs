@@ -3,6 +3,7 @@
 //! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
 
 mod seaweed;
+mod weed;
 
 use crate::conformance::{self, Fixture, PASSWORD, back_up, password};
 use holdfast_engine::kopia::Kopia;
@@ -464,4 +465,26 @@ fn ca_bundle_replaces_system_cas() {
     location.ca_bundle = Some(another);
     let rejected = class(Restic.open(&Location::Bucket(location), &password()));
     assert_eq!(rejected.0, ErrorClass::Unreachable, "{}", rejected.1);
+}
+
+#[test]
+fn kopia_prefix_without_slash_is_used_as_written() {
+    let Some(kopia) = kopia() else { return };
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.repository()).unwrap();
+    let server = serve(fixture.repository().parent().unwrap());
+    let mut repository = kopia
+        .initialize(
+            &Location::Bucket(bucket(server, "repository", "backup")),
+            &password(),
+        )
+        .unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    assert!(fixture.repository().join("backupkopia.repository").is_file());
+    // kopia would mistake this neighbour for one of its logs.
+    fs::write(fixture.repository().join("backup_2020.tar"), "").unwrap();
+    let error = repository
+        .reclaim(holdfast_engine::Effort::Full, None)
+        .unwrap_err();
+    assert!(error.to_string().contains("_2020.tar"), "{error}");
 }

@@ -7,7 +7,7 @@ use crate::cache::Dirty;
 use crate::cache::keys::QueueKey;
 use crate::context::{Context, Error};
 use crate::repository::lease::DeletionLease;
-use crate::repository::{backups, batch_log, lock};
+use crate::repository::{backups, batch_log, history, lock};
 use crate::runtime::write::{Namespaced, WriteError};
 use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
@@ -32,6 +32,7 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
         return Ok(());
     }
     batch_log::expire(ctx, now).await?;
+    history::expire(ctx, now).await?;
     for job in ctx.cache.batch_jobs() {
         let age = job.creation_timestamp().map(|t| now.duration_since(t.0));
         if age > Some(batch_log::TTL) && job.is_terminal() && job.metadata.deletion_timestamp.is_none() {

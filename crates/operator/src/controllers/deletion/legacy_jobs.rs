@@ -60,6 +60,14 @@ pub async fn running(
             name: view.metadata.name.as_deref().unwrap_or_default(),
         })
         .collect();
+    // Any tenant can label a Job as Kopiur's.
+    jobs.retain(|job| {
+        let namespace = job.key().namespace;
+        !ctx.cache.is_outsider(queue, &namespace)
+            || namespace == ctx.settings.namespace
+            || ctx.settings.trusted_lease_namespaces.contains(&namespace)
+            || pending.iter().any(|snapshot| snapshot.namespace == namespace)
+    });
     let concerned = |job: &JobView| pending.iter().any(|snapshot| concerns(job, snapshot));
     if let Some(at) = jobs.iter().position(concerned) {
         let job = jobs.swap_remove(at);

@@ -30,7 +30,7 @@ use crate::repository::backups::Backups;
 use crate::repository::lease::DeletionLease;
 use crate::runtime::queue::Next;
 use holdfast_api::names;
-use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, exclusive, messages, wave};
+use holdfast_core::deletion::{Plan, QueueLatchChange, Settings, Wait, exclusive, messages, wave};
 use jiff::{SignedDuration, Timestamp};
 use snapshot_status::StatusUpdate;
 use std::time::Duration;
@@ -96,7 +96,11 @@ impl Reconciler<'_> {
         let plan = wave(&self.observed.queue, &settings(self.ctx), self.now);
         if let Some(at) = plan.wake_at {
             // Slightly late, so that the deadline has passed.
-            self.requeue_after(self.time_until(at).saturating_add(Duration::from_millis(50)));
+            self.requeue_after(
+                self.time_until(at)
+                    .min(Duration::from_secs(86_400))
+                    .saturating_add(Duration::from_millis(50)),
+            );
         }
         if !self.observed.jobs.is_empty() {
             self.requeue_after(POLL_DELAY);
@@ -177,6 +181,8 @@ impl Reconciler<'_> {
     fn export_metrics(&self, plan: &Plan) {
         let export = |key: Option<&RepositoryKey>| {
             let pending = plan.decisions.iter().filter(|d| d.repository.as_ref() == key);
+            // Waiting for the minimum age must not trigger the alert for stuck deletions.
+            let pending = pending.filter(|d| !matches!(d.waits_for(), Some(Wait::MinimumAge(_))));
             let held = pending.clone().filter(|d| d.verdict.is_held()).count();
             let (kind, name) = key.map_or((RepositoryKind::Unknown, "unknown"), |k| (k.into(), k.name()));
             self.ctx.metrics.wave(kind, name, pending.count(), held);

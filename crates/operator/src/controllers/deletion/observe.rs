@@ -7,16 +7,17 @@ use super::snapshot_status::assigned_job;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::naming::parse_repository;
 use crate::cache::queue::{BatchJob, CacheMisses, Uncached, missing_job, queue};
-use crate::cache::views::JobView;
+use crate::cache::views::{JobView, RepositoryView};
 use crate::cache::{Pending, ResolvedTo, facts};
 use crate::context::{Context, Error};
 use crate::jobs;
 use crate::repository::backups::Backups;
 use crate::repository::batch_log::BatchLog;
 use crate::repository::lease::DeletionLease;
-use crate::repository::lock;
+use crate::repository::{acknowledgement, lock};
 use crate::runtime::read;
 use holdfast_api::{ClusterRepository, Repository, Snapshot, SnapshotPolicy, names};
+use holdfast_core::deletion::ack;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
 use kube::api::Api;
@@ -31,10 +32,10 @@ impl<'a> Reconciler<'a> {
         let pending = ctx.cache.pending(key);
         let repositories = ctx.cache.repositories_of(key);
         let has_deletions = !pending.is_empty() || lock::has_pending_deletions(ctx, key);
-        let held = repositories.iter().any(|r| r.protection().held_through.is_some());
+        let has_state = repositories.iter().any(|view| needs_lease(view));
         let mut lease = None;
         if let QueueKey::Physical(id) = key
-            && (has_deletions || held || !ctx.cache.batch_jobs().is_empty())
+            && (has_deletions || has_state || !ctx.cache.batch_jobs().is_empty())
         {
             // First, so that a former leader cannot submit anything from here on.
             lease = Some(DeletionLease::acquire(ctx, id).await?);
@@ -70,7 +71,7 @@ impl<'a> Reconciler<'a> {
                 uncached.writers = Some(backups.summarize(backups.cached(), lease).await?);
             }
         }
-        let observed = queue(
+        let mut observed = queue(
             &ctx.cache,
             &ctx.settings.namespace,
             key,
@@ -78,6 +79,16 @@ impl<'a> Reconciler<'a> {
             &proven,
             &uncached,
         );
+        match (&mut lease, key) {
+            (Some(lease), _) => {
+                acknowledgement::reject_reused(ctx, lease, &mut observed.queue.repositories).await?
+            }
+            // The annotation reached the cache during this reconcile.
+            (None, QueueKey::Physical(_)) if observed.repositories.values().any(|view| needs_lease(view)) => {
+                return Err(Error::Conflict);
+            }
+            (None, _) => {}
+        }
         Ok(Some(Self {
             ctx,
             key,
@@ -88,6 +99,12 @@ impl<'a> Reconciler<'a> {
             requeue: None,
         }))
     }
+}
+
+/// Whether the repository has a hold or an acknowledgement, which the Lease also tracks.
+fn needs_lease(view: &RepositoryView) -> bool {
+    let facts = facts::repository(view);
+    facts.held_through.is_some() || facts.acknowledgement.is_some() || ack::used_values(&facts).count() > 0
 }
 
 /// Returns the queue's delete Jobs, including any that are not in the cache yet.
@@ -127,12 +144,13 @@ async fn delete_jobs(
 }
 
 async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, Error> {
+    let (job, not_started) = diagnose(ctx, job).await?;
     let annotation = |name| job.annotation(name).unwrap_or_default();
     let Some(repository) = parse_repository(annotation(names::WORKS_FOR)) else {
         tracing::warn!(job = %job.key(), "ignoring a delete Job that names no repository");
         return Ok(None);
     };
-    let not_started = why_not_started(ctx, &job).await?;
+
     let uids = annotation(names::DELETE_MEMBERS).split(',');
     Ok(Some(BatchJob {
         members: uids.filter(|uid| !uid.is_empty()).map(str::to_owned).collect(),
@@ -145,17 +163,24 @@ async fn inspect(ctx: &Context, job: Arc<JobView>) -> Result<Option<BatchJob>, E
     }))
 }
 
-/// Explains why no container of the Job has started, or returns `None` if one may have.
-async fn why_not_started(ctx: &Context, job: &Arc<JobView>) -> Result<Option<String>, Error> {
+/// Returns the Job, marked as finished if only sidecars are left, and the cause if no container can have started.
+async fn diagnose(ctx: &Context, job: Arc<JobView>) -> Result<(Arc<JobView>, Option<String>), Error> {
     if job.is_terminal() {
-        return Ok(None);
+        return Ok((job, None));
     }
-    let pods = lock::pods(&ctx.client, job).await?;
-    if facts::started(job, &pods) {
-        return Ok(None);
+    let pods = lock::pods(&ctx.client, &job).await?;
+    let started = facts::started(&job, &pods);
+    if started && pods.is_empty() {
+        return Ok((job, None));
     }
-    let output = jobs::output::diagnose(ctx, Arc::clone(job), pods).await?.output;
-    Ok(output.outcome().err().map(ToString::to_string))
+    let observed = jobs::output::diagnose(ctx, job, pods).await?;
+    let cause = observed
+        .output
+        .outcome()
+        .err()
+        .filter(|_| !started)
+        .map(ToString::to_string);
+    Ok((observed.job, cause))
 }
 
 /// Asks the API server, once per object, for everything that the Snapshots refer to and the cache does not have.

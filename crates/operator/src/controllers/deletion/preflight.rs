@@ -100,13 +100,8 @@ async fn read_snapshots(
             Ok(view) => view,
             // The deletion of an undecodable Snapshot still counts where its namespace could use the repository.
             Err(error) => {
-                let (namespace, repositories) = (
-                    error.metadata.namespace.as_deref(),
-                    ctx.cache.repositories_of(key),
-                );
-                let in_scope = repositories
-                    .iter()
-                    .any(|r| r.key.namespace().is_none_or(|own| Some(own) == namespace));
+                let namespace = error.metadata.namespace.as_deref().unwrap_or_default();
+                let in_scope = !ctx.cache.is_outsider(key, namespace);
                 return terminating.extend(UnseenDeletion::of(&error.metadata).filter(|_| in_scope));
             }
         };

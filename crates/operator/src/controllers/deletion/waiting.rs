@@ -151,8 +151,16 @@ impl Reconciler<'_> {
             let uncached = missing_job(&ctx.cache, view).and_then(|key| self.proven.present_jobs.get(&key));
             backups.extend(uncached.cloned());
             backups.retain(|job| job.label(names::OP_LABEL) == Some(names::OP_BACKUP));
-            for job in backups {
-                if wait == Wait::OwnMoverRunning {
+            for mut job in backups {
+                // If only sidecars are left, the Job has a result but never finishes on its own.
+                let mut lingering = false;
+                if !job.is_terminal() && job.spec.suspend != Some(true) {
+                    job = jobs::observe(ctx, job).await?.job;
+                    lingering = job.is_terminal();
+                }
+                if lingering && view.snapshot_id().is_some() {
+                    jobs::set_ttl(ctx, &job).await?;
+                } else if wait == Wait::OwnMoverRunning && !lingering {
                     if !job.is_terminal() && (job.spec.suspend != Some(true) || job.is_suspended_for_batch())
                     {
                         jobs::suspend(ctx, &job).await?;

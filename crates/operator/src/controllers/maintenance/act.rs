@@ -29,6 +29,9 @@ pub async fn apply(
 ) -> Result<Next, Error> {
     match step {
         Step::Running(job) => {
+            if let Some(repository) = &observed.repository {
+                jobs::replace_if_outdated(ctx, job, repository, observed.view.spec.mover.as_ref()).await?;
+            }
             let reason = job
                 .rejection()
                 .map_or(Reason::MaintenanceRunning, |b| b.reason.into());

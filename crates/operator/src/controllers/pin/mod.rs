@@ -98,6 +98,12 @@ async fn report_running(
     now: Timestamp,
 ) -> Result<Next, Error> {
     backup::credential_consumer(ctx, view).sync(ctx, &job.job).await?;
+    if let Some(repository) = view
+        .recorded_repository()
+        .and_then(|key| ctx.cache.repository(&key))
+    {
+        crate::jobs::replace_if_outdated(ctx, job, &repository, None).await?;
+    }
     if let Some(blocked) = job.rejection() {
         return report_blocked(ctx, view, blocked.convert(), now).await;
     }

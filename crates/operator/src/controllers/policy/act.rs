@@ -6,6 +6,7 @@ use crate::cache::keys::ObjectKey;
 use crate::cache::retention::{Decision, Facts, Prune, is_adopting, missing_deletion_policy};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
+use crate::repository::history::Stored;
 use crate::repository::prune;
 use crate::runtime::queue::Next;
 use crate::runtime::read;
@@ -49,26 +50,22 @@ impl Progress {
 pub async fn apply(
     ctx: &Context,
     mut facts: Facts,
-    decision: &Decision,
+    mut decision: Decision,
+    stored: &Stored,
     now: Timestamp,
 ) -> Result<Next, Error> {
     let mut progress = Progress::default();
-    for view in &decision.stale_prunes {
-        if !decision.prune.iter().any(|p| p.view.uid() == view.uid()) {
-            progress.record(view, prune::unmark(ctx, view).await)?;
-        }
-    }
-    for view in &facts.snapshots {
-        if let Some(default) = missing_deletion_policy(&facts.policy, view) {
-            let patch = json!({ "spec": { "deletionPolicy": default } });
-            progress.record(view, ctx.writer.update(&**view, patch).await)?;
-        }
-    }
+    repair_snapshots(ctx, &facts, &decision, &mut progress).await?;
     let prunes = !decision.prune.is_empty() || !decision.inherited_prunes.is_empty();
     if prunes && !is_current(ctx, &facts.policy).await? {
         return Ok(REQUEUE_SOON);
     }
-    record_pruned_names(ctx, &mut facts.policy, decision).await?;
+    if !save_histories(ctx, &facts.policy, &decision, stored).await? {
+        progress.rejected = true;
+        decision.prune.clear();
+        decision.inherited_prunes.clear();
+    }
+    record_pruned_names(ctx, &mut facts.policy, &decision).await?;
     for (index, Prune { view, kept }) in decision
         .prune
         .iter()
@@ -91,16 +88,65 @@ pub async fn apply(
         }
     }
     let completed = decision.evaluated && decision.held.is_none() && !progress.conflict && !progress.rejected;
-    report::update(ctx, &facts, decision, progress.pruned, completed, now).await?;
+    report::update(ctx, &facts, &decision, progress.pruned, completed, now).await?;
     Ok(if progress.conflict {
         REQUEUE_SOON
     } else if progress.rejected || facts.identity.is_err() || decision.identity_held.is_some() {
         REQUEUE_LATER
     } else if is_adopting(&facts.policy) {
         REQUEUE_WHILE_ADOPTING
+    } else if let Some(at) = decision.requeue_at {
+        Next::After(
+            at.duration_since(now)
+                .unsigned_abs()
+                .min(Duration::from_secs(3600)),
+        )
     } else {
         Next::Settled
     })
+}
+
+/// Removes stale prune annotations and writes the default deletion policy into Snapshots that lack one.
+async fn repair_snapshots(
+    ctx: &Context,
+    facts: &Facts,
+    decision: &Decision,
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    for view in &decision.stale_prunes {
+        if !decision.prune.iter().any(|p| p.view.uid() == view.uid()) {
+            progress.record(view, prune::unmark(ctx, view).await)?;
+        }
+    }
+    for view in &facts.snapshots {
+        if let Some(default) = missing_deletion_policy(&facts.policy, view) {
+            let patch = json!({ "spec": { "deletionPolicy": default } });
+            progress.record(view, ctx.writer.update(&**view, patch).await)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns false if the API server rejects the state, in which case nothing may be pruned.
+async fn save_histories(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    decision: &Decision,
+    stored: &Stored,
+) -> Result<bool, Error> {
+    match stored.save(ctx, &decision.histories).await {
+        Err(error) if error.is_rejection() => {
+            let note = format!(
+                "Pruning is paused: cannot write a holdfast-history-* ConfigMap in the operator's namespace. \
+                 Check for a ResourceQuota or admission webhook. {error}"
+            );
+            ctx.events
+                .warn(policy, "RetentionStateNotSaved", &note, "Prune")
+                .await;
+            Ok(false)
+        }
+        result => result.map(|()| true),
+    }
 }
 
 /// Records the names of unscheduled Snapshots before pruning, so that no backup runs if a GitOps tool re-creates them.

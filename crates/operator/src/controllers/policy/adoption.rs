@@ -9,7 +9,7 @@ use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::repository::adoption::{self, Outcome, is_overdue};
-use crate::repository::scan;
+use crate::repository::{access, scan};
 use holdfast_api::SnapshotPolicy;
 use holdfast_api::repository::CatalogStatus;
 use holdfast_api::shared::AdoptionMode;
@@ -87,7 +87,8 @@ pub async fn request_scan(
         adoption::finish(ctx, key, Outcome::Partial).await?;
         return Ok(true);
     }
-    let Some(repository) = repository else {
+    let allowed = repository.filter(|view| access::check_namespace(&ctx.cache, view, &key.namespace).is_ok());
+    let Some(repository) = allowed else {
         return Ok(false);
     };
     if is_overdue(policy, now) {

@@ -4,7 +4,7 @@ use crate::cache::identity::Resolved;
 use crate::cache::retention::{Decision, Facts, is_adopting};
 use crate::context::{Context, Error};
 use crate::runtime::diff;
-use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, MASS_PRUNE_HELD};
+use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, MASS_PRUNE_HELD, SOURCE_SHRANK};
 use holdfast_api::policy::{PolicyResolved, ResolvedIdentity};
 use holdfast_core::reasons::PolicyReason;
 use jiff::Timestamp;
@@ -51,6 +51,7 @@ pub async fn update(
             "AllowIdentityChange",
         ),
         (MASS_PRUNE_HELD, &decision.held, "AllowMassPrune"),
+        (SOURCE_SHRANK, &decision.shrank, "CheckSource"),
     ] {
         if let Some(message) = message
             && !conditions::is_true(&before.conditions, condition)
@@ -108,6 +109,16 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision,
         set(MASS_PRUNE_HELD, true, "ThresholdExceeded", message);
     } else if decision.evaluated {
         set(MASS_PRUNE_HELD, false, "NotHeld", "Pruning has resumed.");
+    }
+    if let Some(message) = &decision.shrank {
+        set(SOURCE_SHRANK, true, "LargerSnapshotKept", message);
+    } else if decision.evaluated {
+        set(
+            SOURCE_SHRANK,
+            false,
+            "NoExemption",
+            "No Snapshot is kept because of its size.",
+        );
     }
     if let Some(message) = &decision.identity_held {
         set(IDENTITY_CHANGE_HELD, true, "IdentityInUse", message);

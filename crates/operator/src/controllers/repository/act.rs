@@ -3,7 +3,7 @@
 
 use super::decide::{CONNECTED, Connection, Reason, Step, failed_reason, last_message};
 use super::observe::{Facts, job_name};
-use super::{catalog, health, report};
+use super::{catalog, health, object_lock, report};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, MoverJob, Owner, UNEXPECTED_RESULT, short_hash};
@@ -60,8 +60,20 @@ fn mover(ctx: &Context, view: &RepositoryView, op: &str, operation: Operation) -
 async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> Result<Next, Error> {
     let view = &facts.view;
     let mut mover = mover(ctx, view, names::OP_BOOTSTRAP, Operation::Bootstrap { create });
+    let bootstrap = view.spec.bootstrap.as_ref();
+    mover.backoff_limit = bootstrap
+        .and_then(|b| b.failure_policy.as_ref()?.backoff_limit)
+        .unwrap_or(0);
     mover.annotate(names::CONNECTION_INPUTS, &facts.inputs);
     mover.document.repository.kopia = kopia_format(view);
+    // Only in a probe, which backups do not wait for.
+    if facts.is_probe()
+        && object_lock::is_due(view, now)
+        && let Some(kopia) = &mut mover.document.repository.kopia
+    {
+        kopia.extend_locks_seconds = Some(object_lock::EXTENSION_SECONDS);
+        mover.active_deadline_seconds += i64::from(object_lock::EXTENSION_SECONDS);
+    }
     let connecting = format!("Job {} is connecting to the repository.", mover.key());
     let (mut reason, mut message) = match jobs::start(ctx, mover).await? {
         Ok(_) if facts.is_probe() => return Ok(POLL),
@@ -88,6 +100,8 @@ fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
         encryption: create.encryption,
         splitter: create.splitter,
         hash: create.hash,
+        blob_retention: object_lock::retention(view),
+        extend_locks_seconds: None,
         ecc: create.ecc.map(|ecc| (ecc.algorithm, ecc.overhead_percent)),
         epoch_min_seconds: epoch.and_then(|epoch| u64::try_from(epoch.as_secs()).ok()),
     };
@@ -119,6 +133,7 @@ async fn record_connection(
             inputs: Some(facts.inputs.clone()),
         });
         health::reached(status, view, now);
+        object_lock::record(status, view, connection.protected_until);
         report::expiring(status, connection.expiring.as_ref(), generation, now);
         report::parameters(status, connection.parameters_error.as_deref(), generation, now);
         status.storage_stats = Some(StorageStats {
@@ -162,7 +177,7 @@ async fn record_failure(
         status.connection = Some(ConnectionStatus {
             failures,
             next_attempt_at: Some(retry_at),
-            deadline_seconds: (deadline != core_health::FIRST_DEADLINE).then_some(deadline),
+            deadline_seconds: (deadline > access::initial_deadline(view)).then_some(deadline),
             inputs: Some(facts.inputs.clone()),
         });
         health::not_reached(status, view, (reason, message), now);

@@ -1,5 +1,6 @@
 //! Chooses the next step for a repository: connect, probe, scan or wait. Performs no I/O.
 
+use super::object_lock;
 use super::observe::Facts;
 use crate::cache::views::{JobState, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
@@ -80,6 +81,8 @@ pub struct Connection {
     /// The sources to which kopia's own retention policies apply.
     pub expiring: Option<Expiring>,
     pub parameters_error: Option<String>,
+    /// Set if the Job extended the object locks.
+    pub protected_until: Option<Timestamp>,
 }
 
 pub const CONNECTED: &str = "The repository is connected.";
@@ -113,7 +116,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
 }
 
 fn check_spec(facts: &Facts) -> Option<Step> {
-    let (view, namespace) = (&facts.view, &facts.namespace);
+    let view = &facts.view;
     let stop = |reason, message: &str| Some(Step::Report(reason, message.to_owned(), None));
     if !view.spec_errors.is_empty() {
         return stop(Reason::InvalidSpec, &view.spec_errors.join("; "));
@@ -127,22 +130,6 @@ fn check_spec(facts: &Facts) -> Option<Step> {
     if view.spec.suspend {
         let message = "spec.suspend is set, so backups, probes and deletions are paused. Unset it to resume.";
         return stop(Reason::Suspended, message);
-    }
-    let password = view.spec.encryption.password_secret_ref.namespace.as_ref();
-    let keys = view
-        .s3()
-        .and_then(|s3| s3.auth.secret_ref.as_ref()?.namespace.as_ref());
-    for (field, actual) in [
-        ("encryption.passwordSecretRef", password),
-        ("backend.s3.auth.secretRef", keys),
-    ] {
-        if let Some(actual) = actual.filter(|actual| *actual != namespace) {
-            let message = format!(
-                "spec.{field}.namespace is {actual}, but this repository's Jobs run in \
-                 {namespace}. Move the Secret to that namespace and update the field."
-            );
-            return stop(Reason::InvalidSpec, &message);
-        }
     }
     let overlap = facts.overlap_message().filter(|_| view.unique_id().is_none())?;
     Some(Step::Report(Reason::InvalidSpec, overlap, Some(MISSING_RECHECK)))
@@ -184,7 +171,12 @@ fn due(facts: &Facts, probe: Probe, now: Timestamp) -> Due {
     let known = view.status.health.clone().unwrap_or_default();
     let requested = view.annotation(names::REVERIFY_REQUESTED_AT);
     let requested = requested.is_some() && requested != known.reverify_honored.as_deref();
-    health::due(probe, known.last_probe_at, requested, now)
+    health::due(
+        object_lock::ensure_probes(view, probe),
+        known.last_probe_at,
+        requested,
+        now,
+    )
 }
 
 fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp) -> Step {
@@ -225,6 +217,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
             snapshots,
             expiring,
             parameters_refused,
+            protected_until,
         },
         Some(unique_id),
     ) = (outcome.result, outcome.unique_id)
@@ -244,6 +237,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
         created,
         expiring,
         parameters_error: parameters_refused,
+        protected_until,
     })
 }
 
@@ -268,7 +262,10 @@ fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<String
 /// Handles an exceeded deadline, which does not prove that the backend is down.
 fn timed_out(facts: &Facts, at: Timestamp) -> Step {
     let view = &facts.view;
-    let (seconds, longer) = (deadline(view), health::extended_deadline(deadline(view)));
+    let (seconds, longer) = (
+        deadline(view),
+        health::extended_deadline(deadline(view)).max(deadline(view)),
+    );
     let message = format!(
         "Connecting to the repository timed out after {seconds} s. The backend may be \
      slow or unresponsive, or the node was still pulling the image. The next attempt has a deadline of \
@@ -287,7 +284,8 @@ fn decide_list(facts: &Facts, now: Timestamp) -> Step {
     let settled = |delay| Step::Report(Reason::Connected, CONNECTED.into(), delay);
     if let Some(job) = &facts.list {
         return match job.state {
-            JobState::Waiting | JobState::Active => settled(None),
+            // A sidecar can keep the Job from changing when the mover exits.
+            JobState::Waiting | JobState::Active => settled(Some(SignedDuration::from_secs(30))),
             JobState::Succeeded | JobState::Failed => Step::Listed(Box::new(job.clone())),
         };
     }

@@ -46,7 +46,10 @@ pub async fn reconcile(
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
     let (action, mut reason) = managed::provide(&Facts {
-        enabled: spec.map(|s| s.enabled),
+        enabled: match view.s3().and_then(|s3| s3.point_in_time) {
+            Some(_) => Some(false),
+            None => spec.map(|s| s.enabled),
+        },
         records_owner: view.spec.engine == Engine::Kopia,
         settled: view.unique_id().is_some()
             && !view.spec.suspend
@@ -219,7 +222,7 @@ fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
                 takeover_policy,
             }),
         failure_policy: spec.and_then(|s| s.failure_policy.clone()),
-        mover: None,
+        mover: spec.and_then(|s| s.mover.clone()),
         credential_projection: None,
     }
 }

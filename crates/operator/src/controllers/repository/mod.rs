@@ -9,6 +9,7 @@ pub mod catalog;
 mod decide;
 mod health;
 mod managed_maintenance;
+mod object_lock;
 mod observe;
 mod report;
 #[cfg(test)]
@@ -27,8 +28,12 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     }
     let Some(view) = ctx.cache.repository(key) else {
         ctx.metrics.forget_repository(key.into(), key.name());
+        ctx.metrics
+            .object_lock(key.into(), key.namespace(), key.name(), None);
         return Ok(Next::Settled);
     };
+    let view = crate::repository::acknowledgement::reject_initial(ctx, view).await?;
+    object_lock::export_metrics(ctx, &view);
     let overlaps = observe::overlaps(ctx, &view);
     let maintenance = managed_maintenance::reconcile(ctx, &view, !overlaps.is_empty()).await?;
     let configured = maintenance.is_configured();

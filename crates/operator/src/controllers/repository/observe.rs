@@ -5,8 +5,10 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Blocked, MoverJob, Owner, short_hash};
 use crate::repository::access::allows;
+use crate::runtime::read::find;
 use holdfast_api::names;
 use holdfast_api::repository::{Engine, RepositorySpec};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use std::sync::Arc;
 
 #[derive(Debug, Clone)]
@@ -27,6 +29,8 @@ pub struct Facts {
     /// Other objects whose S3 prefix overlaps with this one.
     pub overlaps: Vec<String>,
     pub maintenance: MaintenanceCondition,
+    /// The repository's PersistentVolume, if it is deleted together with its PVC.
+    pub volume_at_risk: Option<String>,
     /// The number of namespaces that may use a ClusterRepository.
     pub allowed_namespaces: Option<u32>,
 }
@@ -79,6 +83,7 @@ pub async fn facts(
     });
     let bootstrap = find_job(ctx, &view, names::OP_BOOTSTRAP).await?;
     Ok(Facts {
+        volume_at_risk: volume_at_risk(ctx, &view, &namespace).await?,
         mounting: match &bootstrap {
             Some(job) => job.is_mounting(ctx).await?,
             None => false,
@@ -94,6 +99,23 @@ pub async fn facts(
         overlaps,
         allowed_namespaces,
     })
+}
+
+async fn volume_at_risk(
+    ctx: &Context,
+    view: &RepositoryView,
+    namespace: &str,
+) -> Result<Option<String>, Error> {
+    let Some(pvc) = view.pvc_name() else {
+        return Ok(None);
+    };
+    let pvc = find::<PersistentVolumeClaim>(&ctx.api(namespace), pvc).await?;
+    let Some(name) = pvc.and_then(|pvc| pvc.spec?.volume_name) else {
+        return Ok(None);
+    };
+    let volume = find::<PersistentVolume>(&kube::Api::all(ctx.client.clone()), &name).await?;
+    let policy = volume.and_then(|volume| volume.spec?.persistent_volume_reclaim_policy);
+    Ok(policy.is_some_and(|policy| policy != "Retain").then_some(name))
 }
 
 fn inputs_hash(spec: &RepositorySpec, versions: &str) -> Result<String, Error> {

@@ -115,6 +115,16 @@ fn fill(status: &mut RepositoryStatus, facts: &Facts, reason: Reason, message: &
         let configured = maintenance.is_configured();
         list.set(MAINTENANCE_CONFIGURED, configured, reason, &maintenance.message);
     }
+    if let Some(volume) = &facts.volume_at_risk {
+        let message = format!(
+            "Deleting namespace {} or the repository's PVC would destroy all backups. To keep the volume: \
+             kubectl patch pv {volume} -p '{{\"spec\":{{\"persistentVolumeReclaimPolicy\":\"Retain\"}}}}'",
+            facts.namespace
+        );
+        list.set(conditions::STORAGE_AT_RISK, true, "ReclaimPolicyDelete", &message);
+    } else {
+        list.clear(conditions::STORAGE_AT_RISK);
+    }
     if let Some(message) = facts.overlap_message() {
         list.set(SHARED_REPOSITORY, true, "OverlappingPrefix", &message);
     } else if facts.shared_with.is_empty() {

@@ -41,6 +41,7 @@ fn facts(spec: Value, status: Value) -> Facts {
         mounting: false,
         list: None,
         shared_with: Vec::new(),
+        volume_at_risk: None,
         overlaps: Vec::new(),
         maintenance: MaintenanceCondition {
             reason: managed::Reason::MaintenanceDisabled,
@@ -70,6 +71,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
             snapshots: 3,
             expiring: None,
             parameters_refused: None,
+            protected_until: None,
         },
         Some(_) => OperationResult::None,
     };
@@ -526,7 +528,7 @@ fn custom_failure_threshold_is_used() {
 }
 
 #[test]
-fn cluster_repository_secrets_must_be_in_the_job_namespace() {
+fn cluster_repository_secrets_may_be_in_any_namespace() {
     let decide_with = |password: &str, keys: &str| {
         let object = serde_json::from_value(json!({
             "apiVersion": "kopiur.home-operations.com/v1alpha1", "kind": "ClusterRepository",
@@ -545,21 +547,11 @@ fn cluster_repository_secrets_must_be_in_the_job_namespace() {
         f.view = Arc::new(RepositoryView::cluster(object.unwrap()));
         decide(&f, now())
     };
-    assert!(matches!(decide_with("a", "a"), Step::Connect { create: true }));
-    for (step, field) in [
-        (
-            decide_with("b", "a"),
-            "spec.encryption.passwordSecretRef.namespace is b",
-        ),
-        (
-            decide_with("a", "b"),
-            "spec.backend.s3.auth.secretRef.namespace is b",
-        ),
-    ] {
-        let Step::Report(Reason::InvalidSpec, message, _) = step else {
-            panic!("{step:?}")
-        };
-        assert!(message.starts_with(field), "{message}");
+    for (password, keys) in [("a", "a"), ("b", "a"), ("a", "b")] {
+        assert!(matches!(
+            decide_with(password, keys),
+            Step::Connect { create: true }
+        ));
     }
 }
 

@@ -253,6 +253,9 @@ fn set_started(
 }
 
 async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
+    if let Some(repository) = facts.repository_key().and_then(|key| ctx.cache.repository(&key)) {
+        jobs::replace_if_outdated(ctx, job, &repository, facts.view.spec.mover.as_ref()).await?;
+    }
     let revoked = credentials::sync(ctx, facts, &job.job).await?;
     let id = job::progress_id(&facts.view);
     ctx.results.progress().expect(&id, &job.job.key().namespace);

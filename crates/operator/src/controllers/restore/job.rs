@@ -133,20 +133,26 @@ pub fn mover(
     if target.is_none() {
         mover.active_deadline_seconds = RESOLVE_DEADLINE_SECONDS;
     }
-    mover.privileged = target.is_some() && is_privileged(restore);
+    mover.privileged = target.is_some() && restore.spec.mover.iter().any(MoverSpec::requests_privileges);
+    // A second pod could overwrite data that the application has written since the first one failed.
+    let options = restore.spec.options.as_ref();
+    let destructive = options.is_some_and(|o| o.overwrite_files == Some(true) || o.enable_file_deletion);
+    let retries = failure_policy
+        .and_then(|policy| policy.backoff_limit)
+        .unwrap_or(0);
+    if target.is_some() && restore.spec.target.pvc_ref.is_some() && destructive && retries == 0 {
+        mover.run_once();
+    }
     mover.target = target;
     mover.project_credentials = projects_credentials(restore);
     mover.report_to_operator(ctx, &progress_id(restore));
     mover
 }
 
+/// Whether the namespace must allow privileged movers.
 #[must_use]
 pub fn is_privileged(restore: &Restore) -> bool {
-    restore
-        .spec
-        .mover
-        .as_ref()
-        .is_some_and(MoverSpec::requests_privileges)
+    restore.spec.mover.as_ref().is_some_and(MoverSpec::needs_consent)
 }
 
 /// The input of the restore Job.
@@ -171,6 +177,12 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
         },
         start_time: resolved.start_time,
         to: RESTORE_DIR.to_owned(),
+        paths: restore
+            .spec
+            .selection
+            .clone()
+            .map(|s| s.paths)
+            .unwrap_or_default(),
         options: write_options(restore.spec.options.as_ref()),
     }
 }

@@ -82,8 +82,7 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     };
     let invalid = |cause| Source::Pending(Reason::PolicyInvalid, format!("SnapshotPolicy {key}: {cause}"));
     let errors = holdfast_api::validate::policy(&policy.spec);
-    let pvc = policy.spec.sources.first().and_then(|s| s.pvc.as_ref());
-    let Some(pvc) = pvc.filter(|_| errors.is_empty()) else {
+    let Some(path) = identity::path(&policy).filter(|_| errors.is_empty()) else {
         return invalid(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "));
     };
     let SourceIdentity { username, hostname } = match identity::for_restore(&ctx.cache, &key, &policy) {
@@ -99,7 +98,7 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     let wanted = SnapshotQuery {
         username,
         hostname,
-        path: Some(identity::path_of(&pvc.name)),
+        path: Some(path),
         snapshot_id: None,
         offset: spec.offset,
         as_of: spec.as_of,

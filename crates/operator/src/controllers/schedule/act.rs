@@ -28,7 +28,11 @@ pub async fn apply(
     propagate_cascade(ctx, observed).await?;
     let limit = observed.schedule.spec.failed_jobs_history_limit;
     history::prune(ctx, &history::beyond(&observed.children, limit)).await?;
-    let wake_at = plan.wake_at;
+    let wake_at = plan
+        .wake_at
+        .into_iter()
+        .chain(super::health::next_check(observed, now))
+        .min();
     let Some(slot) = plan.run else {
         report(ctx, observed, &plan, now).await?;
         return Ok(requeue(wake_at, now));

@@ -7,6 +7,7 @@ mod act;
 mod cleanup;
 mod create;
 mod defaults;
+mod health;
 mod history;
 mod observe;
 mod replace;
@@ -23,6 +24,7 @@ use std::time::Duration;
 /// Reconciles one SnapshotSchedule.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let Some(schedule) = ctx.cache.schedule(key) else {
+        ctx.metrics.schedule_stalled(key, None);
         return Ok(Next::Settled);
     };
     if schedule.metadata.deletion_timestamp.is_some() {

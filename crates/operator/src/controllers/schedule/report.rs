@@ -1,6 +1,7 @@
 //! Updates a SnapshotSchedule's status: next and last run, consecutive failures and conditions.
 
 use super::observe::Observed;
+use crate::cache::keys::ObjectKey;
 use crate::cache::naming::child_name;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
@@ -17,6 +18,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 /// Marks the schedule as stalled by an invalid spec.
 pub async fn invalid(ctx: &Context, observed: &Observed, why: &str, now: Timestamp) -> Result<Next, Error> {
+    ctx.metrics
+        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(true));
     let generation = observed.schedule.metadata.generation;
     write_status(ctx, observed, |status| {
         status.observed_generation = generation;
@@ -75,6 +78,13 @@ pub async fn report(
     let generation = observed.schedule.metadata.generation;
     let pin = slot_of(observed, plan.pin);
     let (failures, succeeded) = history(&observed.children);
+    let (mut ready, mut reason, mut message) = ready_condition(plan.wait, plan.missed);
+    if ready && let Some((state, problem)) = super::health::problem(observed, now) {
+        (ready, reason, message) = (false, state.as_str(), problem);
+    }
+    let stalled = !ready && !observed.facts.suspend;
+    ctx.metrics
+        .schedule_stalled(&ObjectKey::of(&*observed.schedule), Some(stalled));
     write_status(ctx, observed, |status| {
         if let Some(slot) = plan.run {
             status.last_schedule = Some(slot_of(observed, slot));
@@ -96,7 +106,7 @@ pub async fn report(
             }
         }
         status.observed_generation = generation;
-        let (ready, reason, message) = ready_condition(plan.wait, plan.missed);
+
         let list = &mut status.conditions;
         report_flags(list, observed, plan.wait, generation, now);
         let reconciling = !ready && plan.wait != Some(ScheduleWait::Suspended);

@@ -13,7 +13,7 @@ use crate::repository::snapshot_status::{update, update_conditions};
 use crate::runtime::condition_set::{ConditionSet, State};
 use crate::runtime::queue::Next;
 use holdfast_api::conditions::{
-    self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, STATUS_LOST,
+    self, CREDENTIALS_AVAILABLE, MOVER_PERMITTED, SOURCE_PVC_AVAILABLE, SOURCE_STAGED, STATUS_LOST,
 };
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::shared::{Identity, Origin};
@@ -47,6 +47,10 @@ const DETAIL_CONDITIONS: &[(Reason, &str)] = &[
     (Reason::MissingCredentialsKey, CREDENTIALS_AVAILABLE),
     (Reason::CredentialProjectionNotAllowed, CREDENTIALS_AVAILABLE),
     (Reason::ProjectedSecretTaken, CREDENTIALS_AVAILABLE),
+    (Reason::CopyMethodUnsupported, SOURCE_STAGED),
+    (Reason::StagedClassMismatch, SOURCE_STAGED),
+    (Reason::WaitingForVolumeSnapshot, SOURCE_STAGED),
+    (Reason::StagingBlocked, SOURCE_STAGED),
     (Reason::SourcePvcMissing, SOURCE_PVC_AVAILABLE),
     (Reason::PrivilegedMoverNotPermitted, MOVER_PERMITTED),
 ];
@@ -65,9 +69,13 @@ pub async fn apply(
             update(ctx, view, |s| (s.phase, s.origin) = (pending, Some(origin))).await?;
         }
         Step::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
+        Step::Done { .. } if Source::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) => {
+            backup::cleanup(ctx, view).await?;
+            update(ctx, view, |status| status.staged = None).await?;
+        }
         Step::Done {
             status_restored: false,
-        } => return Ok(None),
+        } => return backup::expire_job(ctx, view).await.map(|()| None),
         Step::Done {
             status_restored: true,
         } => {
@@ -107,7 +115,7 @@ async fn delete_job(ctx: &Context, job: &MoverJob) -> Result<Next, Error> {
 
 /// An earlier reconcile may have prepared resources for a Job that it never created.
 async fn cleanup_abandoned_start(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
-    if view.phase() == Some(SnapshotPhase::Running) {
+    if view.phase() == Some(SnapshotPhase::Running) || Source::is_staged(view) {
         backup::cleanup(ctx, view).await?;
     }
     Ok(())
@@ -140,6 +148,10 @@ async fn report_blocked(
     Blocked { reason, message }: Blocked<Reason>,
     now: Timestamp,
 ) -> Result<Next, Error> {
+    if reason == Reason::StagingTimedOut {
+        backup::fail(ctx, view, reason, message, now).await?;
+        return Ok(Next::Settled);
+    }
     let stalled = matches!(reason, Reason::InvalidSpec | Reason::NoPolicy);
     let state = if stalled {
         State::Stalled
@@ -161,7 +173,8 @@ async fn report_blocked(
     if WATCHED.contains(&reason) {
         return Ok(Next::Settled);
     }
-    Ok(Next::After(Duration::from_secs(10)))
+    let soon = reason == Reason::WaitingForVolumeSnapshot;
+    Ok(Next::After(Duration::from_secs(if soon { 3 } else { 10 })))
 }
 
 /// Records the inputs in one reconcile and creates the Job in the next, so that a crash never leaves an unrecorded Job.
@@ -172,7 +185,7 @@ async fn start(
     now: Timestamp,
 ) -> Result<(), StartError<Reason>> {
     let (repository, spec, policy) = (&inputs.repository, &inputs.snapshot.spec, &inputs.policy.spec);
-    let source = identity::source_of(&inputs.identity, inputs.source.pvc());
+    let source = identity::source_of(&inputs.identity, &inputs.policy);
     let resolved = Resolved {
         repository: Some(keys::reference_to(&repository.key)),
         unique_id: repository.unique_id().map(str::to_owned),
@@ -187,11 +200,12 @@ async fn start(
         }),
         description: spec.description.clone(),
     };
-    let recorded = view.status.as_ref().and_then(|s| s.resolved.as_ref());
-    if view.phase() != Some(SnapshotPhase::Running) || recorded != Some(&resolved) {
+    let staged = inputs.source.staged(&Owner::of(view));
+    let recorded = view.status.as_ref().map(|s| (s.resolved.as_ref(), &s.staged));
+    if view.phase() != Some(SnapshotPhase::Running) || recorded != Some((Some(&resolved), &staged)) {
         cleanup_abandoned_start(ctx, view).await?;
         update(ctx, view, |status| {
-            status.resolved = Some(resolved);
+            (status.resolved, status.staged) = (Some(resolved), staged);
             set_running(status, view, inputs, now);
         })
         .await?;
@@ -209,7 +223,10 @@ async fn start(
     let mut mover = Mover::new(ctx, repository, owner, name, Operation::Backup { items });
     let failure_policy = spec.failure_policy.as_ref();
     mover.configure(policy.mover.as_ref(), failure_policy, DEFAULT_DEADLINE_SECONDS);
-    mover.privileged = inputs.privileged;
+    mover.overrides.clone_from(&policy.mover);
+    mover.apply_inherited(&inputs.mover);
+
+    mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
     mover.project_credentials = inputs.project_credentials;
     mover.annotate(names::WRITES_TO, repository.unique_id().unwrap_or_default());
     inputs.source.prepare(ctx, &mut mover).await?;
@@ -234,8 +251,9 @@ fn set_running(status: &mut SnapshotStatusView, view: &SnapshotView, inputs: &Ba
             "The repository Secrets exist.",
         );
     }
+    list.clear(SOURCE_STAGED);
     list.set(SOURCE_PVC_AVAILABLE, true, "Available", "The source PVC exists.");
-    if inputs.privileged {
+    if inputs.mover.needs_consent() {
         privileged::set_permitted(&mut list);
     } else {
         list.clear(MOVER_PERMITTED);
@@ -257,18 +275,27 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
              It resumes when that Job finishes."
         );
         progress = Some((Reason::DeletionsRunning, message));
-    } else if has_reason(view, Reason::DeletionsRunning) || job.is_past_startup(now) {
-        if let Some(source) = Source::from_status(view)
-            && source.has_moved(ctx, &job.job).await?
-        {
+    } else if !has_reason(view, Reason::Running) || job.is_past_startup(now) {
+        if Source::has_moved(ctx, view, &job.job).await? {
             tracing::info!(job = %key, "the source volume moved to another node; re-creating the Job");
             backup::cleanup(ctx, view).await?;
             return delete_job(ctx, job).await;
+        }
+        if let Some(repository) = view
+            .recorded_repository()
+            .and_then(|key| ctx.cache.repository(&key))
+            && let Some(policy) = view.policy().and_then(|key| ctx.cache.policy(&key))
+            && jobs::replace_if_outdated(ctx, job, &repository, policy.spec.mover.as_ref()).await?
+        {
+            return Ok(Next::After(Duration::from_secs(2)));
         }
         let reason = job.rejection().map_or(Reason::Running, |b| b.reason.into());
         progress = Some((reason, job.progress_message()));
     }
     update_conditions(ctx, view, now, |list| {
+        if Source::is_staged(view) {
+            backup::set_staged(list);
+        }
         match projection {
             Some(Projection::Current) => {
                 let message = "The repository credentials were copied to this namespace.";
@@ -299,6 +326,7 @@ fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {
         ignore_dir_errors: errors.ignore_dir_errors,
         ignore_unknown_types: errors.ignore_unknown_types,
         compressor: compression.compressor,
+        parallel_reads: policy.upload.as_ref().and_then(|u| u.max_parallel_file_reads),
         force_hash_percent: policy.upload.as_ref().and_then(|u| u.force_hash_percent),
         never_compress: never
             .map(|end| source_options::extension(end).to_owned())

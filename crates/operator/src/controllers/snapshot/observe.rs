@@ -43,7 +43,8 @@ pub struct BackupInputs {
     pub source: Source,
     pub identity: SourceIdentity,
     pub project_credentials: bool,
-    pub privileged: bool,
+    /// The policy's pod settings, including inherited ones.
+    pub mover: MoverSpec,
 }
 
 type Checked<T> = Result<T, StartError<Reason>>;
@@ -103,12 +104,16 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     if snapshot.metadata.uid != view.metadata.uid || snapshot.metadata.deletion_timestamp.is_some() {
         return Err(Error::Conflict.into());
     }
+    // The cache may lag behind a recorded result whose Job has already expired.
+    if snapshot.status.as_ref().and_then(|status| status.phase) != view.phase() {
+        return Err(Error::Conflict.into());
+    }
     let errors = validate::snapshot(&snapshot.spec, Some(&namespace));
     require_valid(Reason::InvalidSpec, "", &errors)?;
     let (key, policy) = active_policy(ctx, view)?;
     let repository = policy_repository(ctx, &key, &policy)?;
-    let privileged = policy.spec.mover.iter().any(MoverSpec::requests_privileges);
-    if privileged {
+    let mover = jobs::security::backup_settings(ctx, &policy).await?;
+    if mover.needs_consent() {
         privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;
     }
     require_ready(view, &repository)?;
@@ -130,7 +135,7 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
         source,
         identity: identity.in_force.named().clone(),
         project_credentials,
-        privileged,
+        mover,
     })
 }
 

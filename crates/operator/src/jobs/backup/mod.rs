@@ -53,10 +53,49 @@ pub fn credential_consumer<'a>(ctx: &Context, view: &'a SnapshotView) -> Consume
 pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
     let (owner, name) = (Owner::of(view), job_name(&view.key().name));
     ProjectedSecret::new(&owner, &name).delete(ctx).await?;
-    match Source::from_status(view) {
-        Some(source) => source.cleanup(ctx, &owner).await,
-        None => Ok(()),
+    Source::cleanup(ctx, view).await
+}
+
+/// Sets the TTL of a finished backup's Job, and stops the Job, if [`record`] was interrupted before it did.
+pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
+    let owner = Owner::of(view);
+    let is_left = |job: &JobView| {
+        job.label(names::OP_LABEL) == Some(names::OP_BACKUP) && job.spec.ttl_seconds_after_finished.is_none()
+    };
+    for cached in owner.jobs(ctx) {
+        if is_left(&cached)
+            && matches!(
+                view.phase(),
+                Some(SnapshotPhase::Succeeded | SnapshotPhase::Failed)
+            )
+            && let Some(job) = crate::repository::lock::get_job(ctx, &cached.key()).await?
+            && is_left(&job)
+            && owner.owns(&job)
+        {
+            super::set_ttl(ctx, &job).await?;
+        }
     }
+    Ok(())
+}
+
+/// Fails a backup that has no Job.
+pub async fn fail(
+    ctx: &Context,
+    view: &SnapshotView,
+    reason: BackupReason,
+    message: String,
+    now: Timestamp,
+) -> Result<(), Error> {
+    let class = reason.as_str().to_owned();
+    let failure = RunFailure { class, message };
+    snapshot_status::update(ctx, view, |status| {
+        (status.interrupted, status.job) = (None, None);
+        conditions::clear(&mut status.conditions, conditions::SOURCE_STAGED);
+        set_failed(status, view, &failure, now);
+    })
+    .await?;
+    publish_result(ctx, view, &Err(failure)).await;
+    Ok(())
 }
 
 /// Records the result of a finished backup Job. Returns a conflict if `view` is stale.
@@ -99,8 +138,18 @@ pub async fn record(
             return Ok(());
         }
     }
-    super::set_ttl(ctx, job).await?;
-    let (result, reason, warning) = match &outcome {
+    if Source::is_staged(view) && outcome.as_ref().is_ok_and(|taken| taken.files_failed == 0) {
+        // Kubernetes keeps the temporary PVC until the finished pod is deleted.
+        super::lifecycle::set_ttl_or(ctx, job, 10).await?;
+    } else {
+        super::set_ttl(ctx, job).await?;
+    }
+    publish_result(ctx, view, &outcome).await;
+    Ok(())
+}
+
+async fn publish_result(ctx: &Context, view: &SnapshotView, outcome: &Result<TakenSnapshot, RunFailure>) {
+    let (result, reason, warning) = match outcome {
         Ok(taken) => (BackupResult::Succeeded, INCOMPLETE, skipped_files(taken)),
         Err(failure) => (
             BackupResult::Failed,
@@ -113,7 +162,6 @@ pub async fn record(
     if let Some(message) = warning {
         ctx.events.warn(view, reason, &message, "ReadMoverLog").await;
     }
-    Ok(())
 }
 
 fn set_succeeded(
@@ -144,9 +192,18 @@ fn set_succeeded(
     let reason = BackupReason::SnapshotCreated.as_str();
     list.set_state(State::Ready, reason, &success_message(taken));
     list.clear(conditions::STATUS_LOST);
+    if Source::is_staged(view) {
+        set_staged(&mut list);
+    }
     if let Some(text) = skipped_files(taken) {
         list.set(conditions::SECURITY_CONTEXT_COMPATIBLE, false, INCOMPLETE, &text);
     }
+}
+
+/// Reports that the temporary copy of the source was created.
+pub fn set_staged(list: &mut ConditionSet<'_>) {
+    let message = "The backup uses a point-in-time copy of the source PVC.";
+    list.set(conditions::SOURCE_STAGED, true, "SourceStaged", message);
 }
 
 fn set_failed(status: &mut SnapshotStatusView, view: &SnapshotView, failure: &RunFailure, now: Timestamp) {
@@ -267,6 +324,10 @@ fn parse_result(uid: &str, output: &Output) -> Result<TakenSnapshot, RunFailure>
         )) if taken.uid == uid => return Ok(taken.clone()),
         Ok((None, _)) => (BackupReason::UnexpectedResult, UNEXPECTED_RESULT.to_owned()),
         Ok((Some(failure), _)) => (failure_reason(failure.class), failure.message.clone()),
+        Err(cause @ super::NoResult::StartupTimeout(..)) => (
+            BackupReason::PodStartupDeadlineExceeded,
+            format!("The backup Job failed: {cause}."),
+        ),
         Err(cause) => (
             BackupReason::MoverLeftNoResult,
             format!("The backup Job failed: {cause}. Any data it uploaded remains in the repository."),

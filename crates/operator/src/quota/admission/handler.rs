@@ -125,6 +125,7 @@ fn quota_request(review: &AdmissionRequest<BackupJob>) -> Option<(&BackupJob, Re
         namespace: review.namespace.clone()?,
         uid: job.metadata.uid.clone().unwrap_or_else(|| review.uid.clone()),
         application: Application::from(&job.spec.application_ref),
+        class: job.spec.backup_class_name.clone(),
         name_exists: NameExists::Unobserved,
         operation,
         dry_run: review.dry_run,

@@ -26,6 +26,7 @@ use crate::runtime::leader::Leadership;
 use holdfast_core::quota::admission::{
     Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request, decide,
 };
+use holdfast_core::quota::floor;
 use holdfast_core::quota::reservations::{Reservation, Reservations};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -48,6 +49,9 @@ pub trait QuotaSource: Send + Sync + 'static {
     /// Reads usage and running backups atomically. With separate reads, a run that finishes in between would
     /// be counted in neither.
     fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState;
+
+    /// Whether the application may run once above its quota; see [`floor`].
+    fn is_floor_due(&self, request: &Request) -> bool;
 
     /// Whether a BackupJob with this name is cached. Confirm with an uncached read.
     fn has_job_named(&self, namespace: &str, name: &str) -> bool;
@@ -187,13 +191,16 @@ impl AdmissionWebhook {
     fn decision(&self, request: &Request, reservations: &Reservations) -> Decision {
         let namespace_state = self.source.namespace_state(&request.namespace, reservations);
         let ledger_state = self.effective_state(namespace_state.ledger_state);
-        decide(
+        let decision = decide(
             DIMENSIONS,
             request,
             &namespace_state.quotas,
             &ledger_state,
             &namespace_state.in_flight,
-        )
+        );
+        floor::apply(decision, request, &namespace_state.in_flight, || {
+            self.source.is_floor_due(request)
+        })
     }
 
     fn reserve(&self, reservations: &mut Reservations, request: &Request, decision: &Decision) {

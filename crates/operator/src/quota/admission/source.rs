@@ -7,7 +7,8 @@ use super::{JobSeen, NamespaceState, QuotaSource};
 use crate::quota::QuotaContext;
 use crate::quota::cache::Kind;
 use crate::quota::ledger::Item;
-use holdfast_core::quota::admission::in_flight;
+use holdfast_core::quota::admission::{Request, in_flight};
+use holdfast_core::quota::floor;
 use holdfast_core::quota::reservations::Reservations;
 
 impl QuotaSource for QuotaContext {
@@ -25,6 +26,21 @@ impl QuotaSource for QuotaContext {
             ledger_state: self.ledger_state(namespace, usage),
             in_flight,
         }
+    }
+
+    fn is_floor_due(&self, request: &Request) -> bool {
+        let Some(strategy) = self.cache.strategy_of(&request.class, &request.application) else {
+            return false;
+        };
+        self.ledger.read(|ledger| {
+            floor::is_due(
+                ledger,
+                request,
+                &strategy.kind,
+                self.settings.floor,
+                self.clock.now(),
+            )
+        })
     }
 
     fn has_job_named(&self, namespace: &str, name: &str) -> bool {

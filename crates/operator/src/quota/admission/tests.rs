@@ -36,6 +36,10 @@ impl QuotaSource for Fake {
         }
     }
 
+    fn is_floor_due(&self, request: &Request) -> bool {
+        request.application.name == "floor-due"
+    }
+
     fn has_job_named(&self, _: &str, name: &str) -> bool {
         self.seen_names.lock().unwrap().contains(name)
     }
@@ -137,6 +141,7 @@ fn request(uid: &str) -> Request {
         namespace: "tenant-acme".into(),
         uid: uid.into(),
         application: application(uid),
+        class: String::new(),
         name_exists: NameExists::Unobserved,
         operation: Operation::Create,
         dry_run: false,
@@ -605,5 +610,20 @@ async fn application_of_started_job_cannot_change_under_a_limit() {
                 "{limit} {status}: {result}"
             );
         }
+    }
+}
+
+#[tokio::test]
+async fn floor_admits_one_job_above_the_limit() {
+    let fixture = fixture("0", Server::default());
+    for (uid, reason) in [("first", "Floor"), ("second", "ExceededQuota")] {
+        let request = Request {
+            application: application("floor-due"),
+            ..request(uid)
+        };
+        assert_eq!(
+            fixture.admission.admit(request, uid).await.unwrap().reason(),
+            reason
+        );
     }
 }

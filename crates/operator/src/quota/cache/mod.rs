@@ -14,7 +14,7 @@ pub mod wire;
 use holdfast_core::quota::driver::{self, DriverFacts};
 use holdfast_core::quota::runs::JobStart;
 use holdfast_core::quota::tenancy::{TENANT_QUOTA, ancestors};
-use holdfast_core::quota::{EffectiveCapabilities, Location, StrategyKind, capability};
+use holdfast_core::quota::{Application, EffectiveCapabilities, Location, StrategyKind, capability};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
 use state::{State, SyncState};
@@ -152,8 +152,8 @@ impl Cache {
     /// The strategy that a BackupJob's class names for its application; `None` while the class is missing or has
     /// no entry for it.
     #[must_use]
-    pub fn strategy_of(&self, job: &JobView) -> Option<StrategyRef> {
-        self.read().strategy_of(job)
+    pub fn strategy_of(&self, class: &str, application: &Application) -> Option<StrategyRef> {
+        self.read().strategy_of(class, application)
     }
 
     /// A strategy's effective capabilities, and the error if its annotation is invalid.

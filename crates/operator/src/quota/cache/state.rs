@@ -637,13 +637,13 @@ impl State {
         dirty.extend(of_class.map(|job| Dirty::Job(Arc::clone(&job.uid))));
     }
 
-    pub(super) fn strategy_of(&self, job: &JobView) -> Option<StrategyRef> {
+    pub(super) fn strategy_of(&self, class: &str, application: &Application) -> Option<StrategyRef> {
         let application = TypedRef {
-            api_group: Some(job.application.group.clone()),
-            kind: job.application.kind.clone(),
-            name: job.application.name.clone(),
+            api_group: Some(application.group.clone()),
+            kind: application.kind.clone(),
+            name: application.name.clone(),
         };
-        let class = self.classes.get(&*job.class)?;
+        let class = self.classes.get(class)?;
         class.spec.strategy_for(&application).map(super::wire::strategy)
     }
 

@@ -5,6 +5,7 @@
 
 use super::reason::{ListingError, StoreReason};
 use holdfast_api::ledger::BackupStoreSpec;
+use jiff::Timestamp;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer, AwsCredential};
 use object_store::client::{HttpConnector, HttpRequest, HttpRequestBody, ReqwestConnector};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
@@ -26,8 +27,8 @@ pub struct Credentials {
 /// One page of a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// Full object keys with sizes in bytes.
-    pub objects: Vec<(String, i64)>,
+    /// Full object keys with sizes in bytes and modification times.
+    pub objects: Vec<(String, i64, Timestamp)>,
     /// The continuation token; `None` on the last page.
     pub next: Option<String>,
 }
@@ -172,7 +173,8 @@ impl Pages for Bucket {
             .map_err(|error| error.to_string())?;
         let objects = response.result.objects.into_iter().map(|object| {
             let bytes = i64::try_from(object.size).unwrap_or(i64::MAX);
-            (object.location.to_string(), bytes)
+            let modified = Timestamp::from_millisecond(object.last_modified.timestamp_millis());
+            (object.location.to_string(), bytes, modified.unwrap_or_default())
         });
         Ok(Page {
             objects: objects.collect(),

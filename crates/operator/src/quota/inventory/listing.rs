@@ -59,16 +59,16 @@ impl Listing {
         // The directory marker of the prefix is returned without its trailing slash.
         let directory = self.prefix.trim_end_matches('/');
         let outside_prefix = |key: &str| !key.starts_with(&self.prefix) && key != directory;
-        if let Some((key, _)) = page.objects.iter().find(|(key, _)| outside_prefix(key)) {
+        if let Some((key, ..)) = page.objects.iter().find(|(key, ..)| outside_prefix(key)) {
             return Err(failed(format!(
                 "cannot list the bucket: the S3 server returned the key {key:?}, which is outside \
                  spec.prefix"
             )));
         }
-        for (key, bytes) in &page.objects {
-            self.accumulator.object(key, *bytes);
+        for (key, bytes, modified) in &page.objects {
+            self.accumulator.object(key, *bytes, *modified);
         }
-        if let Some((key, _)) = page.objects.last() {
+        if let Some((key, ..)) = page.objects.last() {
             self.last_key = Some(key.clone());
         }
         self.token = page.next;

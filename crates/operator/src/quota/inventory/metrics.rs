@@ -56,7 +56,7 @@ impl StoreMetrics {
             ),
             (
                 "unaccounted_bytes",
-                "Bytes in the bucket that belong to no known backup",
+                "Bytes in the bucket that cannot be assigned to a namespace",
                 &self.unaccounted,
             ),
             (

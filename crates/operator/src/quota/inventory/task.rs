@@ -295,7 +295,14 @@ async fn list(
     let failures = store.status.as_ref().map_or(0, |status| status.failures);
     let mut listing = match resumed.filter(|_| !failures.is_multiple_of(3)) {
         Some(interrupted) => interrupted.listing,
-        None => ctx.ledger.read(|ledger| Listing::begin(ledger, scope, now)),
+        None => {
+            let mut namespaces = (*ctx.cache.namespaces()).clone();
+            ctx.ledger.read(|ledger| {
+                // A deleted namespace stays chargeable while it has records.
+                namespaces.extend(ledger.namespaces().map(str::to_owned));
+                Listing::begin(ledger, Scope { namespaces, ..scope }, now)
+            })
+        }
     };
     let mut last_report = Instant::now();
     loop {

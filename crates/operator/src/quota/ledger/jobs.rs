@@ -25,7 +25,7 @@ const RECENT: SignedDuration = SignedDuration::from_mins(10);
 
 /// The observed state of a BackupJob and its run.
 pub(super) fn run_fact(ctx: &QuotaContext, view: &JobView, result: ResultLookup) -> RunFact {
-    let strategy = ctx.cache.strategy_of(view);
+    let strategy = ctx.cache.strategy_of(&view.class, &view.application);
     let unresolved = StrategyRef {
         kind: holdfast_core::quota::StrategyKind {
             group: String::new(),

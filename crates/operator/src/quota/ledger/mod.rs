@@ -144,8 +144,10 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
         return Ok(Next::Settled);
     };
     let deletion_evidence = deletion_evidence(ctx, &record);
+    let facts = record.location().and_then(|at| ctx.cache.driver_facts(at));
     let steps = ctx.ledger.decide(|ledger| {
         let proven = deletion_evidence.and_then(|evidence| transitions::purge(ledger, name, evidence, now));
+        let proven = proven.or_else(|| driver::pruned(ledger.get(name)?, facts?, now));
         match (proven, ledger.get(name)) {
             (Some(change), _) => vec![change],
             (None, Some(record)) => transitions::overdue(COZYSTACK_GROUP, ledger, record, now),

@@ -116,6 +116,7 @@ async fn setup() -> (Server, Arc<QuotaContext>) {
         streaming_lists: false,
         strategy_groups: BTreeSet::new(),
         debounce: Duration::from_secs(1),
+        floor: jiff::SignedDuration::ZERO,
     };
     let ctx = QuotaContext::new(
         client.clone(),

@@ -225,7 +225,7 @@ impl Setup<'_> {
                 "metadata": { "name": "p", "namespace": "backup", "uid": "policy", "generation": 1 },
                 "spec": {
                     "repository": { "name": "nas" },
-                    "sources": [{ "pvc": { "name": "data" } }],
+                    "copyMethod": "Direct", "sources": [{ "pvc": { "name": "data" } }],
                     "retention": { "keepLatest": keep },
                 },
             }),

@@ -49,13 +49,14 @@ fn env<'a>(pod: &'a Value, name: &str) -> Result<&'a Value> {
 
 fn operator_settings(chart: &Chart) -> Result<()> {
     let objects = chart.render(&[
-        "crds.enabled=false,installScope=cluster,streamingLists=true,reconcileConcurrency=3",
+        "crds.enabled=false,installScope=cluster,streamingLists=true,reconcileConcurrency=3,maxConcurrentJobs=6",
         "extraVolumes[0].name=ca,extraVolumes[0].configMap.name=roots",
         "extraVolumeMounts[0].name=ca,extraVolumeMounts[0].mountPath=/ca",
     ])?;
     let pod = operator_pod(&objects)?;
     ensure!(pod["volumes"] == json!([{ "name": "ca", "configMap": { "name": "roots" } }]));
     ensure!(pod["containers"][0]["volumeMounts"] == json!([{ "name": "ca", "mountPath": "/ca" }]));
+    ensure!(env(pod, "KOPIUR_MAX_CONCURRENT_JOBS")? == "6");
     ensure!(env(pod, "KOPIUR_STREAMING_LISTS")? == "true");
     ensure!(env(pod, "KOPIUR_RECONCILE_CONCURRENCY")? == "3");
     ensure!(of_kind(&objects, "Certificate").is_empty());

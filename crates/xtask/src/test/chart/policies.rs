@@ -12,7 +12,7 @@ const POLICY: &str = "ValidatingAdmissionPolicy";
 const BINDING: &str = "ValidatingAdmissionPolicyBinding";
 
 /// Each policy, with strings that it must contain.
-fn wanted() -> [(&'static str, Vec<String>); 10] {
+fn wanted() -> [(&'static str, Vec<String>); 15] {
     let operator = format!(
         "'system:serviceaccount:{}:holdfast-operator'",
         names::OPERATOR_NAMESPACE
@@ -61,6 +61,10 @@ fn wanted() -> [(&'static str, Vec<String>); 10] {
                 format!("check('{}')", names::WRITE_OFF_VERB),
             ],
         ),
+        (
+            "holdfast-secret-references",
+            vec![quoted(names::OPERATOR_NAMESPACE), "check('get')".to_owned()],
+        ),
         ("holdfast-artifact-deletion", vec![operator.clone()]),
         (
             "holdfast-backup-stores",
@@ -73,19 +77,32 @@ fn wanted() -> [(&'static str, Vec<String>); 10] {
             ],
         ),
         (
+            "holdfast-staging",
+            vec![operator.clone(), quoted(names::STAGE_PREFIX)],
+        ),
+        (
             "holdfast-volumes",
             vec![operator.clone(), quoted(names::PRIME_PREFIX)],
         ),
         (
-            "holdfast-batch-jobs",
+            "holdfast-mover-jobs",
+            vec![operator.clone(), quoted(names::OP_LABEL)],
+        ),
+        ("holdfast-mover-pods", vec![names::OP_LABEL.to_owned()]),
+        (
+            "holdfast-workloads",
             vec![
                 operator,
-                json!({
-                    "key": names::OP_LABEL, "operator": "In", "values": [names::OP_DELETE_BATCH, names::OP_PIN],
-                })
-                .to_string(),
-                format!("{}={}", names::OP_LABEL, names::OP_DELETE_BATCH),
-                format!("op={}", names::OP_PIN),
+                quoted(names::MOVER_SERVICE_ACCOUNT),
+                quoted(names::PRIVILEGED_MOVERS),
+            ],
+        ),
+        (
+            "holdfast-approver",
+            vec![
+                quoted(names::ALLOW_MASS_DELETION),
+                quoted(names::ALLOW_MASS_PRUNE),
+                quoted(names::ACCEPT_INCOMPLETE_MEMORY),
             ],
         ),
     ]
@@ -166,8 +183,8 @@ fn check_policy(policy: &Value) -> Result<()> {
         }
         let name = &policy["metadata"]["name"];
         let records_alone = name == DELETION_POLICY && rule["resources"] == json!(["artifacts"]);
-        let of_the_operator = name == SECRETS_POLICY
-            && rule["resources"] == json!(["secrets"])
+        let secrets = name == SECRETS_POLICY && rule["resources"] == json!(["secrets"]);
+        let of_the_operator = (secrets || name == "holdfast-staging")
             && list(&spec["matchConditions"]).iter().any(|condition| {
                 let expression = condition["expression"].as_str().unwrap_or_default();
                 expression.starts_with("request.userInfo.username == '") && !expression.contains("||")

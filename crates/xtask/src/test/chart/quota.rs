@@ -72,6 +72,40 @@ pub fn check(chart: &Chart) -> Result<()> {
     Ok(())
 }
 
+/// Backup and quota can each be installed without the other's CRDs, permissions and policies.
+pub fn check_halves(chart: &Chart) -> Result<()> {
+    use holdfast_api::names::{GROUP, LEDGER_GROUP};
+    for (settings, present, absent, variable) in [
+        (
+            "backup.enabled=false,image.mover=",
+            LEDGER_GROUP,
+            [GROUP, "holdfast-mover", "\"batch\""],
+            "HOLDFAST_BACKUP_ENABLED",
+        ),
+        (
+            "quota.enabled=false",
+            GROUP,
+            [LEDGER_GROUP, "cozystack.io", "resourcequotas"],
+            "HOLDFAST_QUOTA_ACCOUNTING",
+        ),
+    ] {
+        let objects = chart.render(&[settings])?;
+        let text = serde_json::to_string(&objects)?;
+        ensure!(
+            permissions(&objects).contains(present),
+            "{settings}: no access to {present}"
+        );
+        ensure!(
+            environment(&objects, variable) == "false",
+            "{settings}: {variable} is not false"
+        );
+        for name in absent {
+            ensure!(!text.contains(name), "{settings} still renders {name}");
+        }
+    }
+    Ok(())
+}
+
 fn webhooks(objects: &[Value]) -> Vec<&Value> {
     of_kind(objects, "ValidatingWebhookConfiguration")
 }

@@ -28,6 +28,7 @@ impl Simulation {
             namespace: namespace_name.into(),
             uid: uid.clone(),
             application: app(&format!("app-{application}")),
+            class: String::new(),
             name_exists: NameExists::Unobserved,
             operation: Operation::Create,
             dry_run,
@@ -135,7 +136,7 @@ impl Simulation {
             if !whole && n == 1 {
                 return;
             }
-            fold.object(key, *bytes);
+            fold.object(key, *bytes, t(0));
         }
         let complete = fold.finish(t(self.now));
         let outcome = evaluate(&self.ledger, &complete, t(self.now));

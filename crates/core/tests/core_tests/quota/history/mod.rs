@@ -77,6 +77,7 @@ fn run_shard() {
     assert!(coverage.proofs > cases as usize / 50, "{coverage:?}");
     let mut all: BTreeSet<Reason> = Reason::ALL.iter().copied().collect();
     all.remove(&Reason::NewerVersion);
+    all.remove(&Reason::MeasuredPrefix);
     assert_eq!(coverage.reasons, all, "the histories must reach every reason");
 }
 

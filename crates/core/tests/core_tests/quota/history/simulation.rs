@@ -84,6 +84,9 @@ pub fn scope() -> Scope {
         prefix: String::new(),
         layout: Layout::parse("{namespace}/{application}/{artifact...}", None).unwrap(),
         strategy_kinds: BTreeSet::new(),
+        // `prefixes` has its own random histories for directory charges.
+        namespaces: BTreeSet::new(),
+        threshold: Default::default(),
     }
 }
 
@@ -196,7 +199,7 @@ impl Simulation {
 
     /// Marks the runs that this record covers as recorded.
     fn mark_recorded(&mut self, record: &Record) {
-        let left_behind = record.reason == Reason::NoBackupRecorded;
+        let left_behind = matches!(record.reason, Reason::NoBackupRecorded | Reason::FailedRun);
         for run in self.runs.values_mut().filter(|run| run.unrecorded) {
             let job = &run.fact.job;
             let of_backup = record.namespace() == run.fact.namespace

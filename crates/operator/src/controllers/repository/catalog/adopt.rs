@@ -49,7 +49,9 @@ impl AdoptingPolicy {
 /// Returns the valid policies that adopt from this repository.
 #[must_use]
 pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolicy> {
+    let queue = cache.queue_of(&repository.key);
     let policies = cache.policies_naming(&repository.key).into_iter();
+    let policies = policies.filter(|p| !cache.is_outsider(&queue, &ObjectKey::of(&**p).namespace));
     let selected = policies.filter(|policy| {
         policy.metadata.deletion_timestamp.is_none()
             && holdfast_api::validate::policy(&policy.spec).is_empty()

@@ -73,9 +73,9 @@ fn adopter(edit: impl FnOnce(&mut Value)) -> AdoptingPolicy {
         username: policy.metadata.name.clone().unwrap(),
         hostname: policy.metadata.namespace.clone().unwrap(),
     };
-    let pvc = policy.spec.sources[0].pvc.as_ref().unwrap();
+
     AdoptingPolicy {
-        source: crate::cache::identity::source_of(&named, &pvc.name),
+        source: crate::cache::identity::source_of(&named, &policy),
         policy: Arc::new(policy),
         snapshots: Vec::new(),
     }

@@ -144,14 +144,23 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
     }
 }
 
-/// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname.
+/// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname,
+/// or else `fallbackNamespace`.
 fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
     let name = if listed.cluster.as_ref() == Some(&ctx.cluster) {
         identity::recorded_namespace_of(view, &listed.source.hostname)
     } else {
         identity::namespace_of(view, &listed.source.hostname)
     };
-    may_use(ctx, view, name).then(|| name.to_owned())
+    let fallback = view
+        .spec
+        .catalog
+        .as_ref()
+        .and_then(|c| c.fallback_namespace.as_deref());
+    let mut candidates = std::iter::once(name).chain(fallback);
+    candidates
+        .find(|name| may_use(ctx, view, name))
+        .map(str::to_owned)
 }
 
 /// Whether the namespace is active and allowed to use the repository.

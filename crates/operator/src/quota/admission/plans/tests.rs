@@ -142,6 +142,7 @@ fn rejected(plan: &str, job: &str) -> RejectedJob {
             namespace: "tenant-acme".to_owned(),
             uid: job.to_owned(),
             application: holdfast_core::quota::Application::default(),
+            class: String::new(),
             name_exists: holdfast_core::quota::admission::NameExists::Unobserved,
             operation: holdfast_core::quota::admission::Operation::Create,
             dry_run: false,

@@ -89,6 +89,7 @@ fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
         streaming_lists: false,
         strategy_groups: BTreeSet::new(),
         debounce: Duration::from_secs(1),
+        floor: jiff::SignedDuration::ZERO,
     };
     let ctx = QuotaContext::new(
         client.clone(),

@@ -1,0 +1,91 @@
+{{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
+# Permission to create Jobs in every namespace would make the operator a cluster administrator. This policy limits its
+# Jobs to the mover image, without API or host access. The fields checked here are immutable after creation.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-workloads
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [batch]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [jobs]
+  matchConditions:
+    - name: the-operator
+      expression: >-
+        request.userInfo.username == '{{ include "holdfast.operatorUser" . }}'
+  variables:
+    - name: pod
+      expression: >-
+        dyn(object.spec.template.spec)
+    - name: container
+      expression: >-
+        variables.pod.containers[0]
+    - name: podContext
+      expression: >-
+        variables.pod.?securityContext.orValue({})
+    - name: context
+      expression: >-
+        variables.container.?securityContext.orValue({})
+    - name: volumes
+      expression: >-
+        variables.pod.?volumes.orValue([])
+    # A container's setting overrides the pod's.
+    - name: unprivileged
+      expression: >-
+        variables.context.?runAsNonRoot.or(variables.podContext.?runAsNonRoot).orValue(false) == true
+        && ['runAsUser', 'runAsGroup', 'fsGroup'].all(id,
+        variables.context[?id].or(variables.podContext[?id]).orValue(1) != 0)
+        && ['seccompProfile', 'appArmorProfile'].all(profile,
+        variables.context[?profile].or(variables.podContext[?profile]).?type.orValue('') != 'Unconfined')
+        && variables.context.?privileged.orValue(false) == false
+        && variables.context.?allowPrivilegeEscalation.orValue(true) == false
+        && size(variables.context.?capabilities.?add.orValue([])) == 0
+  validations:
+    - expression: >-
+        size(variables.pod.containers) == 1 && !has(variables.pod.initContainers)
+        && variables.container.image == {{ .Values.image.mover | quote }}
+        && !['command', 'args', 'lifecycle', 'livenessProbe', 'readinessProbe', 'startupProbe']
+        .exists(field, field in variables.container)
+      reason: Forbidden
+      message: the operator may run only the mover image
+      messageExpression: >-
+        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        + ': the operator may run only the mover image (Helm value image.mover), with its default command. This clears'
+        + ' when an upgrade completes. Otherwise, exempt Holdfast Jobs from webhooks that modify them.'
+    - expression: >-
+        variables.pod.?serviceAccountName.orValue('') == 'holdfast-mover'
+        && variables.pod.?automountServiceAccountToken.orValue(true) == false
+        && variables.volumes.all(volume, volume.?projected.?sources.orValue([]).all(source,
+        !has(source.serviceAccountToken) || source.serviceAccountToken.?audience.orValue('') == 'holdfast-results'))
+      reason: Forbidden
+      message: movers may not have an API token
+      messageExpression: >-
+        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        + ': movers must use the ServiceAccount holdfast-mover, without an API token. Report this as a Holdfast bug.'
+    - expression: >-
+        ['hostNetwork', 'hostPID', 'hostIPC'].all(field, variables.pod[?field].orValue(false) == false)
+        && !has(variables.container.ports)
+        && variables.volumes.all(volume, volume.all(field, field in ['name', 'configMap', 'downwardAPI', 'emptyDir',
+        'ephemeral', 'nfs', 'persistentVolumeClaim', 'projected', 'secret']))
+      reason: Forbidden
+      message: movers may not access the host
+      messageExpression: >-
+        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        + ': movers may not use host namespaces, ports or volumes. Report this as a Holdfast bug.'
+    - expression: >-
+        variables.unprivileged == true
+        || namespaceObject.metadata.?annotations[?'kopiur.home-operations.com/privileged-movers'].orValue('') == 'true'
+      reason: Forbidden
+      message: the namespace does not allow privileged movers
+      messageExpression: >-
+        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        + ': the namespace does not allow privileged movers. An administrator can run: kubectl annotate namespace '
+        + request.namespace + ' kopiur.home-operations.com/privileged-movers=true'
+{{ include "holdfast.binding" (list . "holdfast-workloads") }}
+{{- end }}

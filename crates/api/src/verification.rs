@@ -1,0 +1,122 @@
+//! Settings and status of the checks that a SnapshotPolicy's backups are readable.
+
+use crate::shared::UnsupportedValue;
+use jiff::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// Scheduled checks of backups.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Verification {
+    /// Checks all snapshots of the source and reads a sample of the files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub quick: Option<QuickVerification>,
+    /// Restores the newest snapshot to a temporary volume, which defaults to `moverDefaults.scratch`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deep: Option<DeepVerification>,
+    /// Percentage of files that a quick run reads. Defaults to 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 0, max = 100))]
+    pub verify_files_percent: Option<u8>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub success_expr: Option<UnsupportedValue>,
+}
+
+/// A check with sampled reads.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct QuickVerification {
+    /// When to run. If unset, only the `run-requested` annotation starts a run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<VerificationSchedule>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cron: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jitter: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_parallelism: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_queue_length: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_errors: Option<UnsupportedValue>,
+}
+
+/// A test restore.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct DeepVerification {
+    /// When to run. If unset, only the `run-requested` annotation starts a run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<VerificationSchedule>,
+    /// Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32))]
+    pub capacity: Option<String>,
+    /// StorageClass of the temporary PVC. Requires a capacity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub storage_class_name: Option<String>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel: Option<UnsupportedValue>,
+}
+
+/// The volume for test restores.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Scratch {
+    /// Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 32))]
+    pub capacity: Option<String>,
+    /// StorageClass of the temporary PVC. Requires a capacity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 253))]
+    pub storage_class_name: Option<String>,
+}
+
+/// When a verification runs. Time zone and jitter default to the repository's `scheduleDefaults`.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VerificationSchedule {
+    /// Five-field cron expression. `H` is a stable value derived from the policy's UID.
+    #[schemars(length(min = 1, max = 128))]
+    pub cron: String,
+    /// Maximum delay added to each run, such as `5m`. At most 24h.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 32))]
+    pub jitter: Option<String>,
+    /// IANA time zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 64))]
+    pub timezone: Option<String>,
+}
+
+/// The last verification of one mode.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct VerificationRun {
+    /// Time the result was recorded.
+    pub finished_at: Timestamp,
+    /// UID of the Job.
+    pub job_uid: String,
+    /// Value of the `run-requested` annotation when the run started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+    /// Damaged snapshots found by the last complete run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
+    /// Why the run could not complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}

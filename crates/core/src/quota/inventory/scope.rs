@@ -1,0 +1,231 @@
+//! Describes the part of an S3 bucket that a BackupStore lists, and maps object keys to their owners.
+
+use super::ReleaseThreshold;
+use crate::quota::{Location, Record, SizeSource};
+use std::collections::BTreeSet;
+
+/// The drivers that Cozystack's default strategies point at its shared bucket.
+const COZYSTACK_DRIVERS: [&str; 9] = [
+    "Altinity",
+    "CNPG",
+    "Etcd",
+    "FoundationDB",
+    "Kafka",
+    "MariaDB",
+    "Rabbitmq",
+    "Redis",
+    "Velero",
+];
+
+/// A path template that maps object keys, relative to the prefix, to namespaces.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Layout {
+    segments: Vec<Segment>,
+    namespace: Option<String>,
+    cozystack: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Segment {
+    Literal(String),
+    Namespace,
+    Application,
+    Any,
+}
+
+/// Why a layout is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LayoutError {
+    /// The path does not end with `{artifact...}`.
+    #[error("spec.layout.path must end with {{artifact...}}, which matches the rest of the object key")]
+    MissingArtifact,
+    /// A segment is empty or an unknown placeholder.
+    #[error(
+        "spec.layout.path has the invalid segment {0:?}: use literal text, {{namespace}}, \
+         {{application}} or {{any}}, separated by '/'"
+    )]
+    BadSegment(String),
+    /// The namespace is named twice, or not at all.
+    #[error(
+        "spec.layout must specify the namespace exactly once: use either {{namespace}} in path or the \
+     namespace field"
+    )]
+    Namespace,
+}
+
+impl Layout {
+    /// Parses `spec.layout` of a BackupStore. Fails in the same cases as the CRD's validation.
+    pub fn parse(path: &str, namespace: Option<&str>) -> Result<Self, LayoutError> {
+        let before = path
+            .strip_suffix("{artifact...}")
+            .ok_or(LayoutError::MissingArtifact)?;
+        let mut segments = Vec::new();
+        for text in before.split_terminator('/') {
+            segments.push(match text {
+                "{namespace}" => Segment::Namespace,
+                "{application}" => Segment::Application,
+                "{any}" => Segment::Any,
+                literal if !literal.is_empty() && !literal.contains(['{', '}']) => {
+                    Segment::Literal(literal.to_owned())
+                }
+                _ => return Err(LayoutError::BadSegment(text.to_owned())),
+            });
+        }
+        if !before.is_empty() && !before.ends_with('/') {
+            return Err(LayoutError::BadSegment(before.to_owned()));
+        }
+        let named = segments.iter().filter(|s| **s == Segment::Namespace).count();
+        if named + usize::from(namespace.is_some()) != 1 {
+            return Err(LayoutError::Namespace);
+        }
+        Ok(Self {
+            segments,
+            namespace: namespace.map(str::to_owned),
+            cozystack: false,
+        })
+    }
+
+    /// Adds the directories that Velero and FoundationDB use in Cozystack's shared bucket.
+    #[must_use]
+    pub fn with_cozystack_preset(self) -> Self {
+        Self {
+            cozystack: true,
+            ..self
+        }
+    }
+
+    /// The namespace of a key relative to the prefix, or `None` if the key does not match.
+    #[must_use]
+    pub fn namespace_of<'a>(&'a self, key: &'a str) -> Option<&'a str> {
+        self.owner(key).map(|owner| owner.namespace)
+    }
+
+    pub(super) fn owner<'a>(&'a self, key: &'a str) -> Option<Owner<'a>> {
+        if self.cozystack && matches!(key.split_once('/'), Some(("velero" | "data" | "backups", _))) {
+            let repository = key
+                .strip_prefix("velero/kopia/")
+                .or_else(|| key.strip_prefix("velero/restic/"))?;
+            let (namespace, rest) = repository.split_once('/')?;
+            return Some(Owner {
+                namespace,
+                application: "",
+                rest,
+            });
+        }
+        let mut owner = Owner {
+            namespace: self.namespace.as_deref().unwrap_or_default(),
+            application: "",
+            rest: key,
+        };
+        for segment in &self.segments {
+            let (part, after) = owner.rest.split_once('/')?;
+            match segment {
+                Segment::Literal(literal) if literal != part => return None,
+                Segment::Literal(_) | Segment::Any => {}
+                Segment::Namespace => owner.namespace = part,
+                Segment::Application => owner.application = part,
+            }
+            owner.rest = after;
+        }
+        (!owner.rest.is_empty()).then_some(owner)
+    }
+}
+
+/// The owner of an object according to its key.
+pub(super) struct Owner<'a> {
+    pub namespace: &'a str,
+    /// Empty if the key names no application.
+    pub application: &'a str,
+    /// The part of the key below the owner's directory.
+    pub rest: &'a str,
+}
+
+/// The part of a bucket that a listing covers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Scope {
+    /// Name of the BackupStore.
+    pub store: String,
+    /// Scheme and bucket, such as `s3://shared-archive`.
+    pub place: String,
+    /// Common prefix of the listed keys.
+    pub prefix: String,
+    /// How keys map to namespaces.
+    pub layout: Layout,
+    /// Strategy kinds in scope; empty means all.
+    pub strategy_kinds: BTreeSet<String>,
+    /// The namespaces that can be charged for their directories. Data under other names is unaccounted.
+    pub namespaces: BTreeSet<String>,
+    /// The largest release per namespace that needs no approval.
+    pub threshold: ReleaseThreshold,
+}
+
+impl Scope {
+    /// Whether this record's data, if it exists, appears in the listing.
+    #[must_use]
+    pub fn covers(&self, record: &Record) -> bool {
+        if record.is_prefix() {
+            return record.location().is_some_and(|at| self.contains(at));
+        }
+        let matched_by_time = record.size.source == SizeSource::Prefix
+            && record
+                .listing
+                .as_ref()
+                .is_some_and(|entry| entry.store == self.store);
+        self.includes_kind(record) && (matched_by_time || !self.keys(record).is_empty())
+    }
+
+    pub(super) fn includes_kind(&self, record: &Record) -> bool {
+        let kinds = &self.strategy_kinds;
+        record
+            .subject
+            .strategy()
+            .is_some_and(|strategy| kinds.is_empty() || kinds.contains(&strategy.kind))
+    }
+
+    /// Whether the store's spec states that the record's driver writes to this bucket.
+    pub(super) fn declares_driver(&self, record: &Record) -> bool {
+        let is_declared = |kind: &str| {
+            if self.strategy_kinds.is_empty() {
+                self.layout.cozystack && COZYSTACK_DRIVERS.contains(&kind)
+            } else {
+                self.strategy_kinds.contains(kind)
+            }
+        };
+        self.layout
+            .namespace
+            .as_deref()
+            .is_none_or(|only| only == record.namespace())
+            && record
+                .subject
+                .strategy()
+                .is_some_and(|strategy| is_declared(&strategy.kind))
+    }
+
+    pub(super) fn contains(&self, at: &Location) -> bool {
+        at.place == self.place && at.key.starts_with(&self.prefix)
+    }
+
+    /// The objects or directories in this scope that a backup's URI refers to.
+    pub(super) fn keys(&self, record: &Record) -> Vec<String> {
+        let Some(at) = record.location() else {
+            return Vec::new();
+        };
+        if self.contains(at) {
+            return vec![at.key.clone()];
+        }
+        let prefix = &self.prefix;
+        match at.place.split_once("://").filter(|_| self.layout.cozystack) {
+            Some(("velero", _)) => vec![format!("{prefix}velero/backups/{}", at.key)],
+            // FoundationDB: `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
+            Some(("blobstore", host)) => {
+                let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
+                let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
+                if self.place.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
+                    return Vec::new();
+                }
+                vec![format!("{prefix}data/{name}"), format!("{prefix}backups/{name}")]
+            }
+            Some(_) | None => Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Exempts a snapshot from retention when a later backup of the same source is less than a tenth of its size, so that
+//! backups of an accidentally emptied volume cannot displace the last snapshot with data (`docs/design.md` 3.7).
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// Number of earlier backups that a new backup is compared with.
+const LOOKBACK: usize = 10;
+/// How long the source must be back to half its size before an exemption ends.
+const RECOVERY: SignedDuration = SignedDuration::from_hours(7 * 24);
+
+/// A successful backup of known size.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Backup {
+    /// The snapshot's ID in the repository, which survives re-adoption.
+    pub id: String,
+    /// When the backup ended.
+    pub ended_at: Timestamp,
+    /// Logical size.
+    pub bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Exemption {
+    backup: Backup,
+    recovered_at: Option<Timestamp>,
+}
+
+/// The stored state for one source in one repository.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SizeHistory {
+    /// The last backups, oldest first, including pruned ones.
+    recent: Vec<Backup>,
+    /// At most two: the largest and the most recent.
+    exempt: Vec<Exemption>,
+}
+
+impl SizeHistory {
+    /// Processes the backups in `existing` that are new since the last call.
+    pub fn update(&mut self, mut existing: Vec<Backup>, now: Timestamp) {
+        existing.sort_by(|a, b| (a.ended_at, &a.id).cmp(&(b.ended_at, &b.id)));
+        let exempt = self.exempt.iter_mut().map(|exemption| &mut exemption.backup);
+        for known in self.recent.iter_mut().chain(exempt) {
+            // Pinning changes the ID.
+            let mut same = existing
+                .iter()
+                .filter(|b| (b.ended_at, b.bytes) == (known.ended_at, known.bytes));
+            if let (false, Some(renamed)) = (existing.iter().any(|b| b.id == known.id), same.next_back()) {
+                known.id.clone_from(&renamed.id);
+            }
+            // After the clock is set back, new backups must still count as newer.
+            known.ended_at = known.ended_at.min(now);
+        }
+        let oldest = self.recent.iter().map(|backup| backup.ended_at).min();
+        for backup in &existing {
+            if oldest < Some(backup.ended_at) && self.recent.iter().all(|known| known.id != backup.id) {
+                self.add(backup, &existing);
+            }
+        }
+        self.expire(now);
+    }
+
+    /// Whether retention must keep the snapshot with this ID.
+    #[must_use]
+    pub fn is_exempt(&self, id: &str) -> bool {
+        self.exempt.iter().any(|exemption| exemption.backup.id == id)
+    }
+
+    fn add(&mut self, new: &Backup, existing: &[Backup]) {
+        for exemption in &mut self.exempt {
+            let recovered = new.bytes.saturating_mul(2) >= exemption.backup.bytes;
+            exemption.recovered_at = recovered.then(|| exemption.recovered_at.unwrap_or(new.ended_at));
+        }
+        self.expire(new.ended_at);
+        let exists = |backup: &Backup| existing.iter().any(|other| other.id == backup.id);
+        let larger = self.recent.iter().filter(|old| {
+            old.ended_at <= new.ended_at && new.bytes.saturating_mul(10) < old.bytes && exists(old)
+        });
+        if let Some(backup) = larger.max_by_key(|old| old.bytes).cloned()
+            && !self.is_exempt(&backup.id)
+        {
+            let earlier = self.exempt.drain(..).filter(|e| exists(&e.backup));
+            let largest = earlier.max_by_key(|e| e.backup.bytes);
+            self.exempt.extend(largest);
+            self.exempt.push(Exemption {
+                backup,
+                recovered_at: None,
+            });
+        }
+        self.recent.push(new.clone());
+        self.recent.sort_by_key(|backup| backup.ended_at);
+        if self.recent.len() > LOOKBACK {
+            self.recent.remove(0);
+        }
+    }
+
+    fn expire(&mut self, now: Timestamp) {
+        self.exempt
+            .retain(|e| e.recovered_at.is_none_or(|at| now.duration_since(at) < RECOVERY));
+    }
+}

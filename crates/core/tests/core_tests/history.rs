@@ -1,0 +1,229 @@
+//! Tests the limits on how much backup history retention may delete, by simulating backups of one source.
+
+use holdfast_core::retention::mass::{Evaluated, Fate, Hold, PruneBudget};
+use holdfast_core::retention::shrink::{Backup, SizeHistory};
+use holdfast_core::retention::{Completed, Keep, retain};
+use jiff::{SignedDuration, Timestamp};
+use proptest::prelude::*;
+
+const HOUR: i64 = 60;
+const DAY: i64 = 24 * HOUR;
+
+#[derive(Default)]
+struct Source {
+    now: Timestamp,
+    keep: Keep,
+    threshold: u32,
+    approval: Option<String>,
+    snapshots: Vec<(Backup, bool)>,
+    taken: usize,
+    budget: PruneBudget,
+    sizes: SizeHistory,
+}
+
+impl Source {
+    /// `count` backups, `interval` minutes apart, with `keepLatest: count` and threshold 3.
+    fn with(count: u32, interval: i64) -> Self {
+        let mut source = Self {
+            threshold: 3,
+            ..Self::default()
+        };
+        source.keep.latest = Some(count);
+        for _ in 0..count {
+            source.backup(interval, 1000);
+        }
+        source
+    }
+
+    fn add(&mut self, minutes: i64, bytes: u64, adopted: bool) {
+        self.now += SignedDuration::from_mins(minutes);
+        let (id, ended_at) = (format!("s{}", self.taken), self.now);
+        self.snapshots.push((Backup { id, ended_at, bytes }, adopted));
+        self.taken += 1;
+    }
+
+    fn backup(&mut self, minutes: i64, bytes: u64) -> Option<Hold> {
+        self.add(minutes, bytes, false);
+        self.reconcile()
+    }
+
+    fn keep_latest(&mut self, count: u32) -> Option<Hold> {
+        self.keep.latest = Some(count);
+        self.reconcile()
+    }
+
+    fn reconcile(&mut self) -> Option<Hold> {
+        // The operator clamps end times to its own clock.
+        let clamp = |(b, _): &(Backup, bool)| Backup {
+            ended_at: b.ended_at.min(self.now),
+            ..b.clone()
+        };
+        let backups: Vec<_> = self.snapshots.iter().map(clamp).collect();
+        self.sizes.update(backups.clone(), self.now);
+        let completed: Vec<_> = backups
+            .iter()
+            .map(|b| Completed {
+                uid: b.id.clone(),
+                id: b.id.clone(),
+                group: String::new(),
+                ended_at: b.ended_at,
+                pinned: self.sizes.is_exempt(&b.id),
+                partial: false,
+                vanished: false,
+            })
+            .collect();
+        let prune = retain(&completed, Some(&self.keep)).prune;
+        let evaluated: Vec<_> = std::iter::zip(&backups, &self.snapshots)
+            .map(|(b, (_, adopted))| Evaluated {
+                uid: &b.id,
+                ended_at: b.ended_at,
+                adopted: *adopted,
+                fate: if prune.contains(&b.id) {
+                    Fate::Deleted
+                } else {
+                    Fate::Kept
+                },
+            })
+            .collect();
+        let approval = self.approval.as_deref();
+        let hold = self.budget.charge(&evaluated, self.threshold, approval, self.now);
+        // A crash before pruning repeats the evaluation, which must change nothing.
+        let mut repeated = self.budget.clone();
+        assert_eq!(
+            repeated.charge(&evaluated, self.threshold, approval, self.now),
+            hold
+        );
+        assert_eq!(repeated, self.budget);
+        if hold.is_none() {
+            self.snapshots.retain(|(b, _)| !prune.contains(&b.id));
+        }
+        hold
+    }
+
+    fn exempt(&self) -> Vec<u64> {
+        let exempt = self.snapshots.iter().filter(|(b, _)| self.sizes.is_exempt(&b.id));
+        exempt.map(|(b, _)| b.bytes).collect()
+    }
+}
+
+#[test]
+fn small_edits_add_up_for_a_day() {
+    for (minutes, held) in [(1, true), (DAY - 1, true), (DAY, false)] {
+        let mut source = Source::with(7, 1);
+        assert_eq!(source.keep_latest(5), None);
+        assert_eq!(source.backup(minutes, 1000), None);
+        assert_eq!(source.keep_latest(4).is_some(), held, "{minutes}");
+    }
+}
+
+#[test]
+fn flood_cannot_displace_past_days_and_the_hold_does_not_expire() {
+    let mut source = Source::with(12, DAY);
+    let holds = [(); 3].map(|()| source.backup(1, 1000).map(|hold| (hold.unreplaced, hold.days)));
+    assert_eq!(holds, [None, None, Some((0, 3))]);
+    source.now += SignedDuration::from_hours(100);
+    assert!(source.reconcile().is_some());
+    assert_eq!(source.snapshots[0].0.id, "s2");
+}
+
+#[test]
+fn adopted_snapshots_are_not_new_backups() {
+    for adopted in [false, true] {
+        let mut source = Source::with(5, 1);
+        (0..3).for_each(|_| source.add(1, 1000, adopted));
+        assert_eq!(source.reconcile().is_some(), adopted);
+    }
+}
+
+#[test]
+fn hold_lasts_until_the_policy_keeps_the_snapshots_again() {
+    let mut source = Source::with(10, 1);
+    assert!(source.keep_latest(2).is_some());
+    assert!(source.keep_latest(9).is_some(), "below the threshold");
+    source.threshold = 100;
+    assert!(source.backup(2 * DAY, 1000).is_some());
+    assert!(source.backup(2 * DAY, 1000).is_some());
+    assert_eq!(source.keep_latest(10), None);
+    assert_eq!(source.snapshots.len(), 10);
+}
+
+#[test]
+fn approval_survives_backups_but_covers_no_further_loss() {
+    let mut source = Source::with(20, 1);
+    let first = source.keep_latest(15).unwrap().approval;
+    for _ in 0..5 {
+        assert_eq!(source.backup(1, 1000).unwrap().approval, first);
+    }
+    source.approval = Some(first);
+    source.approval = Some(source.keep_latest(12).expect("a larger prune").approval);
+    assert_eq!((source.reconcile(), source.snapshots.len()), (None, 12));
+    assert_eq!(source.backup(1, 1000), None);
+    assert!(source.keep_latest(9).is_some(), "the approval is used up");
+    source.threshold = 0;
+    assert_eq!((source.keep_latest(1), source.snapshots.len()), (None, 1));
+}
+
+#[test]
+fn backup_under_a_tenth_exempts_the_largest_of_the_previous_ten() {
+    for (between, bytes, exempt) in [
+        (0, 100, vec![]),
+        (0, 99, vec![1000]),
+        (9, 99, vec![1000]),
+        (10, 99, vec![]),
+    ] {
+        let mut source = Source::with(1, 1);
+        source.keep_latest(50);
+        (0..between).for_each(|_| drop(source.backup(1, 500)));
+        source.backup(1, bytes);
+        assert_eq!(source.exempt(), exempt, "{between} {bytes}");
+    }
+}
+
+#[test]
+fn exemption_ends_after_seven_uninterrupted_days_at_half_the_size() {
+    let mut source = Source::with(1, 1);
+    for bytes in [vec![0; 20], vec![500; 6], vec![499], vec![500; 7]].concat() {
+        source.backup(DAY, bytes);
+        assert_eq!(source.exempt(), [1000]);
+    }
+    source.backup(DAY, 500);
+    assert_eq!((source.exempt().len(), source.snapshots.len()), (0, 1));
+}
+
+#[test]
+fn only_the_largest_and_the_most_recent_stay_exempt() {
+    let mut source = Source::with(1, 1);
+    for peak in [0, 300, 400, 200] {
+        source.backup(1, peak);
+        (0..11).for_each(|_| drop(source.backup(1, 0)));
+    }
+    assert_eq!(source.exempt(), [1000, 200]);
+    source.snapshots[0].0.id = "after-pinning".to_owned();
+    source.reconcile();
+    assert_eq!(source.exempt(), [1000, 200]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    /// Each period of regular backups, at least a day long, follows an outage or a clock step.
+    #[test]
+    fn routine_retention_is_never_held(
+        counts in (0..30_u32, 0..49_u32, 0..31_u32, 0..9_u32, 0..13_u32, 0..4_u32),
+        interval in prop::sample::select(vec![30, HOUR, 6 * HOUR, DAY, 7 * DAY]),
+        periods in prop::collection::vec((prop_oneof![-HOUR..HOUR, 0..3 * DAY, 0..400 * DAY], 48..80), 1..5),
+    ) {
+        let (latest, hourly, daily, weekly, monthly, annual) = counts;
+        let [latest, hourly, daily, weekly, monthly, annual] =
+            [latest, hourly, daily, weekly, monthly, annual].map(Some);
+        let keep = Keep { latest, hourly, daily, weekly, monthly, annual };
+        let mut source = Source { keep, threshold: 10, ..Source::default() };
+        for (jump, backups) in periods {
+            source.now += SignedDuration::from_mins(jump);
+            prop_assert_eq!(source.reconcile(), None);
+            for _ in 0..backups {
+                prop_assert_eq!(source.backup(interval, 1000), None);
+            }
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Adds CSI volume snapshots and clones to a local cluster (`cargo xtask cluster up --csi`).
+//!
+//! Runs the upstream snapshot controller and sidecars with the btrfs test driver from `dev/csi`, as processes
+//! on the node. Volumes live on a loop device that is released with the node's mount namespace.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::processes::{self, Namespaces};
+use crate::sh::{available, cmd, run, succeeds};
+use crate::{NODE, Running, binaries, packages, up};
+
+/// Name of the StorageClass and the default VolumeSnapshotClass in `dev/csi/classes.yaml`.
+const CLASS: &str = "holdfast-csi";
+/// Size of the sparse file that backs all CSI volumes.
+const POOL_BYTES: u64 = 8 << 30;
+
+/// Starts the CSI components, unless they are running, and waits until the driver is registered.
+/// Requires Go, loop devices and btrfs support in the kernel.
+pub fn enable(cluster: &mut Running) -> Result<()> {
+    let _lock = up::lock(&cluster.paths)?;
+    if succeeds(&mut cluster.kubectl(["get", "volumesnapshotclass", CLASS])) {
+        return Ok(());
+    }
+    if !available("mkfs.btrfs") {
+        packages::install(&["btrfs-progs"])?;
+    }
+    let pool = mount_pool(cluster)?;
+    let binaries = binaries::csi(&cluster.paths.workspace, &cluster.kubernetes("kubectl"))?;
+    let step = cluster.step("CSI driver");
+    let crds = binaries.join("crds.yaml");
+    run(
+        "install the snapshot CRDs",
+        cluster.kubectl(["apply", "--server-side", "-f"]).arg(&crds),
+    )?;
+    run(
+        "wait for the snapshot CRDs",
+        cluster
+            .kubectl(["wait", "--for=condition=Established", "-f"])
+            .arg(&crds),
+    )?;
+    start_components(cluster, &binaries, &pool)?;
+    let components: Vec<_> = cluster.state.processes.iter().collect();
+    processes::wait_until(
+        &cluster.paths,
+        "the CSI driver to register",
+        Duration::from_secs(120),
+        &components,
+        || {
+            let mut drivers =
+                cluster.kubectl(["get", "csinode", NODE, "-o=jsonpath={.spec.drivers[*].name}"]);
+            drivers.output().is_ok_and(|output| !output.stdout.is_empty())
+        },
+    )?;
+    let classes = cluster.paths.workspace.join("dev/csi/classes.yaml");
+    run(
+        "create the CSI classes",
+        cluster.kubectl(["apply", "-f"]).arg(classes),
+    )?;
+    step.done(format!("StorageClass and VolumeSnapshotClass {CLASS} are ready"));
+    Ok(())
+}
+
+/// Creates a btrfs file system and mounts it on the node, unless it is already mounted.
+fn mount_pool(cluster: &Running) -> Result<PathBuf> {
+    let keeper = cluster
+        .state
+        .keeper
+        .as_ref()
+        .context("CSI needs a cluster with a node")?;
+    let on_node = |program| processes::at(Namespaces::OfProcess(keeper), Path::new(program));
+    let (image, pool) = (cluster.paths.data.join("csi.img"), cluster.paths.data.join("csi"));
+    if !succeeds(on_node("mountpoint").arg(&pool)) {
+        File::create(&image)?.set_len(POOL_BYTES)?;
+        fs::create_dir_all(&pool)?;
+        run("format the CSI pool", &mut cmd("mkfs.btrfs", [&image]))?;
+        run(
+            "mount the CSI pool, which needs loop devices and btrfs",
+            on_node("mount").args(["-o", "loop"]).args([&image, &pool]),
+        )?;
+    }
+    Ok(pool)
+}
+
+fn start_components(cluster: &mut Running, binaries: &Path, pool: &Path) -> Result<()> {
+    let flag = |name: &str, path: &Path| format!("--{name}={}", path.display());
+    let socket = cluster.paths.run.join("csi.sock");
+    let address = flag("csi-address", &socket);
+    let kubeconfig = flag("kubeconfig", &cluster.paths.data.join("pki/admin.kubeconfig"));
+    let registry = flag(
+        "plugin-registration-path",
+        Path::new("/var/lib/kubelet/plugins_registry"),
+    );
+    for (name, args) in [
+        (
+            "driver",
+            vec![
+                flag("root", pool),
+                flag("socket", &socket),
+                format!("--node={NODE}"),
+            ],
+        ),
+        ("snapshot-controller", vec![kubeconfig.clone()]),
+        ("csi-provisioner", vec![address.clone(), kubeconfig.clone()]),
+        ("csi-snapshotter", vec![address.clone(), kubeconfig]),
+        (
+            "csi-node-driver-registrar",
+            vec![address, flag("kubelet-registration-path", &socket), registry],
+        ),
+    ] {
+        if !cluster.state.processes.iter().any(|process| process.name == name) {
+            cluster.start_on_node(name, &binaries.join(name), args)?;
+        }
+    }
+    Ok(())
+}

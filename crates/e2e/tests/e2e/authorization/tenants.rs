@@ -1,0 +1,202 @@
+//! Tests the limits that the API server enforces on a tenant with the `edit` role, on an approver and on the operator
+//! (`docs/security.md`). No pod is started.
+
+use super::fixture::{Fixture, NAME, User, allowed, job, rejected, with};
+use anyhow::{Result, ensure};
+use holdfast_api::names;
+use serde_json::{Value, json};
+
+async fn user_with(fixture: &Fixture, role: &str) -> Result<User> {
+    let user = fixture.user_without_roles(role).await?;
+    fixture.bind(&user.name, "RoleBinding", role, "here").await?;
+    fixture
+        .until("the RoleBinding", async || {
+            user.api("Repository").get(NAME).await.is_ok()
+        })
+        .await?;
+    Ok(user.dry())
+}
+
+#[tokio::test]
+async fn tenant_cannot_forge_mover_jobs_or_pods() -> Result<()> {
+    with("forge", async |fixture| {
+        let tenant = user_with(fixture, "edit").await?;
+        for op in [names::OP_BACKUP, names::OP_MAINTENANCE, names::OP_LIST] {
+            let (mut on_job, mut on_template) = (job("forged"), job("forged"));
+            on_job["metadata"]["labels"][names::OP_LABEL] = json!(op);
+            on_template["spec"]["template"]["metadata"]["labels"][names::OP_LABEL] = json!(op);
+            for forged in [on_job, on_template] {
+                rejected(op, tenant.create(forged).await, &["is reserved"])?;
+            }
+        }
+
+        let owner = fixture.admin.create(job("owner")).await?.metadata.uid;
+        let owner = json!({ "apiVersion": "batch/v1", "kind": "Job", "name": "owner", "uid": owner });
+        let mut pod = job("")["spec"]["template"].take();
+        (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
+        pod["metadata"] = json!({ "generateName": "mover-", "ownerReferences": [owner] });
+        pod["spec"]["schedulingGates"] = json!([{ "name": "holdfast.test/never" }]);
+        fixture
+            .until("an ordinary pod to be admitted", async || {
+                tenant.create(pod.clone()).await.is_ok()
+            })
+            .await?;
+        pod["metadata"]["labels"][names::OP_LABEL] = json!(names::OP_BACKUP);
+        rejected("a mover pod", tenant.create(pod.clone()).await, &["is reserved"])?;
+        let created = fixture.job_controller().await?.create(pod).await?;
+        let name = created.metadata.name.unwrap_or_default();
+        let mut containers = created.data["spec"]["containers"].clone();
+        containers[0]["image"] = json!("none.invalid/other");
+        for change in [
+            json!({ "metadata": { "annotations": { "kopiur.home-operations.com/work": "{}" } } }),
+            json!({ "metadata": { "labels": { names::OP_LABEL: null } } }),
+            json!({ "metadata": { "labels": { "batch.kubernetes.io/controller-uid": "other" } } }),
+            json!({ "spec": { "containers": containers } }),
+        ] {
+            rejected(
+                &change.to_string(),
+                tenant.patch("Pod", &name, change).await,
+                &["immutable"],
+            )?;
+        }
+        allowed("a note", tenant.annotate("Pod", &name, "note", json!("x")).await)?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn operator_can_create_only_confined_jobs() -> Result<()> {
+    with("confined", async |fixture| {
+        let (operator, valid) = (fixture.operator.dry(), fixture.mover_job("mover").await?);
+        allowed("a mover", operator.create(valid.clone()).await)?;
+        let create = async |parent: &str, field: &str, value: &Value| {
+            let mut job = valid.clone();
+            let pod = &mut job["spec"]["template"]["spec"];
+            pod.pointer_mut(parent).expect("a valid path")[field] = value.clone();
+            operator.create(job).await
+        };
+        let (container, context) = ("/containers/0", "/containers/0/securityContext");
+        let privileges = [
+            (context, "runAsUser", json!(0)),
+            (context, "runAsNonRoot", json!(false)),
+            (context, "capabilities", json!({ "add": ["CHOWN"] })),
+            (container, "securityContext", json!({ "privileged": true })),
+            ("/securityContext", "runAsUser", json!(0)),
+            (
+                "/securityContext",
+                "seccompProfile",
+                json!({ "type": "Unconfined" }),
+            ),
+        ];
+        for (parent, field, value) in &privileges {
+            rejected(
+                field,
+                create(parent, field, value).await,
+                &[names::PRIVILEGED_MOVERS],
+            )?;
+        }
+        fixture
+            .admin
+            .annotate(
+                "Namespace",
+                &fixture.namespace,
+                names::PRIVILEGED_MOVERS,
+                json!("true"),
+            )
+            .await?;
+        for (parent, field, value) in &privileges {
+            fixture
+                .until(field, async || create(parent, field, value).await.is_ok())
+                .await?;
+        }
+
+        let token = json!({ "sources": [{ "serviceAccountToken": { "path": "token" } }] });
+        for (parent, field, value, message) in [
+            (container, "image", json!("other"), "mover image"),
+            (container, "command", json!(["sh"]), "mover image"),
+            (
+                "",
+                "initContainers",
+                json!([{ "name": "a", "image": "a" }]),
+                "mover image",
+            ),
+            ("", "serviceAccountName", json!("default"), "API token"),
+            ("", "automountServiceAccountToken", json!(true), "API token"),
+            (
+                "",
+                "volumes",
+                json!([{ "name": "a", "projected": token }]),
+                "API token",
+            ),
+            (
+                "",
+                "volumes",
+                json!([{ "name": "a", "hostPath": { "path": "/" } }]),
+                "host namespaces",
+            ),
+            ("", "hostPID", json!(true), "host namespaces"),
+            ("", "hostNetwork", json!(true), "host namespaces"),
+        ] {
+            rejected(field, create(parent, field, &value).await, &[message])?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn approver_can_change_only_approvals_and_protection() -> Result<()> {
+    with("only-approve", async |fixture| {
+        let approver = user_with(fixture, "holdfast-approver").await?;
+        for (kind, key) in [
+            ("Repository", names::ALLOW_MASS_DELETION),
+            ("SnapshotPolicy", names::ALLOW_MASS_PRUNE),
+        ] {
+            allowed(key, approver.annotate(kind, NAME, key, json!(super::THEN)).await)?;
+            for change in [
+                json!({ "spec": { "suspend": true } }),
+                json!({ "metadata": { "labels": { "a": "b" } } }),
+                json!({ "metadata": { "annotations": { names::ALLOW_IDENTITY_CHANGE: "1" } } }),
+            ] {
+                rejected(
+                    &change.to_string(),
+                    approver.patch(kind, NAME, change).await,
+                    &["need the verb update"],
+                )?;
+            }
+        }
+        allowed(
+            "the threshold",
+            approver
+                .patch("Repository", NAME, super::threshold(json!(50)))
+                .await,
+        )?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
+async fn out_of_range_numbers_and_times_are_rejected() -> Result<()> {
+    with("range", async |fixture| {
+        let admin = fixture.admin.dry();
+        for (count, time, valid) in [
+            (7_u64, "2026-01-02T03:04:05.5+02:00", true),
+            (9_999_999_999, "9999-12-31T23:59:59Z", false),
+        ] {
+            let mut policy = fixture.policy("new");
+            policy["spec"]["retention"] = json!({ "keepLatest": count });
+            let mut restore =
+                json!({ "apiVersion": names::API_VERSION, "kind": "Restore", "metadata": { "name": "new" } });
+            restore["spec"]["source"] = json!({ "fromPolicy": { "name": NAME, "asOf": time } });
+            restore["spec"]["target"] = json!({ "pvcRef": { "name": "none" } });
+            for object in [policy, restore] {
+                let response = admin.create(object).await;
+                ensure!(response.is_ok() == valid, "{response:?}");
+            }
+        }
+        Ok(())
+    })
+    .await
+}

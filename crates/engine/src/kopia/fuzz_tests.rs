@@ -1,0 +1,66 @@
+//! Feeds mutated kopia output to the parsers. File names and manifests in that output are untrusted.
+#![allow(clippy::unwrap_used)]
+
+use super::classify::{self, Phase};
+use super::{output, progress, restore};
+use crate::ErrorClass;
+use proptest::prelude::*;
+use proptest::sample::{Index, select};
+use serde_json::{Value, json};
+
+/// A recorded output with random text and parser keywords spliced in.
+fn mutated(stream: &str) -> impl Strategy<Value = String> + use<> {
+    let runs: Vec<Value> =
+        serde_json::from_str(include_str!("../../tests/fixtures/kopia-transcripts.json")).unwrap();
+    let texts: Vec<String> = runs
+        .iter()
+        .map(|run| run[stream].as_str().unwrap().to_owned())
+        .collect();
+    let piece = prop_oneof![
+        "(?s).{0,4}",
+        "[0-9]{1,22}",
+        "\rProcessed 1 \\([0-9]{1,20}\\..? [KP]?B\\) of ",
+        "\nignored error | on |\nRestored |, ignored [0-9]{1,20} |AccessDenied|İ|:\n",
+    ];
+    let edits = prop::collection::vec((any::<Index>(), 0..4_usize, piece), 0..6);
+    (select(texts), edits).prop_map(|(text, edits)| {
+        let mut chars: Vec<char> = text.chars().collect();
+        for (at, removed, piece) in edits {
+            let at = at.index(chars.len() + 1);
+            chars.splice(at..chars.len().min(at + removed), piece.chars());
+        }
+        chars.into_iter().collect()
+    })
+}
+
+proptest! {
+    #[test]
+    fn stderr_never_panics_or_makes_an_open_repository_absent(stderr in mutated("stderr")) {
+        progress::bytes_done(&stderr);
+        restore::skipped_entries(&progress::strip(&stderr), "/absent".as_ref());
+        prop_assert!(classify::summary(&stderr).chars().count() <= 601);
+        for phase in [Phase::Working, Phase::BackingUp, Phase::Restoring] {
+            prop_assert_ne!(classify::class(phase, &stderr), ErrorClass::NotInitialized);
+        }
+    }
+
+    #[test]
+    fn accepted_listing_loses_no_row(stdout in mutated("stdout")) {
+        if let Ok(listing) = output::listing("", stdout.as_bytes(), "") {
+            for row in serde_json::from_str::<Vec<Value>>(&stdout).unwrap() {
+                prop_assert!(listing.contains(row["id"].as_str().unwrap()));
+            }
+        }
+    }
+
+    #[test]
+    fn extreme_counts_do_not_overflow(failed: u64, ignored: u64) {
+        let rows = json!([{
+            "id": "a", "source": { "host": "h", "userName": "u", "path": "/" }, "stats": {},
+            "startTime": "2026-01-01T00:00:00Z",
+            "rootEntry": { "summ": { "numFailed": failed, "numIgnoredErrors": ignored } },
+        }]);
+        let listing = output::listing("", rows.to_string().as_bytes(), "").unwrap();
+        prop_assert!(listing.snapshots[0].sizes.unwrap().files_failed >= failed.max(ignored));
+    }
+}

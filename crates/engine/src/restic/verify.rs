@@ -1,0 +1,137 @@
+//! Finds damaged Restic snapshots by walking their trees and reading a sample of their blobs.
+//!
+//! rustic's own check reports packs rather than snapshots. Shared trees and blobs are checked only once.
+
+use super::convert::{self, failed};
+use super::tree::Indexed;
+use super::{Connection, parse_id, unopened};
+use crate::{Damage, EngineError, SnapshotInfo};
+use rustic_core::repofile::{BlobType, Node, SnapshotFile};
+use rustic_core::{Credentials, DataId, Id, RusticError, RusticResult, TreeId};
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
+
+pub(super) const CONTEXT: &str = "cannot verify snapshots";
+
+/// The first problem found, as `/<path>: <reason>`. Backend failures are errors.
+type Finding = RusticResult<Option<String>>;
+
+struct Verifier {
+    indexed: Indexed,
+    /// Sizes of the packs in storage.
+    packs: BTreeMap<Id, u64>,
+    read_percent: u8,
+    /// Selects the same blobs wherever they are referenced in this run.
+    sampler: RandomState,
+    trees: BTreeMap<TreeId, Option<String>>,
+    sampled: BTreeMap<DataId, Option<String>>,
+}
+
+impl Connection {
+    pub(super) fn find_damage(
+        &self,
+        snapshots: &[SnapshotInfo],
+        read_percent: u8,
+    ) -> Result<Vec<Damage>, EngineError> {
+        let mut verifier = Verifier::new(self, read_percent).map_err(|e| failed(CONTEXT, &e))?;
+        let mut damage = Vec::new();
+        for snapshot in snapshots {
+            let file = match self
+                .opened
+                .get_file::<SnapshotFile>(&parse_id(CONTEXT, &snapshot.id)?)
+            {
+                Ok(file) => file,
+                Err(_) if !self.storage.may_exist(&snapshot.id) => continue,
+                Err(error) => return Err(failed(CONTEXT, &error)),
+            };
+            if let Some(reason) = verifier.tree(file.tree).map_err(|e| failed(CONTEXT, &e))? {
+                damage.push(Damage {
+                    id: snapshot.id.clone(),
+                    reason: reason.trim_start_matches(": ").to_owned(),
+                });
+            }
+        }
+        // Packs and snapshots also appear to be missing when the whole repository is unmounted.
+        self.verify_identity(CONTEXT)?;
+        Ok(damage)
+    }
+}
+
+fn finding(error: Box<RusticError>) -> Finding {
+    if convert::is_damage(&error) {
+        Ok(Some(format!(": {}", convert::reason(&error))))
+    } else {
+        Err(error)
+    }
+}
+
+impl Verifier {
+    fn new(connection: &Connection, read_percent: u8) -> RusticResult<Self> {
+        // The index is read first, so that packs written meanwhile cannot appear to be missing.
+        let indexed = unopened(connection.storage.backend(&connection.source_errors)?)?
+            .open(&Credentials::Masterkey(connection.opened.key()))?
+            .to_indexed()?;
+        Ok(Self {
+            indexed,
+            packs: connection.packs()?,
+            read_percent,
+            sampler: RandomState::new(),
+            trees: BTreeMap::new(),
+            sampled: BTreeMap::new(),
+        })
+    }
+
+    fn tree(&mut self, id: TreeId) -> Finding {
+        if let Some(known) = self.trees.get(&id) {
+            return Ok(known.clone());
+        }
+        let found = match self.indexed.get_tree(&id) {
+            Ok(tree) => tree
+                .nodes
+                .iter()
+                .find_map(|node| self.node(node).transpose())
+                .transpose()?,
+            Err(error) => finding(error)?,
+        };
+        self.trees.insert(id, found.clone());
+        Ok(found)
+    }
+
+    fn node(&mut self, node: &Node) -> Finding {
+        let found = match node.subtree {
+            Some(id) => self.tree(id)?,
+            None => node
+                .content
+                .iter()
+                .flatten()
+                .find_map(|id| self.blob(*id).transpose())
+                .transpose()?,
+        };
+        Ok(found.map(|rest| format!("/{}{rest}", node.name().to_string_lossy())))
+    }
+
+    fn blob(&mut self, id: DataId) -> Finding {
+        let entry = match self.indexed.get_index_entry(&id) {
+            Ok(entry) => entry,
+            Err(error) => return finding(error),
+        };
+        let end = u64::from(entry.location.offset) + u64::from(entry.location.length);
+        let pack: Id = *entry.pack;
+        if self.packs.get(&pack).is_none_or(|size| *size < end) {
+            return Ok(Some(format!(": pack {pack} is missing or truncated")));
+        }
+        let hex = id.to_hex();
+        if self.sampler.hash_one(hex.as_str()) % 100 >= u64::from(self.read_percent) {
+            return Ok(None);
+        }
+        if let Some(known) = self.sampled.get(&id) {
+            return Ok(known.clone());
+        }
+        let found = match self.indexed.cat_blob(BlobType::Data, hex.as_str()) {
+            Ok(_) => None,
+            Err(error) => finding(error)?,
+        };
+        self.sampled.insert(id, found.clone());
+        Ok(found)
+    }
+}

@@ -1,0 +1,167 @@
+//! Restores selected files or directories of a snapshot into a volume that may contain other data.
+//!
+//! Every path is checked against the snapshot and the target before anything is written. Symlinks are never
+//! followed, and nothing outside the selected paths is overwritten or deleted.
+
+use crate::{EngineError, ErrorClass, Existing, ProgressCounter, RestoreOptions, Restored};
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown};
+use std::path::{Component, Path, PathBuf};
+
+/// A snapshot entry, as far as selecting needs it.
+pub(crate) trait Selectable {
+    fn is_directory(&self) -> bool;
+    /// UID, GID and POSIX mode.
+    fn access(&self) -> (u32, u32, u32);
+}
+
+/// Normalized relative paths.
+pub(crate) struct Selection(Vec<PathBuf>);
+
+fn rejected(path: &Path, why: &str) -> EngineError {
+    EngineError::new(
+        ErrorClass::Failed,
+        "cannot restore spec.selection.paths",
+        format!("{path:?} {why}"),
+        "Nothing was written",
+    )
+}
+
+impl Selection {
+    pub(crate) fn parse(paths: &[String]) -> Result<Self, EngineError> {
+        let mut parsed = Vec::new();
+        for path in paths.iter().map(Path::new) {
+            let relative: PathBuf = path
+                .components()
+                .filter(|part| matches!(part, Component::Normal(_)))
+                .collect();
+            if relative.as_os_str().is_empty() || path.components().any(|part| part == Component::ParentDir) {
+                return Err(rejected(
+                    path,
+                    "must be below the volume's root and must not contain `..`",
+                ));
+            }
+            parsed.push(relative);
+        }
+        Ok(Self(parsed))
+    }
+
+    /// Whether `path` is selected or is a parent of a selected path.
+    pub(crate) fn leads_through(&self, path: &Path) -> bool {
+        self.0.iter().any(|selected| selected.starts_with(path))
+    }
+
+    pub(crate) fn contains(&self, path: &Path) -> bool {
+        self.0.iter().any(|selected| selected == path)
+    }
+
+    /// Checks the selection, then calls `restore` for each outermost path. `entries` holds the snapshot's entries
+    /// for which [`Self::leads_through`] is true.
+    pub(crate) fn restore<E: Selectable>(
+        &self,
+        entries: &BTreeMap<PathBuf, E>,
+        to: &Path,
+        options: &RestoreOptions,
+        progress: &ProgressCounter,
+        mut restore: impl FnMut(&Path, &E) -> Result<Restored, EngineError>,
+    ) -> Result<Restored, EngineError> {
+        if let Some(missing) = self.0.iter().find(|path| !entries.contains_key(*path)) {
+            return Err(rejected(
+                missing,
+                "is not in the snapshot, or leads through a symlink",
+            ));
+        }
+        let (mut selected, mut new_parents) = (Vec::new(), Vec::new());
+        // Parents sort before their contents, so a symlink is found before it could be followed.
+        for (path, entry) in entries {
+            if path.ancestors().skip(1).any(|parent| self.contains(parent)) {
+                continue;
+            }
+            let exists = exists_as(to, path, entry.is_directory())?;
+            match (self.contains(path), exists, options.existing) {
+                (false, false, _) => new_parents.push((to.join(path), entry)),
+                (false, true, _) => {}
+                (true, true, Existing::Reject) => {
+                    return Err(rejected(
+                        path,
+                        "exists in the target; set spec.options.overwriteFiles or skipExisting",
+                    ));
+                }
+                (true, true, Existing::Keep) if !entry.is_directory() => {}
+                (true, ..) => selected.push((path, entry)),
+            }
+        }
+        progress.start_writing();
+        let mut total = Restored {
+            mismatches: Some(Vec::new()),
+            ..Restored::default()
+        };
+        for (path, entry) in selected {
+            let parent = to.join(path.parent().unwrap_or(path));
+            fs::create_dir_all(&parent).map_err(|cause| EngineError::target(&parent, cause))?;
+            total.merge(restore(path, entry)?);
+        }
+        for (directory, entry) in new_parents.into_iter().rev() {
+            set_access(&directory, entry, options);
+        }
+        Ok(total)
+    }
+}
+
+/// Whether `path` exists in the target. Fails if only one of it and the snapshot's entry is a directory.
+fn exists_as(to: &Path, path: &Path, is_directory: bool) -> Result<bool, EngineError> {
+    match fs::symlink_metadata(to.join(path)) {
+        Ok(found) if found.is_dir() == is_directory => Ok(true),
+        Ok(found) if found.is_symlink() => Err(rejected(path, "is a symlink in the target")),
+        Ok(_) => Err(rejected(
+            path,
+            "has different types in the snapshot and the target",
+        )),
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(cause) => Err(EngineError::target(&to.join(path), cause)),
+    }
+}
+
+/// Gives a directory the entry's mode and owner, where permitted.
+pub(crate) fn set_access(directory: &Path, entry: &impl Selectable, options: &RestoreOptions) {
+    let (uid, gid, mode) = entry.access();
+    let _ = fs::set_permissions(directory, fs::Permissions::from_mode(mode));
+    if options.owners {
+        let _ = lchown(directory, Some(uid), Some(gid));
+    }
+}
+
+/// Best effort: if the entry stays read-only, the engine reports the write error.
+pub(crate) fn make_writable(path: &Path) {
+    if let Ok(found) = fs::symlink_metadata(path)
+        && found.mode() & 0o200 == 0
+    {
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(found.mode() | 0o700));
+    }
+}
+
+impl Restored {
+    /// Prefixes the reported paths with `directory`.
+    pub(crate) fn under(mut self, directory: &Path) -> Self {
+        for mismatch in self.mismatches.iter_mut().flatten() {
+            mismatch.path = directory.join(&mismatch.path).display().to_string();
+        }
+        for skipped in &mut self.skipped {
+            skipped.path = directory.iter().chain(&skipped.path).collect();
+        }
+        self
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.files += other.files;
+        self.bytes += other.bytes;
+        self.skipped.extend(other.skipped);
+        self.mismatches = self
+            .mismatches
+            .take()
+            .zip(other.mismatches)
+            .map(|(a, b)| [a, b].concat());
+    }
+}

@@ -1,0 +1,81 @@
+//! The verify operation: checks that a source's snapshots are intact, and optionally restores the newest one to
+//! a scratch volume.
+
+use crate::resolve::source_of;
+use crate::run::{Failed, failure, log};
+use holdfast_engine::{Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions};
+use holdfast_protocol::outcome::{DAMAGED_LIMIT, FailureClass, OperationResult, Verification};
+use holdfast_protocol::work::Source;
+use std::cmp::Reverse;
+use std::path::Path;
+
+pub(crate) fn run(
+    repository: &dyn Repository,
+    source: &Source,
+    read_percent: u8,
+    restore_to: Option<&str>,
+) -> Result<OperationResult, Failed> {
+    let listing = repository.list()?;
+    let mut snapshots = listing.snapshots;
+    snapshots.retain(|snapshot| source_of(snapshot) == *source);
+    snapshots.sort_by_key(|snapshot| Reverse(snapshot.start));
+    let mut result = Verification {
+        snapshots: snapshots.len() as u64,
+        ..Verification::default()
+    };
+    let mut damage = repository.verify(&snapshots, read_percent)?;
+    if let (Some(to), Some(newest), true) = (restore_to, snapshots.first(), damage.is_empty()) {
+        let options = RestoreOptions {
+            existing: Existing::Reject,
+            owners: false,
+            sparse: true,
+            ..RestoreOptions::default()
+        };
+        match repository.restore(&newest.id, Path::new(to), &options, &ProgressCounter::default()) {
+            Ok(restored) => (result.files, result.bytes) = (restored.files, restored.bytes),
+            Err(error) => {
+                if error.class() == ErrorClass::Damaged {
+                    // Older snapshots may share the damaged data.
+                    damage = repository.verify(&snapshots, 100)?;
+                }
+                if damage.is_empty() {
+                    return Err(error.into());
+                }
+            }
+        }
+    }
+    if !damage.is_empty() {
+        return Err(report(result, &damage));
+    }
+    if let Some(id) = listing.unreadable.first() {
+        let message = format!(
+            "the metadata of snapshot {id} is unreadable, and it may belong to this source. Restore it from \
+             a copy of the repository, or remove it with the engine's CLI"
+        );
+        return Err(failure(FailureClass::OperationFailed, message).into());
+    }
+    log(&format!("verified {} snapshots", result.snapshots));
+    Ok(OperationResult::Verified(result))
+}
+
+fn report(mut result: Verification, damage: &[Damage]) -> Failed {
+    for Damage { id, reason } in damage {
+        log(&format!("snapshot {id} is damaged: {reason}"));
+    }
+    result.damaged = damage.len() as u64;
+    result.damaged_ids = damage
+        .iter()
+        .take(DAMAGED_LIMIT)
+        .map(|found| found.id.clone())
+        .collect();
+    let message = format!(
+        "{} of {} snapshots are damaged; the pod's log lists them all. In the newest: {}",
+        result.damaged,
+        result.snapshots,
+        damage.first().map_or("", |found| found.reason.as_str())
+    );
+    Failed {
+        failure: failure(FailureClass::OperationFailed, message),
+        result: Box::new(OperationResult::Verified(result)),
+    }
+}

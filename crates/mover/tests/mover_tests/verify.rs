@@ -1,0 +1,68 @@
+//! Tests that verification finds damaged data and names exactly the snapshots that reference it.
+
+use crate::privileged::walk;
+use crate::support::{Fixture, source};
+use holdfast_protocol::outcome::{OperationResult, Verification};
+use holdfast_protocol::work::{EngineKind, Operation};
+use std::fs;
+use std::hash::{BuildHasher, RandomState};
+
+/// Returns the result and the termination message.
+fn verify(fixture: &Fixture, read_percent: u8, scratch: Option<&str>) -> (Verification, String) {
+    let restore_to = scratch.map(|name| fixture.path(name).display().to_string());
+    let run = fixture.run(Operation::Verify {
+        source: source(),
+        read_percent,
+        restore_to,
+    });
+    let OperationResult::Verified(result) = run.outcome().result.clone() else {
+        panic!("{}", run.message)
+    };
+    assert_eq!((run.code, run.class().is_some()), (Some(0), result.damaged > 0));
+    (result, run.message)
+}
+
+fn flipped_byte_names_affected_snapshots(engine: EngineKind) {
+    let fixture = Fixture::with(engine);
+    assert_eq!(verify(&fixture, 100, None).0, Verification::default());
+    fixture.back_up(0..1);
+    let random = RandomState::new();
+    let noise: Vec<u8> = (0..25_000_u32)
+        .flat_map(|n| random.hash_one(n).to_le_bytes())
+        .collect();
+    fs::write(fixture.path("source/large"), noise).unwrap();
+    let older = fixture.back_up(1..2).remove(0).snapshot_id;
+    fs::rename(fixture.path("source/large"), fixture.path("source/sub/moved")).unwrap();
+    let affected = [fixture.back_up(2..3).remove(0).snapshot_id, older];
+    let (intact, _) = verify(&fixture, 100, Some("scratch-1"));
+    assert_eq!(
+        (intact.snapshots, intact.damaged, intact.files, intact.bytes),
+        (3, 0, 3, 201_500)
+    );
+
+    let files = walk(&fixture.path("repository")).into_iter();
+    let pack = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes[100_000] ^= 0xff;
+    fs::write(&pack, bytes).unwrap();
+    assert_eq!(verify(&fixture, 0, None).0.damaged, 0, "no data is read");
+    for (read_percent, scratch) in [(100, None), (0, Some("scratch-2"))] {
+        let (result, message) = verify(&fixture, read_percent, scratch);
+        assert_eq!(result.damaged_ids, affected, "{message}");
+        assert!(message.contains("sub/moved"), "{message}");
+    }
+    fs::remove_file(pack).unwrap();
+    assert_eq!(verify(&fixture, 0, None).0.damaged_ids, affected);
+}
+
+#[test]
+fn restic_flipped_byte_names_affected_snapshots() {
+    flipped_byte_names_affected_snapshots(EngineKind::Restic);
+}
+
+#[test]
+fn kopia_flipped_byte_names_affected_snapshots() {
+    if crate::kopia::is_available() {
+        flipped_byte_names_affected_snapshots(EngineKind::Kopia);
+    }
+}

@@ -1,0 +1,69 @@
+//! Decides when a repository's S3 object locks are extended, and records how long its data is protected.
+//!
+//! The health probe Job extends the locks, so extension continues while deletions are held or maintenance is
+//! blocked (ADR 14).
+
+use crate::cache::views::RepositoryView;
+use crate::context::Context;
+use holdfast_api::format::BlobRetentionStatus;
+use holdfast_api::repository::RepositoryStatus;
+use holdfast_core::health::Probe;
+use jiff::{SignedDuration, Timestamp};
+
+/// Time limit of one extension, added to the probe's deadline.
+pub const EXTENSION_SECONDS: u32 = 3_600;
+const MAX_PROBE_INTERVAL: SignedDuration = SignedDuration::from_hours(1);
+
+fn configured(view: &RepositoryView) -> Option<(&'static str, SignedDuration)> {
+    view.spec.parameters.as_ref()?.object_lock()
+}
+
+/// The mode and period to pass to the mover. `None` leaves the repository's setting unchanged.
+pub fn retention(view: &RepositoryView) -> Option<(String, u64)> {
+    if view.spec.parameters.as_ref()?.blob_retention.as_ref()?.disabled {
+        return Some(("none".to_owned(), 0));
+    }
+    configured(view).map(|(mode, period)| (mode.to_owned(), period.as_secs().unsigned_abs()))
+}
+
+/// Ignores a status from other settings: after the period is shortened, new data expires before the recorded time.
+fn protected_until(view: &RepositoryView) -> Option<Timestamp> {
+    let (status, (mode, period)) = (view.status.blob_retention.as_ref()?, configured(view)?);
+    (status.mode == mode && status.period_seconds == period.as_secs()).then_some(status.protected_until)
+}
+
+/// Whether less than three quarters of the period remain. Each extension costs one request per object.
+pub fn is_due(view: &RepositoryView, now: Timestamp) -> bool {
+    configured(view).is_some_and(|(_, period)| {
+        protected_until(view).is_none_or(|until| until.duration_since(now) < period / 4 * 3)
+    })
+}
+
+/// A repository with locks is probed at least hourly, even if `spec.health.probe` disables probes.
+pub fn ensure_probes(view: &RepositoryView, mut probe: Probe) -> Probe {
+    if configured(view).is_some() {
+        probe.enabled = true;
+        probe.interval = probe.interval.min(MAX_PROBE_INTERVAL);
+    }
+    probe
+}
+
+pub fn record(status: &mut RepositoryStatus, view: &RepositoryView, extended_until: Option<Timestamp>) {
+    let lock = configured(view).zip(extended_until.or(protected_until(view)));
+    status.blob_retention = lock.map(|((mode, period), protected_until)| BlobRetentionStatus {
+        mode: mode.to_owned(),
+        period_seconds: period.as_secs(),
+        protected_until,
+    });
+}
+
+pub fn export_metrics(ctx: &Context, view: &RepositoryView) {
+    let lock = configured(view).map(|(_, period)| {
+        (
+            protected_until(view).map_or(0, Timestamp::as_second),
+            period.as_secs(),
+        )
+    });
+    ctx.metrics
+        .object_lock((&view.key).into(), view.key.namespace(), view.key.name(), lock);
+}

@@ -1,0 +1,276 @@
+//! Creates the temporary PVC that a backup reads instead of the live volume, from a CSI VolumeSnapshot or clone.
+//!
+//! The objects are named after the Snapshot's UID and owned by it, so a restarted operator finds them and the garbage
+//! collector deletes them at the latest. Objects with another owner are never used or deleted.
+
+use super::{Owner, StartError, blocked, managed_metadata};
+use crate::context::{Context, Error};
+use crate::runtime::read::{find, list};
+use crate::runtime::write::ignore_gone;
+use holdfast_api::names;
+use holdfast_api::policy::{CopyMethod, Staging};
+use holdfast_core::reasons::BackupReason as Reason;
+use jiff::SignedDuration;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
+use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams, PropagationPolicy};
+use serde_json::{Value, json};
+
+const GROUP: &str = "snapshot.storage.k8s.io";
+const DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
+const DEFAULT_TIMEOUT: SignedDuration = SignedDuration::from_mins(10);
+
+type Checked<T> = Result<T, StartError<Reason>>;
+
+/// A policy's settings for copying a PVC.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CsiCopy {
+    pub(super) pvc: String,
+    pub(super) method: CopyMethod,
+    pub(super) snapshot_class: Option<String>,
+    pub(super) options: Staging,
+}
+
+/// The name of both the VolumeSnapshot and the temporary PVC.
+pub fn name(owner: &Owner) -> String {
+    format!("{}{}", names::STAGE_PREFIX, owner.uid)
+}
+
+fn snapshot_resource(kind: &str, plural: &str) -> ApiResource {
+    ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(GROUP, "v1", kind), plural)
+}
+
+fn volume_snapshots() -> ApiResource {
+    snapshot_resource("VolumeSnapshot", "volumesnapshots")
+}
+
+fn pvcs() -> ApiResource {
+    ApiResource::erase::<PersistentVolumeClaim>(&())
+}
+
+fn api(ctx: &Context, namespace: &str, resource: &ApiResource) -> Api<DynamicObject> {
+    Api::namespaced_with(ctx.client.clone(), namespace, resource)
+}
+
+fn is_owned(object: &DynamicObject, owner: &Owner) -> bool {
+    object.owner_references().iter().any(|o| o.uid == owner.uid)
+}
+
+impl CsiCopy {
+    /// `staging.timeout`; `None` means unlimited.
+    pub(super) fn timeout(&self) -> Option<SignedDuration> {
+        match &self.options.timeout {
+            Some(text) => holdfast_api::shared::duration(text).filter(|timeout| !timeout.is_zero()),
+            None => Some(DEFAULT_TIMEOUT),
+        }
+    }
+
+    fn unsupported(&self, cause: &str) -> StartError<Reason> {
+        let (pvc, method) = (&self.pvc, self.method);
+        let message = format!(
+            "Cannot back up PVC {pvc} with copyMethod {method:?}: {cause}. To read the live volume \
+             instead, set copyMethod: Direct in the SnapshotPolicy."
+        );
+        blocked(Reason::CopyMethodUnsupported, message)
+    }
+
+    /// Checks that the cluster can copy the PVC. Returns the PVC and, unless it is cloned, the VolumeSnapshotClass.
+    pub(super) async fn inspect(&self, ctx: &Context, namespace: &str) -> Checked<(Value, Option<String>)> {
+        let source = api(ctx, namespace, &pvcs()).get(&self.pvc).await?.data;
+        let Some(volume) = source["spec"]["volumeName"].as_str() else {
+            return Err(self.unsupported("the PVC is not bound yet"));
+        };
+        if source["spec"]["volumeMode"] == "Block" {
+            let message = format!(
+                "PVC {} is a raw block volume, which cannot be backed up.",
+                self.pvc
+            );
+            return Err(blocked(Reason::CopyMethodUnsupported, message));
+        }
+        let volume = find(&Api::<PersistentVolume>::all(ctx.client.clone()), volume).await?;
+        let Some(driver) = volume.and_then(|v| v.spec?.csi).map(|csi| csi.driver) else {
+            return Err(self.unsupported("its volume is not provided by a CSI driver"));
+        };
+        let class = self.options.storage_class_name.as_deref();
+        let Some(class) = class
+            .or(source["spec"]["storageClassName"].as_str())
+            .filter(|name| !name.is_empty())
+        else {
+            return Err(self.unsupported("it has no StorageClass and staging.storageClassName is not set"));
+        };
+        let found = find(&Api::<StorageClass>::all(ctx.client.clone()), class).await?;
+        if found.is_none_or(|found| found.provisioner != driver) {
+            let message = format!(
+                "StorageClass {class} does not exist or does not use CSI driver {driver}, which \
+                 provides the source volume. Set staging.storageClassName in the SnapshotPolicy to a class \
+                 of that driver."
+            );
+            return Err(blocked(Reason::StagedClassMismatch, message));
+        }
+        if self.method == CopyMethod::Clone {
+            return Ok((source, None));
+        }
+        Ok((source, Some(self.choose_snapshot_class(ctx, &driver).await?)))
+    }
+
+    /// The configured class, else the driver's only class, else its default class.
+    async fn choose_snapshot_class(&self, ctx: &Context, driver: &str) -> Checked<String> {
+        let resource = snapshot_resource("VolumeSnapshotClass", "volumesnapshotclasses");
+        let api = Api::<DynamicObject>::all_with(ctx.client.clone(), &resource);
+        let mut classes = match list(&api, &ListParams::default()).await {
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                return Err(self.unsupported("the VolumeSnapshot CRDs are not installed"));
+            }
+            other => other?,
+        };
+        classes.retain(|class| class.data["driver"] == driver);
+        if let Some(name) = &self.snapshot_class {
+            classes.retain(|class| class.name_any() == *name);
+        } else if classes.len() > 1 {
+            classes.retain(|class| {
+                class
+                    .annotations()
+                    .get(DEFAULT_CLASS)
+                    .is_some_and(|v| v == "true")
+            });
+        }
+        let problem = match (classes.as_slice(), &self.snapshot_class) {
+            ([class], _) => return Ok(class.name_any()),
+            (_, Some(name)) => format!("no VolumeSnapshotClass {name}"),
+            (_, None) => "no single default VolumeSnapshotClass; set volumeSnapshotClassName".to_owned(),
+        };
+        Err(self.unsupported(&format!("CSI driver {driver} has {problem}")))
+    }
+
+    /// Creates the temporary PVC. It may be unbound, because its StorageClass can wait for the backup pod.
+    pub(super) async fn stage(&self, ctx: &Context, owner: &Owner) -> Checked<()> {
+        let (source, snapshot_class) = self.inspect(ctx, &owner.key.namespace).await?;
+        let mut spec = json!({
+            "accessModes": source["spec"]["accessModes"],
+            "storageClassName": source["spec"]["storageClassName"],
+            "dataSource": { "kind": "PersistentVolumeClaim", "name": self.pvc },
+        });
+        let mut restore_size = Value::Null;
+        if let Some(class) = snapshot_class {
+            restore_size = self.take_snapshot(ctx, owner, &class).await?;
+            spec["dataSource"] = json!({ "apiGroup": GROUP, "kind": "VolumeSnapshot", "name": name(owner) });
+        }
+        // A PVC smaller than its data source never binds, and a volume can be larger than its PVC requested.
+        let sizes = [
+            &restore_size,
+            &source["status"]["capacity"]["storage"],
+            &source["spec"]["resources"]["requests"]["storage"],
+        ];
+        let size = sizes
+            .into_iter()
+            .filter_map(Value::as_str)
+            .find(|size| *size != "0");
+        spec["resources"] = json!({ "requests": { "storage": size } });
+        if let Some(class) = &self.options.storage_class_name {
+            spec["storageClassName"] = json!(class);
+        }
+        if !self.options.access_modes.is_empty() {
+            spec["accessModes"] = json!(self.options.access_modes);
+        }
+        ensure(ctx, owner, &pvcs(), spec).await.map(drop)
+    }
+
+    /// Blocks until the VolumeSnapshot is ready, then returns its `restoreSize`.
+    async fn take_snapshot(&self, ctx: &Context, owner: &Owner, class: &str) -> Checked<Value> {
+        let source = json!({ "persistentVolumeClaimName": self.pvc });
+        let spec = json!({ "source": source, "volumeSnapshotClassName": class });
+        let snapshot = ensure(ctx, owner, &volume_snapshots(), spec).await?;
+        let (name, status) = (snapshot.name_any(), &snapshot.data["status"]);
+        if status["readyToUse"] == true {
+            return Ok(status["restoreSize"].clone());
+        }
+        // The snapshot controller retries after errors, so only the timeout is final.
+        let error = status["error"]["message"].as_str();
+        let error = error
+            .map(|text| format!(" Last error: {text}"))
+            .unwrap_or_default();
+        if let (Some(timeout), Some(created)) = (self.timeout(), snapshot.creation_timestamp())
+            && ctx.clock.now().duration_since(created.0) > timeout
+        {
+            let message = format!(
+                "VolumeSnapshot {name} was not ready within {timeout:#}. Check the CSI snapshot \
+                 controller and driver, raise staging.timeout, or set copyMethod: Direct.{error}"
+            );
+            return Err(blocked(Reason::StagingTimedOut, message));
+        }
+        let message = format!("Waiting for VolumeSnapshot {name} to become ready.{error}");
+        Err(blocked(Reason::WaitingForVolumeSnapshot, message))
+    }
+}
+
+/// Returns the owner's object of this kind, creating it if necessary.
+async fn ensure(ctx: &Context, owner: &Owner, resource: &ApiResource, spec: Value) -> Checked<DynamicObject> {
+    let (api, name) = (api(ctx, &owner.key.namespace, resource), name(owner));
+    let cause = match find(&api, &name).await? {
+        Some(old) if !is_owned(&old, owner) => "an unrelated object has that name. Delete it.".to_owned(),
+        Some(old) if old.metadata.deletion_timestamp.is_some() => {
+            "the copy from an earlier attempt is still being deleted.".to_owned()
+        }
+        Some(old) => return Ok(old),
+        None => {
+            let mut object = DynamicObject::new(&name, resource).data(json!({ "spec": spec }));
+            object.metadata = managed_metadata(&owner.key.namespace, &name);
+            object.owner_references_mut().push(owner.reference());
+            match ctx.writer.create(&api, &object).await.map_err(Error::from) {
+                Err(error) if error.is_rejection() => error.to_string(),
+                created => return Ok(created?),
+            }
+        }
+    };
+    let message = format!("Cannot create {} {name}: {cause}", resource.kind);
+    Err(blocked(Reason::StagingBlocked, message))
+}
+
+/// Deletes the temporary PVC and then the VolumeSnapshot, whose deletion a pending PVC would block.
+pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
+    for resource in [pvcs(), volume_snapshots()] {
+        let (api, name) = (api(ctx, &owner.key.namespace, &resource), name(owner));
+        let Some(object) = find(&api, &name).await?.filter(|o| is_owned(o, owner)) else {
+            continue;
+        };
+        let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
+        if let Some(volume) = object.data["spec"]["volumeName"].as_str()
+            && let Some(volume) = find(&volumes, volume).await?
+        {
+            stop_retaining(ctx, &volume).await?;
+        }
+        if object.metadata.deletion_timestamp.is_none() {
+            let uid = object.uid().unwrap_or_default();
+            ctx.writer
+                .delete(&api, &name, &uid, None, PropagationPolicy::Background)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Reclaims retained volumes of temporary PVCs that were garbage-collected, or deleted during provisioning.
+pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
+    let api = Api::<PersistentVolume>::all(ctx.client.clone());
+    for volume in list(&api, &ListParams::default()).await? {
+        stop_retaining(ctx, &volume).await?;
+    }
+    Ok(())
+}
+
+/// Changes the reclaim policy from Retain to Delete if the volume was provisioned for a temporary PVC. Such a volume
+/// is named after the PVC's UID, so a tenant cannot get an existing volume deleted by binding a look-alike PVC to it.
+async fn stop_retaining(ctx: &Context, volume: &PersistentVolume) -> Result<(), Error> {
+    let (name, spec) = (volume.name_any(), volume.spec.clone().unwrap_or_default());
+    let pvc = spec.claim_ref.unwrap_or_default();
+    let temporary = pvc.name.is_some_and(|pvc| pvc.starts_with(names::STAGE_PREFIX))
+        && pvc.uid.is_some_and(|uid| name.ends_with(&format!("-{uid}")));
+    if temporary && spec.persistent_volume_reclaim_policy.as_deref() == Some("Retain") {
+        let api = Api::<PersistentVolume>::all(ctx.client.clone());
+        let version = volume.resource_version().unwrap_or_default();
+        let patch = json!({ "spec": { "persistentVolumeReclaimPolicy": "Delete" } });
+        ignore_gone(ctx.writer.patch(&api, &name, &version, patch).await)?;
+    }
+    Ok(())
+}

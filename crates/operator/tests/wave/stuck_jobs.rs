@@ -1,0 +1,205 @@
+//! Tests Jobs whose pod cannot start or is kept alive by a sidecar, and restores that must not be repeated.
+
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::{maintenance, reconcile_snapshot, restore};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+/// The termination message of a successful backup of Snapshot `a`.
+pub fn backup_result() -> String {
+    json!({ "version": 1, "uniqueId": "id", "result": { "backedUp": { "taken": 1, "first": {
+        "uid": "u-a", "snapshotId": "id-a", "startTime": "2026-01-01T00:00:00Z", "endTime": "2026-01-01T00:01:00Z",
+        "sizeBytes": 1, "filesNew": 1, "filesModified": 0, "filesUnchanged": 0,
+    } } } }).to_string()
+}
+
+const KINDS: [&str; 3] = ["snapshots/a", "restores/back", "maintenances/care"];
+
+/// Starts an object of [`KINDS`] and returns the path of its Job.
+async fn start(kind: &str, spec: Value) -> (Fixture, String) {
+    let fixture = Fixture::new(10);
+    let job = match kind {
+        "snapshots/a" => fixture.backup_job(json!({}), spec).await,
+        "restores/back" => {
+            fixture.restore_of(spec);
+            fixture.writing_job().await
+        }
+        _ => fixture.maintenance_job(spec).await,
+    };
+    (
+        fixture,
+        format!("{JOBS}/{}", job["metadata"]["name"].as_str().unwrap()),
+    )
+}
+
+/// Reconciles once and returns the status.
+async fn reconcile(fixture: &Fixture, kind: &str) -> Value {
+    let key = |name| ObjectKey::new("backup", name);
+    reconcile_snapshot(&fixture.ctx, &key("a")).await.unwrap();
+    restore::reconcile(&fixture.ctx, &key("back")).await.unwrap();
+    maintenance::reconcile(&fixture.ctx, &key("care")).await.unwrap();
+    fixture
+        .server
+        .get(&snapshot_path("a").replace(KINDS[0], kind))
+        .unwrap()["status"]
+        .take()
+}
+
+fn uid(fixture: &Fixture, job: &str) -> Value {
+    fixture.server.get(job).unwrap()["metadata"]["uid"].take()
+}
+
+fn ago(seconds: i64) -> Timestamp {
+    Timestamp::now() - SignedDuration::from_secs(seconds)
+}
+
+fn reject_pods(fixture: &Fixture, job: &str, seconds: i64) {
+    fixture.server.set_created(job, ago(seconds));
+    let event = json!({
+        "metadata": { "name": "e" }, "involvedObject": { "uid": uid(fixture, job) },
+        "reason": "FailedCreate", "message": "failed quota: must specify limits.cpu",
+    });
+    fixture.server.put("/api/v1/namespaces/backup/events/e", event);
+}
+
+fn set_limits(fixture: &Fixture) {
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["moverDefaults"]["resources"]["limits"]["cpu"] = json!("1");
+    });
+}
+
+/// Gives the Job an hour-old running pod with a sidecar and a mover in these states.
+fn with_sidecar(fixture: &Fixture, job: &str, sidecar: Value, mover: Value) {
+    fixture.end(job, "", true);
+    fixture
+        .server
+        .edit(job, |job| job["status"] = json!({ "active": 1 }));
+    let pod = format!("{}-x", job.replace(JOBS, "/api/v1/namespaces/backup/pods"));
+    let containers = json!([{ "name": "mesh", "state": sidecar }, { "name": "mover", "state": mover }]);
+    let conditions = json!([{ "type": "Ready", "status": "False" }]);
+    fixture.server.edit(&pod, |pod| {
+        pod["status"] =
+            json!({ "phase": "Running", "containerStatuses": containers, "conditions": conditions });
+    });
+    for path in [job, &pod] {
+        fixture.server.set_created(path, ago(3600));
+    }
+}
+
+fn running() -> Value {
+    json!({ "running": {} })
+}
+
+fn exited(message: &str) -> Value {
+    json!({ "terminated": { "exitCode": 0, "message": message } })
+}
+
+#[tokio::test]
+async fn rejected_job_is_replaced_only_when_its_settings_change() {
+    for kind in KINDS {
+        let (fixture, job) = start(kind, json!({})).await;
+        let first = uid(&fixture, &job);
+        reject_pods(&fixture, &job, 30);
+        assert!(
+            reconcile(&fixture, kind).await.to_string().contains("limits.cpu"),
+            "{kind}"
+        );
+        assert_eq!(uid(&fixture, &job), first, "{kind}");
+        set_limits(&fixture);
+        for _ in 0..3 {
+            reconcile(&fixture, kind).await;
+        }
+        let pod = fixture.server.get(&job).unwrap()["spec"]["template"]["spec"].take();
+        assert_eq!(pod["containers"][0]["resources"]["limits"]["cpu"], "1", "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn startup_deadline_fails_the_run_and_stops_the_job() {
+    for kind in KINDS {
+        let configured = json!({ "failurePolicy": { "podStartupDeadlineSeconds": 100 } });
+        for (spec, age, fails) in [
+            (configured.clone(), 30, false),
+            (configured, 101, true),
+            (json!({}), 101, false),
+            (json!({}), 301, kind != "restores/back"),
+        ] {
+            let (fixture, job) = start(kind, spec).await;
+            reject_pods(&fixture, &job, age);
+            let status = reconcile(&fixture, kind).await.to_string();
+            assert_eq!(status.contains("podStartupDeadlineSeconds"), fails, "{status}");
+            assert!(status.contains("limits.cpu"), "{status}");
+            let stopped = fixture
+                .server
+                .get(&job)
+                .is_none_or(|job| job["spec"]["activeDeadlineSeconds"] == 1);
+            assert_eq!(stopped, fails, "{kind} after {age} s");
+        }
+    }
+}
+
+#[tokio::test]
+async fn running_mover_is_unaffected_by_sidecars_settings_and_startup_deadline() {
+    let (fixture, job) = start(KINDS[0], json!({})).await;
+    with_sidecar(&fixture, &job, exited(&backup_result()), running());
+    set_limits(&fixture);
+    let before = fixture.server.get(&job);
+    assert_eq!(reconcile(&fixture, KINDS[0]).await["phase"], "Running");
+    assert_eq!(fixture.server.get(&job), before);
+}
+
+#[tokio::test]
+async fn backup_result_is_recorded_while_a_sidecar_runs() {
+    for deleted in [false, true] {
+        let (fixture, job) = start(KINDS[0], json!({})).await;
+        with_sidecar(&fixture, &job, running(), exited(&backup_result()));
+        if deleted {
+            fixture.server.edit(&snapshot_path("a"), |s| {
+                s["metadata"]["deletionTimestamp"] = json!(ago(60))
+            });
+            fixture.reconcile().await;
+        }
+        assert_eq!(
+            reconcile(&fixture, KINDS[0]).await["snapshot"]["kopiaSnapshotID"],
+            "id-a",
+            "{deleted}"
+        );
+        assert_eq!(
+            fixture.server.get(&job).unwrap()["spec"]["activeDeadlineSeconds"],
+            1
+        );
+    }
+}
+
+#[tokio::test]
+async fn delete_result_is_recorded_while_a_sidecar_runs() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", Value::Null);
+    fixture.reconcile().await;
+    let (job, _) = fixture.job().unwrap();
+    let result = json!({ "version": 1, "uniqueId": "id", "result": { "batch": { "letters": "D" } } });
+    with_sidecar(&fixture, &job, running(), exited(&result.to_string()));
+    fixture.reconcile().await;
+    assert!(fixture.server.get(&snapshot_path("a")).is_none());
+}
+
+#[tokio::test]
+async fn destructive_restore_gets_one_pod_unless_retries_are_requested() {
+    let overwrite = json!({ "overwriteFiles": true });
+    for (spec, retries, on_eviction) in [
+        (json!({}), 2, "Ignore"),
+        (json!({ "options": overwrite }), 0, "Count"),
+        (json!({ "options": { "enableFileDeletion": true } }), 0, "Count"),
+        (
+            json!({ "options": overwrite, "failurePolicy": { "backoffLimit": 1 } }),
+            1,
+            "Ignore",
+        ),
+    ] {
+        let (fixture, job) = start(KINDS[1], spec).await;
+        let spec = fixture.server.get(&job).unwrap()["spec"].take();
+        assert_eq!(spec["backoffLimit"], retries);
+        assert_eq!(spec["podFailurePolicy"]["rules"][0]["action"], on_eviction);
+    }
+}

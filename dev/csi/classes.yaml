@@ -1,0 +1,18 @@
+apiVersion: storage.k8s.io/v1
+kind: CSIDriver
+metadata: {name: btrfs.holdfast.test}
+spec: {attachRequired: false, fsGroupPolicy: File}
+---
+apiVersion: storage.k8s.io/v1
+kind: StorageClass
+metadata: {name: holdfast-csi}
+provisioner: btrfs.holdfast.test
+volumeBindingMode: WaitForFirstConsumer
+---
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: holdfast-csi
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"}
+driver: btrfs.holdfast.test
+deletionPolicy: Delete
