@@ -25,10 +25,11 @@ use holdfast_api::shared::LabelSelector;
 use holdfast_api::{Maintenance, Restore, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
+use parking_lot::{RwLock, RwLockReadGuard};
 use state::State;
 pub use state::{Change, Kind, NamespaceView, Observed};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use views::{JobView, RepositoryView, SnapshotView};
 
 /// A key that needs to be reconciled.
@@ -75,15 +76,13 @@ impl Cache {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        // A plain read lock would deadlock if a reader nested a second read behind a waiting writer.
+        self.state.read_recursive()
     }
 
     /// Applies a watch event and returns the keys to reconcile.
     pub fn apply(&self, change: Change, now: Timestamp) -> BTreeSet<Dirty> {
-        self.state
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .apply(change, now)
+        self.state.write().apply(change, now)
     }
 
     /// Whether the initial list of every kind has completed.

@@ -544,3 +544,23 @@ fn incremental_indexes_match_a_rebuilt_cache() {
     let children = |w: &Cache| w.snapshots_of_schedule("sched-1").len();
     assert_eq!(children(&cache), children(&fresh));
 }
+
+#[test]
+fn predicate_can_read_the_cache_while_a_watch_event_waits() {
+    let cache = Cache::new();
+    cache.apply(Change::Set(repository("r", Some("id"))), at(0));
+    let (done, finished) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        let matching = cache.repositories_matching(|view| {
+            let writer = std::sync::Arc::clone(&cache);
+            std::thread::spawn(move || writer.apply(Change::Set(policy("r")), at(1)));
+            // A plain read fails as soon as the writer is waiting.
+            while cache.state.try_read().is_some() {
+                std::thread::yield_now();
+            }
+            cache.repository(&view.key).is_some()
+        });
+        done.send(matching.len())
+    });
+    assert_eq!(finished.recv_timeout(std::time::Duration::from_secs(60)), Ok(1));
+}

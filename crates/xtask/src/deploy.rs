@@ -120,13 +120,17 @@ pub fn build_testkit(workspace: &Path, prefix: &str) -> Result<Image> {
 }
 
 /// Builds binaries and returns their paths. Selecting the whole workspace keeps the dependencies' features
-/// the same as in tests, so nothing is compiled twice.
+/// the same as in tests, so nothing is compiled twice. If `HOLDFAST_PREBUILT` names a directory, its binaries
+/// are used instead.
 pub fn build_binaries(
     workspace: &Path,
     step: &Step,
     names: &[&str],
     cargo_args: &[&str],
 ) -> Result<Vec<PathBuf>> {
+    if let Some(directory) = std::env::var_os("HOLDFAST_PREBUILT").map(PathBuf::from) {
+        return Ok(names.iter().map(|name| directory.join(name)).collect());
+    }
     let mut command = checks::cargo();
     command
         .args(["build", "--workspace"])

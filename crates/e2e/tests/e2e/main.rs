@@ -10,6 +10,7 @@ mod cli;
 mod credential_projection;
 mod csi;
 mod deletion;
+mod full;
 mod maintenance;
 mod manifests;
 mod pins;

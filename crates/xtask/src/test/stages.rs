@@ -84,6 +84,7 @@ pub const STAGES: &[Stage] = &[
     stage("e2e-serial",     Tier::Default, Needs::Holdfast,   Phase::Serial,       e2e_serial),
     stage("control-plane",  Tier::Default, Needs::OwnCluster, Phase::ControlPlane, control_planes::run),
     stage("e2e-kopia",      Tier::Default, Needs::Holdfast,   Phase::Exclusive,    e2e_kopia),
+    stage("e2e-full",       Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    e2e_full),
     stage("demo",           Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    demo),
     stage("demo-kopia",     Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    demo_kopia),
     stage("two-clusters",   Tier::Full,    Needs::OwnCluster, Phase::Last,         two_clusters),
@@ -282,6 +283,10 @@ fn e2e(context: &Context) -> Result<Outcome> {
 
 fn e2e_serial(context: &Context) -> Result<Outcome> {
     scenarios(context, "e2e-serial", EngineName::Restic)
+}
+
+fn e2e_full(context: &Context) -> Result<Outcome> {
+    scenarios(context, "e2e-full", EngineName::Restic)
 }
 
 fn e2e_kopia(context: &Context) -> Result<Outcome> {

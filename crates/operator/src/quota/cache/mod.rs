@@ -15,11 +15,12 @@ use holdfast_core::quota::driver::{self, DriverFacts};
 use holdfast_core::quota::runs::JobStart;
 use holdfast_core::quota::tenancy::{TENANT_QUOTA, ancestors};
 use holdfast_core::quota::{Application, EffectiveCapabilities, Location, StrategyKind, capability};
+use parking_lot::{RwLock, RwLockReadGuard};
 pub(super) use state::is_older;
 pub use state::{Change, Dirty, Kind, Observed};
 use state::{State, SyncState};
 use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use tokio::sync::watch;
 use views::{BackupView, JobView, NamespaceView, QuotaView, StrategyRef, StrategyView};
 
@@ -40,12 +41,13 @@ impl Cache {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        // A plain read lock would deadlock if a reader nested a second read behind a waiting writer.
+        self.state.read_recursive()
     }
 
     /// Applies a watch event and returns the keys to reconcile.
     pub fn apply(&self, change: Change) -> BTreeSet<Dirty> {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         let dirty = state.apply(change);
         let complete = state.is_complete();
         drop(state);
@@ -125,14 +127,14 @@ impl Cache {
 
     /// Drops a deleted job's start time once the ledger has it.
     pub fn forget_start_time(&self, uid: &str) {
-        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.write();
         state.job_start.remove(uid);
     }
 
     /// Drops all such start times, which a standby replica never persists.
     pub fn forget_start_times(&self) {
         if !self.read().job_start.is_empty() {
-            let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+            let mut state = self.state.write();
             state.job_start.clear();
         }
     }
@@ -240,10 +242,7 @@ impl Cache {
 
     /// Drops the observations for a location that no record references.
     pub fn forget_location(&self, location: &Location) {
-        self.state
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .forget_location(location);
+        self.state.write().forget_location(location);
     }
 
     /// The state of a BackupJob's run according to the driver's objects.

@@ -1,0 +1,1 @@
+//! Long scenarios, which only `cargo xtask test --full` runs.
