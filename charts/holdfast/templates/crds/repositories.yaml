@@ -988,6 +988,8 @@ spec:
                         type: integer
                     type: object
                     x-kubernetes-validations:
+                    - message: "spec.maintenance.mover.scratch is not supported by this release: set it in the repository's spec.moverDefaults"
+                      rule: "!has(self.scratch)"
                     - message: "spec.maintenance.mover.privilegedMode is not supported by this release: remove the field"
                       rule: "!has(self.privilegedMode)"
                     - message: "spec.maintenance.mover.ttlSecondsAfterFinished is not supported by this release: remove the field"
@@ -996,8 +998,6 @@ spec:
                       rule: "!has(self.inheritSecurityContextFrom)"
                     - message: "spec.maintenance.mover.sourceColocation is not supported by this release: remove the field; it applies only to backups"
                       rule: "!has(self.sourceColocation)"
-                    - message: "spec.maintenance.mover.scratch is not supported by this release: remove the field; temporary files go to an emptyDir"
-                      rule: "!has(self.scratch)"
                     - message: "spec.maintenance.mover.throttle is not supported by this release: remove the field"
                       rule: "!has(self.throttle)"
                     - message: "spec.maintenance.mover.podLabels has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
@@ -1297,9 +1297,22 @@ spec:
                     - message: "spec.moverDefaults.resources.claims is not supported by this release: remove the field"
                       rule: "!has(self.claims)"
                   scratch:
-                    description: Not supported.
+                    description: Volume for deep verification. Only in a repository's `moverDefaults`.
+                    nullable: true
+                    properties:
+                      capacity:
+                        description: Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
+                        maxLength: 32
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      storageClassName:
+                        description: StorageClass of the temporary PVC. Requires a capacity.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
                   securityContext:
                     description: |-
                       Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
@@ -1449,8 +1462,6 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.moverDefaults.scratch is not supported by this release: remove the field; temporary files go to an emptyDir"
-                  rule: "!has(self.scratch)"
                 - message: "spec.moverDefaults.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
                 - message: "spec.moverDefaults.podLabels has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"

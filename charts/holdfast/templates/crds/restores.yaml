@@ -432,12 +432,12 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
+                - message: "spec.mover.scratch is not supported by this release: set it in the repository's spec.moverDefaults"
+                  rule: "!has(self.scratch)"
                 - message: "spec.mover.sourceColocation is not supported by this release: remove the field; it applies only to backups"
                   rule: "!has(self.sourceColocation)"
                 - message: "spec.mover.inheritSecurityContextFrom is not supported by this release: set spec.mover.securityContext"
                   rule: "!has(self.inheritSecurityContextFrom)"
-                - message: "spec.mover.scratch is not supported by this release: remove the field; temporary files go to an emptyDir"
-                  rule: "!has(self.scratch)"
                 - message: "spec.mover.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
                 - message: "spec.mover: runAsUser must not be negative, and 0 requires privilegedMode: true or unset"

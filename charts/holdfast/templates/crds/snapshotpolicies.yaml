@@ -27,6 +27,9 @@ spec:
     - jsonPath: .status.lastSuccessfulSnapshot
       name: Last-Snapshot
       type: date
+    - jsonPath: .status.lastVerified
+      name: Last-Verified
+      type: date
     - jsonPath: .status.conditions[?(@.type=='Ready')].status
       name: Ready
       type: string
@@ -606,7 +609,7 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.mover.scratch is not supported by this release: remove the field; temporary files go to an emptyDir"
+                - message: "spec.mover.scratch is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.scratch)"
                 - message: "spec.mover.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
@@ -840,9 +843,127 @@ spec:
                 - message: "spec.upload.limitMb is not supported by this release: remove the field; kopia would stop and leave an incomplete snapshot"
                   rule: "!has(self.limitMb)"
               verification:
-                description: Not supported.
+                description: Scheduled checks that the backups are readable. Off by default.
+                nullable: true
+                properties:
+                  deep:
+                    description: >-
+                      Restores the newest snapshot to a temporary volume, which defaults to
+                      `moverDefaults.scratch`.
+                    nullable: true
+                    properties:
+                      capacity:
+                        description: Size of the temporary PVC, such as 20Gi. Without a size, an emptyDir is used.
+                        maxLength: 32
+                        minLength: 1
+                        nullable: true
+                        type: string
+                      parallel:
+                        description: Not supported.
+                        type: integer
+                      schedule:
+                        description: When to run. If unset, only the `run-requested` annotation starts a run.
+                        nullable: true
+                        properties:
+                          cron:
+                            description: Five-field cron expression. `H` is a stable value derived from the policy's UID.
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                          jitter:
+                            description: Maximum delay added to each run, such as `5m`. At most 24h.
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                          timezone:
+                            description: IANA time zone.
+                            maxLength: 64
+                            nullable: true
+                            type: string
+                        required:
+                        - cron
+                        type: object
+                      storageClassName:
+                        description: StorageClass of the temporary PVC. Requires a capacity.
+                        maxLength: 253
+                        minLength: 1
+                        nullable: true
+                        type: string
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.verification.deep.parallel is not supported by this release: remove the field; the engine chooses the value"
+                      rule: "!has(self.parallel)"
+                  quick:
+                    description: Checks all snapshots of the source and reads a sample of the files.
+                    nullable: true
+                    properties:
+                      cron:
+                        description: Not supported.
+                        type: string
+                      fileParallelism:
+                        description: Not supported.
+                        type: integer
+                      fileQueueLength:
+                        description: Not supported.
+                        type: integer
+                      jitter:
+                        description: Not supported.
+                        type: string
+                      maxErrors:
+                        description: Not supported.
+                        type: integer
+                      parallel:
+                        description: Not supported.
+                        type: integer
+                      schedule:
+                        description: When to run. If unset, only the `run-requested` annotation starts a run.
+                        nullable: true
+                        properties:
+                          cron:
+                            description: Five-field cron expression. `H` is a stable value derived from the policy's UID.
+                            maxLength: 128
+                            minLength: 1
+                            type: string
+                          jitter:
+                            description: Maximum delay added to each run, such as `5m`. At most 24h.
+                            maxLength: 32
+                            nullable: true
+                            type: string
+                          timezone:
+                            description: IANA time zone.
+                            maxLength: 64
+                            nullable: true
+                            type: string
+                        required:
+                        - cron
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.verification.quick.cron is not supported by this release: move it under quick.schedule"
+                      rule: "!has(self.cron)"
+                    - message: "spec.verification.quick.jitter is not supported by this release: move it under quick.schedule"
+                      rule: "!has(self.jitter)"
+                    - message: "spec.verification.quick.parallel is not supported by this release: remove the field; the engine chooses the value"
+                      rule: "!has(self.parallel)"
+                    - message: "spec.verification.quick.fileParallelism is not supported by this release: remove the field; the engine chooses the value"
+                      rule: "!has(self.fileParallelism)"
+                    - message: "spec.verification.quick.fileQueueLength is not supported by this release: remove the field; the engine chooses the value"
+                      rule: "!has(self.fileQueueLength)"
+                    - message: "spec.verification.quick.maxErrors is not supported by this release: remove the field; the engine chooses the value"
+                      rule: "!has(self.maxErrors)"
+                  successExpr:
+                    description: Not supported.
+                    type: string
+                  verifyFilesPercent:
+                    description: Percentage of files that a quick run reads. Defaults to 1.
+                    maximum: 100.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                 type: object
-                x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: "spec.verification.successExpr is not supported by this release: remove the field"
+                  rule: "!has(self.successExpr)"
               volumeSnapshotClassName:
                 description: "VolumeSnapshotClass for `copyMethod: Snapshot`. Defaults to the CSI driver's only or default class."
                 maxLength: 253
@@ -855,8 +976,6 @@ spec:
             x-kubernetes-validations:
             - message: "spec.repositories is not supported by this release: use spec.repository, with a policy for each repository"
               rule: "!has(self.repositories)"
-            - message: "spec.verification is not supported by this release: remove the field"
-              rule: "!has(self.verification)"
             - message: "spec.preflight is not supported by this release: remove the field"
               rule: "!has(self.preflight)"
             - message: "spec.hooks is not supported by this release: remove the field"
@@ -960,8 +1079,40 @@ spec:
                   - type
                   type: object
                 type: array
+              deepVerification:
+                description: Last deep verification.
+                nullable: true
+                properties:
+                  damage:
+                    description: Damaged snapshots found by the last complete run.
+                    nullable: true
+                    type: string
+                  error:
+                    description: Why the run could not complete.
+                    nullable: true
+                    type: string
+                  finishedAt:
+                    description: Time the result was recorded.
+                    format: date-time
+                    type: string
+                  jobUid:
+                    description: UID of the Job.
+                    type: string
+                  request:
+                    description: Value of the `run-requested` annotation when the run started.
+                    nullable: true
+                    type: string
+                required:
+                - finishedAt
+                - jobUid
+                type: object
               lastSuccessfulSnapshot:
                 description: Time the last successful backup finished.
+                format: date-time
+                nullable: true
+                type: string
+              lastVerified:
+                description: Time of the last successful verification.
                 format: date-time
                 nullable: true
                 type: string
@@ -970,6 +1121,33 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              quickVerification:
+                description: Last quick verification.
+                nullable: true
+                properties:
+                  damage:
+                    description: Damaged snapshots found by the last complete run.
+                    nullable: true
+                    type: string
+                  error:
+                    description: Why the run could not complete.
+                    nullable: true
+                    type: string
+                  finishedAt:
+                    description: Time the result was recorded.
+                    format: date-time
+                    type: string
+                  jobUid:
+                    description: UID of the Job.
+                    type: string
+                  request:
+                    description: Value of the `run-requested` annotation when the run started.
+                    nullable: true
+                    type: string
+                required:
+                - finishedAt
+                - jobUid
+                type: object
               resolved:
                 description: >-
                   Snapshot identity in effect. Spec edits do not change it without approval once
