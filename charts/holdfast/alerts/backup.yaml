@@ -2,7 +2,7 @@
 - name: holdfast-backup
   rules:
   - alert: SnapshotDeletionsHeld
-    expr: max by (repo_kind, repo_name) (kopiur_snapshot_deletions_held) > 0
+    expr: max by (namespace, repo_kind, repo_name) (kopiur_snapshot_deletions_held) > 0
     for: 1m
     labels:
       severity: warning
@@ -22,7 +22,7 @@
         the snapshots are kept until a user approves the prune.
       runbook_url: docs/runbooks/held-prune.md
   - alert: SnapshotDeletionsStuck
-    expr: max by (repo_kind, repo_name) (kopiur_snapshot_deletions_pending_external) - max by (repo_kind, repo_name)
+    expr: max by (namespace, repo_kind, repo_name) (kopiur_snapshot_deletions_pending_external) - max by (namespace, repo_kind, repo_name)
       (kopiur_snapshot_deletions_held) > 0
     for: 6h
     labels:
@@ -43,7 +43,7 @@
         Snapshot keeps its finalizer until its data is confirmed deleted.
       runbook_url: docs/runbooks/batches-failing.md
   - alert: SnapshotReappeared
-    expr: sum by (repo_kind, repo_name) (increase(kopiur_deleted_snapshots_reappeared_total[1h])) > 0
+    expr: sum by (namespace, repo_kind, repo_name) (increase(kopiur_deleted_snapshots_reappeared_total[1h])) > 0
     for: 0s
     labels:
       severity: critical

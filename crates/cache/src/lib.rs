@@ -8,6 +8,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod decode;
 pub mod dry_run;
 pub mod facts;
 pub mod foreign_writes;
@@ -352,6 +353,17 @@ impl Cache {
     #[must_use]
     pub fn unplaced(&self, queue: &QueueKey) -> Vec<Pending> {
         self.read().unplaced(queue)
+    }
+
+    /// The terminating Snapshots that cannot be decoded and whose namespace may use the repository. Only their
+    /// metadata is filled in.
+    #[must_use]
+    pub fn undecodable_deletions(&self, queue: &QueueKey) -> Vec<Pending> {
+        let state = self.read();
+        let all = state.undecodable_deletions.iter();
+        all.filter(|(key, _)| !state.is_outsider(queue, &key.namespace))
+            .map(|(_, pending)| pending.clone())
+            .collect()
     }
 
     /// The repository recorded in a Snapshot's status, or else the one that its policy references.

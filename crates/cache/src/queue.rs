@@ -9,8 +9,8 @@ use crate::views::{JobView, RepositoryView, ScheduleView, SnapshotView};
 use crate::{Cache, CachedNamespace, Pending, ResolvedTo};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::deletion::{
-    CacheSync, Cascade, DeletionQueue, LiveBatch, MemberFacts, OwnMover, Owner, QueueLatch, Resolution,
-    Sharing, SubmittedDeletion, exclusive::Writers,
+    CacheSync, Cascade, DeletionQueue, LiveBatch, MemberFacts, OwnMover, Owner, Policy, QueueLatch,
+    Resolution, Sharing, SubmittedDeletion, exclusive::Writers,
 };
 use jiff::Timestamp;
 use kube::core::ObjectMeta;
@@ -90,8 +90,13 @@ impl UnseenDeletion {
 
     /// Whether the cache has caught up with this deletion.
     pub fn is_known(&self, cache: &Cache) -> bool {
-        cache
-            .snapshot(&self.snapshot)
+        let state = cache.read();
+        let undecodable = state
+            .undecodable_deletions
+            .get(&self.snapshot)
+            .map(|p| &p.snapshot);
+        undecodable
+            .or(state.snapshots.get(&self.snapshot))
             .is_some_and(|known| known.is_pending_deletion() && known.uid() == self.uid)
     }
 }
@@ -260,7 +265,13 @@ pub fn queue(
         .enumerate()
         .map(|(n, m)| (m.uid.clone(), n))
         .collect();
-    let unplaced = cache.unplaced(key).iter().map(|p| sources.member(p)).collect();
+    let mut unplaced: Vec<_> = cache.unplaced(key).iter().map(|p| sources.member(p)).collect();
+    unplaced.extend(
+        cache
+            .undecodable_deletions(key)
+            .iter()
+            .map(|p| sources.undecodable(p)),
+    );
     let queue = DeletionQueue {
         repositories: repositories
             .values()
@@ -401,6 +412,17 @@ impl Sources<'_> {
             repository,
         };
         facts::member(view, related)
+    }
+
+    /// Everything that the spec or status would determine is unknown.
+    fn undecodable(&self, pending: &Pending) -> MemberFacts {
+        MemberFacts {
+            policy: Policy::Unknown,
+            cascade: Cascade::Unknown,
+            repository: Resolution::Unreadable,
+            mover: OwnMover::Unknown,
+            ..self.member(pending)
+        }
     }
 
     fn resolution(&self, view: &SnapshotView) -> Resolution {

@@ -7,6 +7,7 @@ use super::{Dirty, Pending, ResolvedTo};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Maintenance, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use jiff::Timestamp;
+use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::Hash;
 use std::sync::Arc;
@@ -86,8 +87,9 @@ pub enum Change {
     Set(Observed),
     /// Deleted.
     Gone(Observed),
-    /// The object exists but cannot be decoded. The cache keeps its last decodable version.
-    Unreadable(Kind, ObjectKey),
+    /// The object exists but cannot be decoded. The cache keeps its last decodable version, except that of a
+    /// terminating Snapshot.
+    Unreadable(Kind, Box<ObjectMeta>),
     /// An object that cannot be decoded was deleted.
     GoneUnreadable(Kind, ObjectKey),
     /// A list starts. Objects missing from the list are removed when it ends.
@@ -138,6 +140,8 @@ pub struct State {
     pending_by_namespace: HashMap<String, BTreeSet<ObjectKey>>,
     pending_by_schedule: HashMap<String, BTreeSet<ObjectKey>>,
     first_seen: HashMap<String, Timestamp>,
+    /// These count toward mass-deletion thresholds, but are never reconciled.
+    pub(super) undecodable_deletions: HashMap<ObjectKey, Pending>,
 }
 
 fn link<K: Eq + Hash, V: Ord>(map: &mut HashMap<K, BTreeSet<V>>, key: K, value: V) {
@@ -165,11 +169,7 @@ impl State {
                 self.set(observed, now, &mut dirty);
             }
             Change::Gone(observed) => self.remove(&Self::any_key(&observed).1, &mut dirty),
-            Change::Unreadable(kind, key) => {
-                if let Some(seen) = self.listing.get_mut(&kind) {
-                    seen.insert(Self::key_of(kind, key));
-                }
-            }
+            Change::Unreadable(kind, metadata) => self.set_undecodable(kind, *metadata, now, &mut dirty),
             Change::GoneUnreadable(kind, key) => self.remove(&Self::key_of(kind, key), &mut dirty),
             Change::ListBegins(kind) => {
                 self.listing.insert(kind, HashSet::new());
@@ -188,6 +188,42 @@ impl State {
             }
         }
         dirty
+    }
+
+    fn set_undecodable(
+        &mut self,
+        kind: Kind,
+        metadata: ObjectMeta,
+        now: Timestamp,
+        dirty: &mut BTreeSet<Dirty>,
+    ) {
+        let key = ObjectKey::new(
+            metadata.namespace.as_deref().unwrap_or_default(),
+            metadata.name.as_deref().unwrap_or_default(),
+        );
+        if let Some(seen) = self.listing.get_mut(&kind) {
+            seen.insert(Self::key_of(kind, key.clone()));
+        }
+        if kind != Kind::Snapshot {
+            return;
+        }
+        self.undecodable_deletions.remove(&key);
+        let snapshot = Arc::new(SnapshotView {
+            metadata,
+            spec: Default::default(),
+            status: None,
+        });
+        if snapshot.is_pending_deletion() {
+            // Updates of the stale version would conflict, and block the rest of its batch.
+            self.remove(&AnyKey::Snapshot(key.clone()), dirty);
+            self.undecodable_deletions.insert(
+                key,
+                Pending {
+                    snapshot,
+                    first_seen: now,
+                },
+            );
+        }
     }
 
     fn any_key(observed: &Observed) -> (Kind, AnyKey) {
@@ -240,7 +276,10 @@ impl State {
             Kind::ClusterRepository => repositories(true),
             Kind::Policy => self.policies.keys().cloned().map(AnyKey::Policy).collect(),
             Kind::Schedule => self.schedules.keys().cloned().map(AnyKey::Schedule).collect(),
-            Kind::Snapshot => self.snapshots.keys().cloned().map(AnyKey::Snapshot).collect(),
+            Kind::Snapshot => {
+                let keys = self.snapshots.keys().chain(self.undecodable_deletions.keys());
+                keys.cloned().map(AnyKey::Snapshot).collect()
+            }
             Kind::Restore => self.restores.keys().cloned().map(AnyKey::Restore).collect(),
             Kind::Maintenance => self
                 .maintenances
@@ -296,6 +335,7 @@ impl State {
                 }
             }
             AnyKey::Snapshot(key) => {
+                self.undecodable_deletions.remove(key);
                 if let Some(old) = self.snapshots.remove(key) {
                     self.snapshot_changed(&old, dirty);
                     self.unlink_snapshot(&old);
@@ -550,6 +590,7 @@ impl State {
 
     fn set_snapshot(&mut self, new: Arc<SnapshotView>, now: Timestamp, dirty: &mut BTreeSet<Dirty>) {
         let key = new.key();
+        self.undecodable_deletions.remove(&key);
         if let Some(old) = self.snapshots.insert(key.clone(), Arc::clone(&new)) {
             self.unlink_snapshot(&old);
             if old.uid() != new.uid() {
@@ -623,7 +664,8 @@ impl State {
         if let Some(old) = self.jobs.insert(key.clone(), Arc::clone(&new)) {
             self.unlink_job(&old);
         }
-        if let Some(owner) = new.label(names::OWNER_UID_LABEL) {
+        // A tenant can set the owner label, but admission reserves the operation label.
+        if let (Some(owner), Some(_)) = (new.label(names::OWNER_UID_LABEL), new.label(names::OP_LABEL)) {
             link(&mut self.jobs_by_owner, owner.to_owned(), key.clone());
         }
         if new.label(names::OP_LABEL) == Some(names::OP_DELETE_BATCH) {

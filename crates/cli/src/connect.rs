@@ -1,12 +1,13 @@
 //! Connects to the cluster with the user's kubeconfig and turns API errors into actionable messages.
 
 use anyhow::{Context, Result, anyhow};
+use holdfast_cache::decode::Decoded;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
 };
 use kube::api::{ListParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
-use kube::core::NamespaceResourceScope;
+use kube::core::{NamespaceResourceScope, ObjectList, Request};
 use kube::{Api, Client, Config, Resource};
 use serde::de::DeserializeOwned;
 use std::error::Error as _;
@@ -120,16 +121,36 @@ where
     }
 }
 
-/// Lists all objects with pagination.
-pub async fn list<K>(api: &Api<K>) -> Result<Vec<K>, kube::Error>
+/// Lists all objects with pagination. An object that cannot be decoded is skipped with a warning.
+pub async fn list<K: Resource + Clone + DeserializeOwned>(api: &Api<K>) -> Result<Vec<K>, kube::Error> {
+    list_matching(api, ListParams::default()).await
+}
+
+/// Like [`list`], with selectors.
+pub async fn list_matching<K>(api: &Api<K>, params: ListParams) -> Result<Vec<K>, kube::Error>
 where
-    K: Clone + DeserializeOwned + std::fmt::Debug,
+    K: Resource + Clone + DeserializeOwned,
 {
-    let mut all = Vec::new();
-    let mut params = ListParams::default().limit(500);
+    let (client, url) = (api.clone().into_client(), Request::new(api.resource_url()));
+    let (mut all, mut params) = (Vec::new(), params.limit(500));
     loop {
-        let page = api.list(&params).await?;
-        all.extend(page.items);
+        let request = if K::metadata_api() {
+            url.list_metadata(&params)
+        } else {
+            url.list(&params)
+        };
+        let page: ObjectList<Decoded<K>> = client
+            .request(request.map_err(kube::Error::BuildRequest)?)
+            .await?;
+        for item in page.items {
+            match item.into_object() {
+                Ok(object) => all.push(object),
+                Err(error) => eprintln!(
+                    "warning: the output omits an object in {}: {error}",
+                    api.resource_url()
+                ),
+            }
+        }
         match page.metadata.continue_.filter(|token| !token.is_empty()) {
             Some(token) => params.continue_token = Some(token),
             None => return Ok(all),

@@ -19,7 +19,7 @@ use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 
 use crate::cluster::{Cluster, view_of};
-use crate::connect::{Connection, RequestInfo, list, scoped};
+use crate::connect::{Connection, RequestInfo, list, list_matching, scoped};
 
 /// Name of the operator's Deployment as the chart installs it.
 const DEPLOYMENT: &str = "holdfast-operator";
@@ -300,8 +300,8 @@ impl Reader<'_> {
             name: None,
             namespace,
         };
-        match api.list(&params).await {
-            Ok(found) => self.state.jobs = found.items,
+        match list_matching(&api, params).await {
+            Ok(found) => self.state.jobs = found,
             Err(error) if RequestInfo::forbidden(&error) => {
                 let cause = request.failed(error);
                 self.state

@@ -4,7 +4,7 @@ use holdfast_api::ledger::{BackupStoreStatus, convert};
 use holdfast_core::quota::publish::{Published, WarningReason, WriteReason};
 use holdfast_operator::metrics::{
     BackupMetrics, BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult,
-    MemberOutcome, ProbeOutcome, RepositoryKind,
+    MemberOutcome, ProbeOutcome,
 };
 use holdfast_operator::quota::inventory::reason::StoreReason;
 use holdfast_operator::quota::metrics::Limits;
@@ -42,8 +42,9 @@ fn exported() -> Exported {
     metrics.deletion_failed("a");
     metrics.batch_job(BatchOutcome::Failed);
     metrics.batch_members(MemberOutcome::Failed, 1);
-    metrics.reappeared(RepositoryKind::Repository, "a", 1);
-    metrics.wave(RepositoryKind::Repository, "a", 1, 1);
+    let repository = holdfast_operator::cache::keys::RepositoryKey::ClusterRepository { name: "a".into() };
+    metrics.reappeared(&repository, 1);
+    metrics.wave(Some(&repository), 1, 1);
     metrics.backup(BackupResult::Failed, "a", "b");
     metrics.restored(BackupResult::Failed, 1.0);
     metrics.prune_held("a", "b", true);
@@ -54,16 +55,15 @@ fn exported() -> Exported {
         &holdfast_operator::cache::keys::ObjectKey::new("a", "b"),
         Some(true),
     );
-    metrics.probe_failed(RepositoryKind::Repository, "a", ProbeOutcome::Slow, 1, true);
+    metrics.probe_failed(&repository, ProbeOutcome::Slow, 1, true);
     metrics.maintained(
-        RepositoryKind::Repository,
-        "a",
+        &repository,
         MaintenanceMode::Quick,
         MaintenanceResult::Succeeded,
         Some(1),
     );
-    metrics.maintenance_configured(RepositoryKind::Repository, "a", true);
-    metrics.object_lock(RepositoryKind::Repository, Some("a"), "a", Some((1, 1)));
+    metrics.maintenance_configured(&repository, true);
+    metrics.object_lock(&repository, Some((1, 1)));
     metrics.runtime.leader(true);
     metrics.runtime.foreign(true);
     let quota = &exported.quota;

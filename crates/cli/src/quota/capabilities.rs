@@ -5,13 +5,13 @@ use anyhow::Result;
 use comfy_table::{Table, presets};
 use holdfast_api::names;
 use holdfast_core::quota::capability::{Capabilities, built_in, effective};
-use kube::api::{Api, ListParams};
+use kube::api::Api;
 use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};
 use serde::Serialize;
 
 use super::json;
-use crate::connect::{Connection, RequestInfo};
+use crate::connect::{Connection, RequestInfo, list};
 use crate::style::Style;
 use crate::waves::Output;
 
@@ -148,40 +148,31 @@ async fn collect_kind(
     resource: &ApiResource,
     report: &mut CapabilitiesReport,
 ) -> Result<()> {
-    let api: Api<DynamicObject> = Api::all_with(connection.client.clone(), resource);
+    let api: Api<PartialObjectMeta<DynamicObject>> = Api::all_with(connection.client.clone(), resource);
     let request = RequestInfo {
         verb: "list",
         plural: &resource.plural,
         name: None,
         namespace: None,
     };
-    let mut params = ListParams::default().limit(500);
-    let mut any = false;
-    loop {
-        let page = match api.list_metadata(&params).await {
-            Ok(page) => page,
-            Err(error) if RequestInfo::forbidden(&error) => {
-                report.notes.push(format!(
-                    "no permission to list {}.{group}: showing built-in capabilities, which an \
+    let objects = match list(&api).await {
+        Ok(objects) => objects,
+        Err(error) if RequestInfo::forbidden(&error) => {
+            report.notes.push(format!(
+                "no permission to list {}.{group}: showing built-in capabilities, which an \
                      annotation may override",
-                    resource.plural
-                ));
-                break;
-            }
-            Err(error) => return Err(request.failed(error)),
-        };
-        any |= !page.items.is_empty();
-        report.strategies.extend(
-            page.items
-                .iter()
-                .map(|object| strategy(group, &resource.kind, object)),
-        );
-        match page.metadata.continue_.filter(|token| !token.is_empty()) {
-            Some(token) => params.continue_token = Some(token),
-            None => break,
+                resource.plural
+            ));
+            Vec::new()
         }
-    }
-    if !any {
+        Err(error) => return Err(request.failed(error)),
+    };
+    report.strategies.extend(
+        objects
+            .iter()
+            .map(|object| strategy(group, &resource.kind, object)),
+    );
+    if objects.is_empty() {
         report
             .strategies
             .push(Strategy::of(group, &resource.kind, None, None));

@@ -266,8 +266,8 @@ impl<'a> QueueFacts<'a> {
             }
         }
         // Deletions below the minimum age hold nothing while they wait. They all count once the first is old enough,
-        // or they would pass the breaker one at a time.
-        if came_of_age {
+        // or they would pass the breaker one at a time. They also count in a hold, because its approval covers them.
+        if came_of_age || breaker::is_at(count, self.threshold) {
             count += too_young;
         }
         // Count unresolved Snapshots under the queue's least protective setting.

@@ -206,6 +206,28 @@ fn only_the_largest_and_the_most_recent_stay_exempt() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
+    /// Recounts the loss from the surviving snapshots, independently of the stored budget.
+    #[test]
+    fn no_sequence_of_edits_and_backups_loses_a_threshold_within_a_day(
+        interval in prop::sample::select(vec![HOUR, 8 * HOUR, DAY]),
+        steps in prop::collection::vec((-3..3_i32, 0..3_usize, any::<bool>()), 1..60),
+    ) {
+        let mut source = Source::with(30, interval);
+        source.now += SignedDuration::from_hours(48);
+        let days = |source: &Source| -> std::collections::BTreeSet<i64> {
+            source.snapshots.iter().map(|(b, _)| b.ended_at.as_second() / 86_400).collect()
+        };
+        let (before, mut keep, mut new) = (days(&source), 30_u32, 0);
+        for (edit, backups, adopted) in steps {
+            (0..backups).for_each(|_| source.add(1, 1000, adopted));
+            new += if adopted { 0 } else { backups };
+            keep = keep.saturating_add_signed(edit).max(1);
+            source.keep_latest(keep);
+            prop_assert!(source.taken - source.snapshots.len() < new + 3);
+            prop_assert!((&before - &days(&source)).len() < 3);
+        }
+    }
+
     /// Each period of regular backups, at least a day long, follows an outage or a clock step.
     #[test]
     fn routine_retention_is_never_held(
@@ -217,7 +239,13 @@ proptest! {
         let [latest, hourly, daily, weekly, monthly, annual] =
             [latest, hourly, daily, weekly, monthly, annual].map(Some);
         let keep = Keep { latest, hourly, daily, weekly, monthly, annual };
-        let mut source = Source { keep, threshold: 10, ..Source::default() };
+        let mut source = Source { keep, ..Source::default() };
+        // Fill every tier, so that one backup can displace a daily, weekly, monthly and annual snapshot at once.
+        for (step, count) in [(28 * DAY, 40), (7 * DAY, 9), (DAY, 31), (interval, 100)] {
+            (0..count).for_each(|_| source.add(step.max(interval), 1000, false));
+        }
+        source.reconcile();
+        source.threshold = 10;
         for (jump, backups) in periods {
             source.now += SignedDuration::from_mins(jump);
             prop_assert_eq!(source.reconcile(), None);

@@ -12,9 +12,9 @@ use futures::StreamExt;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
-use kube::Api;
 use kube::core::PartialObjectMeta;
 use kube::runtime::watcher::Event;
+use kube::{Api, Resource};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -74,7 +74,7 @@ impl Feed {
                     apply(Change::Set(observe(Box::new(object))));
                 }
                 Ok(Event::InitApply(bad) | Event::Apply(bad)) => {
-                    apply(Change::Unreadable(kind, ObjectKey::of(&bad)))
+                    apply(Change::Unreadable(kind, Box::new(bad.meta().clone())))
                 }
                 Ok(Event::Delete(Decoded(Ok(object)))) => apply(Change::Gone(observe(Box::new(object)))),
                 Ok(Event::Delete(bad)) => apply(Change::GoneUnreadable(kind, ObjectKey::of(&bad))),

@@ -115,7 +115,7 @@ async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
             return Ok(job.metadata.uid.unwrap_or_default());
         }
         Err(WriteError::Conflict) => {
-            let existing = ctx.api::<JobView>(&key.namespace).get(&key.name).await?;
+            let existing = lock::get_job(ctx, &key).await?.ok_or(Error::Conflict)?;
             if is_same_job(mover, &existing) {
                 return Ok(existing.uid().to_owned());
             }

@@ -5,6 +5,7 @@
 
 mod labels;
 
+use crate::cache::keys::RepositoryKey;
 use crate::runtime::metrics::Metrics;
 pub use labels::{
     BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult, MemberOutcome,
@@ -40,15 +41,17 @@ struct ByMemberOutcome {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByRepository {
+    namespace: String,
     repo_kind: RepositoryKind,
     repo_name: String,
 }
 
 impl ByRepository {
-    fn of(kind: RepositoryKind, name: &str) -> Self {
+    fn of(repository: &RepositoryKey) -> Self {
         Self {
-            repo_kind: kind,
-            repo_name: name.to_owned(),
+            namespace: repository.namespace().unwrap_or_default().to_owned(),
+            repo_kind: repository.into(),
+            repo_name: repository.name().to_owned(),
         }
     }
 }
@@ -84,6 +87,7 @@ struct ByProbeOutcome {
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct MaintenanceRun {
+    namespace: String,
     repo_kind: RepositoryKind,
     repo_name: String,
     mode: MaintenanceMode,
@@ -125,18 +129,11 @@ pub struct BackupMetrics {
     maintenance_runs: Family<MaintenanceRun, Counter>,
     maintenance_reclaimed: Family<ByRepository, Gauge>,
     maintenance_configured: Family<ByRepository, Gauge>,
-    locked_until: Family<LockLabels, Gauge>,
-    lock_period: Family<LockLabels, Gauge>,
+    locked_until: Family<ByRepository, Gauge>,
+    lock_period: Family<ByRepository, Gauge>,
 }
 
 /// Includes the namespace, so that a Repository with the same name elsewhere cannot hide a lapsing lock.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct LockLabels {
-    namespace: String,
-    repo_kind: RepositoryKind,
-    repo_name: String,
-}
-
 impl BackupMetrics {
     /// Registers the metrics.
     #[must_use]
@@ -270,22 +267,27 @@ maintenance_configured: runtime.leader_gauge(
     }
 
     /// Counts deleted snapshots that reappeared.
-    pub fn reappeared(&self, kind: RepositoryKind, name: &str, snapshots: u64) {
-        let labels = ByRepository::of(kind, name);
+    pub fn reappeared(&self, repository: &RepositoryKey, snapshots: u64) {
+        let labels = ByRepository::of(repository);
         self.reappeared.get_or_create(&labels).inc_by(snapshots);
     }
 
-    /// Sets the numbers of pending and held deletions of a repository object.
-    pub fn wave(&self, kind: RepositoryKind, name: &str, pending: usize, held: usize) {
-        let labels = ByRepository::of(kind, name);
+    /// Sets the numbers of pending and held deletions of a repository object, or of all unknown repositories.
+    pub fn wave(&self, repository: Option<&RepositoryKey>, pending: usize, held: usize) {
+        let unknown = || ByRepository {
+            namespace: String::new(),
+            repo_kind: RepositoryKind::Unknown,
+            repo_name: "unknown".to_owned(),
+        };
+        let labels = repository.map_or_else(unknown, ByRepository::of);
         let value = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
         self.pending.get_or_create(&labels).set(value(pending));
         self.held.get_or_create(&labels).set(value(held));
     }
 
     /// Removes the gauges of a deleted repository object.
-    pub fn forget_repository(&self, kind: RepositoryKind, name: &str) {
-        let labels = ByRepository::of(kind, name);
+    pub fn forget_repository(&self, repository: &RepositoryKey) {
+        let labels = ByRepository::of(repository);
         self.pending.remove(&labels);
         self.held.remove(&labels);
         self.backend_failures.remove(&labels);
@@ -296,27 +298,20 @@ maintenance_configured: runtime.leader_gauge(
 
     /// Counts a failed probe. `failures` is the consecutive count; `open` means the repository is degraded or
     /// failed.
-    pub fn probe_failed(
-        &self,
-        kind: RepositoryKind,
-        name: &str,
-        outcome: ProbeOutcome,
-        failures: u32,
-        open: bool,
-    ) {
+    pub fn probe_failed(&self, repository: &RepositoryKey, outcome: ProbeOutcome, failures: u32, open: bool) {
         self.probe_failures
             .get_or_create(&ByProbeOutcome { outcome })
             .inc();
-        self.backend(kind, name, failures, open);
+        self.backend(repository, failures, open);
     }
 
     /// Resets the failure gauges.
-    pub fn probe_succeeded(&self, kind: RepositoryKind, name: &str) {
-        self.backend(kind, name, 0, false);
+    pub fn probe_succeeded(&self, repository: &RepositoryKey) {
+        self.backend(repository, 0, false);
     }
 
-    fn backend(&self, kind: RepositoryKind, name: &str, failures: u32, open: bool) {
-        let labels = ByRepository::of(kind, name);
+    fn backend(&self, repository: &RepositoryKey, failures: u32, open: bool) {
+        let labels = ByRepository::of(repository);
         self.backend_failures
             .get_or_create(&labels)
             .set(i64::from(failures));
@@ -328,39 +323,29 @@ maintenance_configured: runtime.leader_gauge(
     /// Counts a maintenance run. `freed` is in bytes.
     pub fn maintained(
         &self,
-        kind: RepositoryKind,
-        name: &str,
+        repository: &RepositoryKey,
         mode: MaintenanceMode,
         result: MaintenanceResult,
         freed: Option<u64>,
     ) {
         let run = MaintenanceRun {
-            repo_kind: kind,
-            repo_name: name.to_owned(),
+            namespace: repository.namespace().unwrap_or_default().to_owned(),
+            repo_kind: repository.into(),
+            repo_name: repository.name().to_owned(),
             mode,
             result,
         };
         self.maintenance_runs.get_or_create(&run).inc();
         if let Some(freed) = freed {
-            let labels = ByRepository::of(kind, name);
+            let labels = ByRepository::of(repository);
             let bytes = i64::try_from(freed).unwrap_or(i64::MAX);
             self.maintenance_reclaimed.get_or_create(&labels).set(bytes);
         }
     }
 
     /// Sets the Unix time until which data is locked and the lock period in seconds, or removes both gauges.
-    pub fn object_lock(
-        &self,
-        kind: RepositoryKind,
-        namespace: Option<&str>,
-        name: &str,
-        lock: Option<(i64, i64)>,
-    ) {
-        let labels = LockLabels {
-            namespace: namespace.unwrap_or_default().to_owned(),
-            repo_kind: kind,
-            repo_name: name.to_owned(),
-        };
+    pub fn object_lock(&self, repository: &RepositoryKey, lock: Option<(i64, i64)>) {
+        let labels = ByRepository::of(repository);
         if let Some((until, period)) = lock {
             self.locked_until.get_or_create(&labels).set(until);
             self.lock_period.get_or_create(&labels).set(period);
@@ -371,8 +356,8 @@ maintenance_configured: runtime.leader_gauge(
     }
 
     /// Sets whether a Maintenance covers the repository object.
-    pub fn maintenance_configured(&self, kind: RepositoryKind, name: &str, configured: bool) {
-        let labels = ByRepository::of(kind, name);
+    pub fn maintenance_configured(&self, repository: &RepositoryKey, configured: bool) {
+        let labels = ByRepository::of(repository);
         self.maintenance_configured
             .get_or_create(&labels)
             .set(i64::from(configured));

@@ -20,8 +20,12 @@ fn the_exported_names_are_the_ones_dashboards_use() {
     metrics.batch_job(BatchOutcome::Failed);
     metrics.batch_members(MemberOutcome::Deleted, 200);
     metrics.batch_members(MemberOutcome::Failed, 2);
-    metrics.wave(RepositoryKind::ClusterRepository, "main", 700, 690);
-    metrics.wave(RepositoryKind::Unknown, "unknown", 1, 0);
+    metrics.wave(
+        Some(&RepositoryKey::ClusterRepository { name: "main".into() }),
+        700,
+        690,
+    );
+    metrics.wave(None, 1, 0);
     metrics.backup(BackupResult::Succeeded, "a", "nightly");
     metrics.scheduled();
     metrics.restored(BackupResult::Failed, 7.0);
@@ -45,9 +49,9 @@ fn the_exported_names_are_the_ones_dashboards_use() {
         "kopiur_snapshot_delete_batch_jobs_total{outcome=\"failed\"} 1",
         "kopiur_snapshot_delete_batch_members_total{outcome=\"deleted\"} 200",
         "kopiur_snapshot_delete_batch_members_total{outcome=\"failed\"} 2",
-        "kopiur_snapshot_deletions_pending_external{repo_kind=\"ClusterRepository\",repo_name=\"main\"} 700",
-        "kopiur_snapshot_deletions_pending_external{repo_kind=\"unknown\",repo_name=\"unknown\"} 1",
-        "kopiur_snapshot_deletions_held{repo_kind=\"ClusterRepository\",repo_name=\"main\"} 690",
+        "kopiur_snapshot_deletions_pending_external{namespace=\"\",repo_kind=\"ClusterRepository\",repo_name=\"main\"} 700",
+        "kopiur_snapshot_deletions_pending_external{namespace=\"\",repo_kind=\"unknown\",repo_name=\"unknown\"} 1",
+        "kopiur_snapshot_deletions_held{namespace=\"\",repo_kind=\"ClusterRepository\",repo_name=\"main\"} 690",
         "kopiur_snapshots_completed_total{result=\"succeeded\",namespace=\"a\",policy=\"nightly\"} 1",
         "kopiur_schedule_snapshots_created_total 1",
         "holdfast_leader 1",
@@ -62,15 +66,15 @@ fn the_exported_names_are_the_ones_dashboards_use() {
 #[test]
 fn gauges_of_deleted_repository_are_removed() {
     let metrics = BackupMetrics::new(Arc::default());
-    metrics.wave(RepositoryKind::Repository, "main", 3, 0);
-    metrics.forget_repository(RepositoryKind::Repository, "main");
+    metrics.wave(Some(&repository("a", "main")), 3, 0);
+    metrics.forget_repository(&repository("a", "main"));
     assert!(!metrics.runtime.text().contains("repo_name"));
 }
 
 #[test]
 fn standby_exports_no_repository_gauges() {
     let metrics = BackupMetrics::new(Arc::default());
-    metrics.wave(RepositoryKind::Repository, "main", 3, 3);
+    metrics.wave(Some(&repository("a", "main")), 3, 3);
     metrics.runtime.leader(true);
     assert!(metrics.runtime.text().contains("repo_name"));
     metrics.runtime.leader(false);
@@ -80,6 +84,23 @@ fn standby_exports_no_repository_gauges() {
 #[test]
 fn a_label_value_cannot_break_out_of_its_quotes() {
     let metrics = BackupMetrics::new(Arc::default());
-    metrics.wave(RepositoryKind::Repository, "a\"} 1\nb", 3, 0);
+    metrics.wave(Some(&repository("a", "a\"} 1\nb")), 3, 0);
     assert!(metrics.runtime.text().contains("repo_name=\"a\\\"} 1\\nb\"} 3"));
+}
+
+fn repository(namespace: &str, name: &str) -> RepositoryKey {
+    RepositoryKey::Repository {
+        namespace: namespace.into(),
+        name: name.into(),
+    }
+}
+
+#[test]
+fn repository_of_the_same_name_does_not_hide_a_hold() {
+    let metrics = BackupMetrics::new(Arc::default());
+    metrics.wave(Some(&repository("a", "main")), 3, 3);
+    metrics.wave(Some(&repository("b", "main")), 0, 0);
+    metrics.forget_repository(&repository("b", "main"));
+    let series = r#"deletions_held{namespace="a",repo_kind="Repository",repo_name="main"} 3"#;
+    assert!(metrics.runtime.text().contains(series));
 }

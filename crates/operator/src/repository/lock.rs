@@ -8,13 +8,14 @@ use super::lease::DeletionLease;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
+use crate::runtime::decode::Undecodable;
 use crate::runtime::read;
 use holdfast_api::names;
 use holdfast_api::repository::Engine;
 use holdfast_core::deletion::names::repository_label;
 pub use holdfast_core::lock::Operation;
 use holdfast_core::lock::{Rule, needs_lock, rule};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use std::collections::HashMap;
@@ -259,10 +260,25 @@ pub async fn pods(client: &kube::Client, job: &JobView) -> Result<Vec<Pod>, kube
     Ok(pods)
 }
 
-/// Fails on an undecodable pod instead of skipping it, because the pod may be running.
+/// An undecodable pod may be running, so it is returned with its metadata and the phase Unknown.
 async fn list_pods(api: &Api<Pod>, selector: &str) -> Result<Vec<Pod>, kube::Error> {
     let pods = read::list_decoded(api, &ListParams::default().labels(selector)).await?;
-    pods.into_iter().map(|pod| pod.into_object()).collect()
+    let unknown = |error: Undecodable| {
+        tracing::warn!(%error, "assuming that a malformed pod is running");
+        let status = PodStatus {
+            phase: Some("Unknown".to_owned()),
+            ..PodStatus::default()
+        };
+        Pod {
+            metadata: error.metadata,
+            spec: None,
+            status: Some(status),
+        }
+    };
+    Ok(pods
+        .into_iter()
+        .map(|pod| pod.0.unwrap_or_else(unknown))
+        .collect())
 }
 
 #[cfg(test)]

@@ -48,8 +48,7 @@ pub async fn verify(
         batch_log::set_reappeared(ctx, view, &entries, now).await?;
     }
     if !new.is_empty() {
-        ctx.metrics
-            .reappeared((&view.key).into(), view.key.name(), new.len() as u64);
+        ctx.metrics.reappeared(&view.key, new.len() as u64);
     }
     Ok(Verification {
         started,

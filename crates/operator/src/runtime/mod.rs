@@ -4,7 +4,6 @@
 pub mod certs;
 pub mod clock;
 pub mod condition_set;
-pub mod decode;
 pub mod endpoints;
 mod error;
 pub mod events;
@@ -27,4 +26,5 @@ pub mod write;
 
 pub use error::Error;
 pub use holdfast_api::diff;
+pub use holdfast_cache::decode;
 pub mod tasks;

@@ -8,6 +8,11 @@ use serde::de::DeserializeOwned;
 
 /// Reads an object. Returns `None` if the object or, unlike `Api::get_opt`, its CRD does not exist.
 pub async fn find<K: Object>(api: &Api<K>, name: &str) -> kube::Result<Option<K>> {
+    // Tenants choose names in references. Such a name must neither fail the request nor change its path.
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "-._:".contains(c);
+    if matches!(name, "" | "." | "..") || name.len() > 253 || !name.chars().all(is_safe) {
+        return Ok(None);
+    }
     let get = if K::metadata_api() {
         Request::get_metadata
     } else {

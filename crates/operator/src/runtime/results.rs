@@ -64,6 +64,8 @@ struct Scan {
     registered: Instant,
     assembly: Assembly,
     sizes: BTreeMap<u32, usize>,
+    /// One upload at a time, so that a tenant with a mover token cannot occupy all of [`MAX_BODIES`].
+    uploads: Arc<Semaphore>,
 }
 
 impl Scan {
@@ -124,6 +126,7 @@ impl Results {
             registered: now,
             assembly: Assembly::default(),
             sizes: BTreeMap::new(),
+            uploads: Arc::new(Semaphore::new(1)),
         };
         scans.known.insert(scan.to_owned(), fresh);
         Ok(())
@@ -190,13 +193,13 @@ impl Results {
         }
     }
 
-    fn check(&self, scan: &str, namespace: &str, now: Instant) -> Result<(), Rejection> {
+    fn check(&self, scan: &str, namespace: &str, now: Instant) -> Result<Arc<Semaphore>, Rejection> {
         let mut scans = self.scans();
         scans.expire(now);
         match scans.known.get(scan) {
             None => Err(Rejection::unknown_scan()),
             Some(known) if known.namespace != namespace => Err(Rejection::no_mover()),
-            Some(_) => Ok(()),
+            Some(known) => Ok(Arc::clone(&known.uploads)),
         }
     }
 
@@ -246,7 +249,7 @@ async fn post_chunk(
         .guard()
         .map_err(|_| Rejection::not_leader())?;
     let namespace = results.authenticate(&headers).await?;
-    results.check(&scan, &namespace, Instant::now())?;
+    let uploads = results.check(&scan, &namespace, Instant::now())?;
     let number = number
         .parse::<u32>()
         .ok()
@@ -259,7 +262,7 @@ async fn post_chunk(
                 ),
             )
         })?;
-    let slot = results.0.bodies.acquire().await;
+    let slot = (uploads.acquire().await, results.0.bodies.acquire().await);
     let bytes = match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, BODY_LIMIT)).await {
         Ok(Ok(bytes)) => bytes,
         Ok(Err(_)) => {

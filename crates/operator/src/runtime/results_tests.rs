@@ -15,7 +15,7 @@ fn results() -> Results {
     Results::new(Reviews::new(Arc::new(RejectAll)), Leadership::always())
 }
 
-fn rejected(outcome: Result<(), Rejection>) -> StatusCode {
+fn rejected(outcome: Result<impl std::fmt::Debug, Rejection>) -> StatusCode {
     outcome.expect_err("refused").0
 }
 
@@ -120,4 +120,26 @@ fn conflicting_chunk_invalidates_scan_and_frees_memory() {
     assert_eq!(results.scans().bytes, 0);
     let sum = digest([b"[]".as_slice()]);
     assert_eq!(results.finish("scan", 1, 0, &sum), Err(InvalidScan::Conflict(0)));
+}
+
+proptest::proptest! {
+    /// A tenant with a mover's token or pod controls the uploaded chunks and the termination message.
+    #[test]
+    fn arbitrary_mover_output_never_panics_or_leaks_memory(
+        chunks in proptest::collection::vec((0..3_u32, r#"\[\]|(\[|\]|\{|\}|,|"(version|result|snapshotId)":|-?[0-9]{1,22}|".{0,3}"){0,12}"#), 0..4),
+        count in proptest::prop_oneof![0..4_u32, 0..=u32::MAX],
+        snapshots in proptest::prop_oneof![0..2_u64, 0..=u64::MAX],
+    ) {
+        let results = results();
+        results.expect("scan", "a").expect("registered");
+        for (number, body) in &chunks {
+            _ = holdfast_protocol::outcome::Outcome::decode(body);
+            _ = results.push("scan", "a", *number, body.clone().into_bytes());
+        }
+        let sum = digest(chunks.iter().map(|(_, body)| body.as_bytes()));
+        if let Ok(listing) = results.finish("scan", count, snapshots, &sum) {
+            assert_eq!(listing.len() as u64, snapshots);
+        }
+        assert_eq!(results.scans().bytes, 0);
+    }
 }

@@ -5,6 +5,7 @@
 use super::decode::{Decoded, Undecodable};
 use super::events::Events;
 use super::leader::Leadership;
+use super::worker;
 use super::write::Object;
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -13,10 +14,14 @@ use kube::runtime::watcher::{Config, Error, Event};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 /// Limit per watch. Further undecodable objects are only logged, so that a flood cannot delay the watch.
 const MAX_CONCURRENT_WARNINGS: usize = 16;
+/// How long a standby keeps a Warning, in case it becomes the leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The default watch configuration. Streaming lists are optional because they fail, without fallback, on older etcd.
 #[must_use]
@@ -66,14 +71,18 @@ impl Warnings {
         let note =
             format!("Holdfast {error}. The object is ignored until you correct it or upgrade Holdfast.");
         tracing::warn!(kind = object.kind, "{note}");
-        if self.leadership.is_leader()
-            && let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned()
-        {
-            let events = self.events.clone();
+        if let Ok(slot) = Arc::clone(&self.slots).try_acquire_owned() {
+            let (events, leadership) = (self.events.clone(), self.leadership.clone());
             tokio::spawn(async move {
-                events
-                    .warn(&object, "UndecodableObject", &note, "CorrectObject")
-                    .await;
+                // After a restart, the initial list arrives before leader election ends.
+                if timeout(ELECTION_TIMEOUT, worker::wait_for(&leadership))
+                    .await
+                    .is_ok()
+                {
+                    events
+                        .warn(&object, "UndecodableObject", &note, "CorrectObject")
+                        .await;
+                }
                 drop(slot);
             });
         }

@@ -78,7 +78,8 @@ fn classify<K: Display>(
     }
 }
 
-async fn wait_for(leadership: &Leadership) {
+/// Returns once this process is the leader.
+pub(super) async fn wait_for(leadership: &Leadership) {
     let mut changed = leadership.changed();
     while !leadership.is_leader() {
         let _ = tokio::time::timeout(Duration::from_secs(1), changed.changed()).await;

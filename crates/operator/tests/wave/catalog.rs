@@ -225,3 +225,21 @@ async fn catalog_limits_are_applied_and_omissions_counted() {
         "all snapshots date from 1970"
     );
 }
+
+#[tokio::test]
+async fn look_alike_in_another_namespace_does_not_receive_a_snapshot() {
+    let fixture = Fixture::new(10);
+    scan(&fixture, &listing(1)).await;
+    let (path, mut forged) = fixture.server.under(SNAPSHOTS).remove(0);
+    fixture.server.remove(&path);
+    forged["metadata"]["namespace"] = json!("outsider");
+    forged.as_object_mut().unwrap().remove("status");
+    let forged_path = path.replace("/backup/", "/outsider/");
+    fixture.server.put(&forged_path, forged);
+    scan(&fixture, &listing(1)).await;
+    assert!(fixture.server.get(&forged_path).unwrap()["status"].is_null());
+    assert_eq!(
+        fixture.server.get(&path).unwrap()["status"]["phase"],
+        "Discovered"
+    );
+}

@@ -299,3 +299,17 @@ async fn future_acknowledgement_in_a_new_repository_approves_nothing() {
         assert!(fixture.job().is_none(), "{value:?}");
     }
 }
+
+#[tokio::test]
+async fn hold_reports_the_young_deletions_that_its_approval_would_cover() {
+    let fixture = Fixture::new(2);
+    set_minimum_age(&fixture);
+    for n in 0..17 {
+        fixture.snapshot(&format!("s{n}"), json!({}));
+        set_age(&fixture, &format!("s{n}"), if n < 2 { 49 * 60 } else { 1 });
+    }
+    fixture.reconcile().await;
+    let repository = fixture.server.get(&repository_path()).unwrap();
+    let (_, _, message) = fixture.condition(&repository, "MassDeletionHeld");
+    assert!(message.contains("17 "), "{message}");
+}

@@ -304,7 +304,7 @@ async fn lost_deletion_never_removes_finalizer() {
     assert!(inner.lost > 20);
     assert!(
         fixture.ctx.metrics.runtime.text().contains(
-            "kopiur_deleted_snapshots_reappeared_total{repo_kind=\"Repository\",repo_name=\"nas\"} 9"
+            "kopiur_deleted_snapshots_reappeared_total{namespace=\"backup\",repo_kind=\"Repository\",repo_name=\"nas\"} 9"
         )
     );
 }

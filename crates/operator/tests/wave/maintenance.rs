@@ -102,7 +102,7 @@ async fn delete_job_waits_for_maintenance() {
     assert_eq!(object["status"]["manualRun"]["succeeded"], true);
     assert_eq!(ready(&fixture), ("True".into(), "Scheduled".into()));
     let text = fixture.ctx.metrics.runtime.text();
-    let line = r#"kopiur_maintenance_last_reclaimed_bytes{repo_kind="Repository",repo_name="nas"} 7"#;
+    let line = r#"kopiur_maintenance_last_reclaimed_bytes{namespace="backup",repo_kind="Repository",repo_name="nas"} 7"#;
     assert!(text.contains(line), "{text}");
     reconcile(&fixture).await;
     assert!(run(&fixture.server).is_none(), "one run per request");

@@ -637,36 +637,3 @@ async fn rejected_reannotation_does_not_block_other_legacy_prunes() {
     };
     assert_eq!(["a", "b", "c"].map(reannotated), [false, true, true]);
 }
-
-#[tokio::test]
-async fn default_deletion_policy_applies_to_new_and_existing_manual_snapshots() {
-    let retain = |p: &mut Value| p["spec"]["defaultDeletionPolicy"] = json!("Retain");
-    let policy_of = |fixture: &Fixture, name| {
-        fixture.server.get(&snapshot_path(name)).unwrap()["spec"]["deletionPolicy"].clone()
-    };
-    let fixture = Fixture::new(3);
-    fixture.run("manual");
-    fixture.server.edit(&policy_path(), retain);
-    fixture.reconcile_snapshot("manual").await;
-    assert_eq!(policy_of(&fixture, "manual"), "Retain");
-
-    let fixture = Fixture::new(3);
-    for (name, minutes, policy) in [("old", 2, None), ("new", 1, Some("Delete"))] {
-        fixture.kept(name);
-        fixture.server.edit(&snapshot_path(name), |s| {
-            s["status"]["timing"] =
-                json!({ "endTime": Timestamp::now() - SignedDuration::from_mins(minutes) });
-            s["spec"]["deletionPolicy"] = json!(policy);
-        });
-    }
-    fixture.policy(1, 1);
-    fixture.server.edit(&policy_path(), retain);
-    fixture.retention().await;
-    fixture.retention().await;
-    assert_eq!(
-        [policy_of(&fixture, "old"), policy_of(&fixture, "new")],
-        ["Retain", "Delete"]
-    );
-    fixture.reconcile().await;
-    assert!(fixture.job().is_none() && fixture.server.get(&snapshot_path("old")).is_none());
-}

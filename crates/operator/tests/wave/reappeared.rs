@@ -140,7 +140,7 @@ async fn reappeared_snapshots_below_threshold_are_deleted_again() {
     );
     assert!(
         fixture.ctx.metrics.runtime.text().contains(
-            "kopiur_deleted_snapshots_reappeared_total{repo_kind=\"Repository\",repo_name=\"nas\"} 2"
+            "kopiur_deleted_snapshots_reappeared_total{namespace=\"backup\",repo_kind=\"Repository\",repo_name=\"nas\"} 2"
         )
     );
     fixture.reconcile().await;

@@ -141,9 +141,9 @@ async fn writer_sends_nothing_after_leadership_is_lost() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn undecodable_deletion_blocks_only_repositories_it_could_belong_to() {
-    for (namespace, blocks) in [("backup", true), ("outsider", false)] {
-        let fixture = Fixture::new(10);
+async fn undecodable_deletion_counts_where_it_could_belong_and_blocks_nothing_else() {
+    for (namespace, threshold, held) in [("backup", 2, true), ("backup", 3, false), ("outsider", 2, false)] {
+        let fixture = Fixture::new(threshold);
         fixture.snapshot("a", json!({}));
         let mut object = fixture.server.get(&snapshot_path("a")).unwrap();
         for (field, value) in [("namespace", namespace), ("name", "bad"), ("uid", "bad")] {
@@ -154,7 +154,9 @@ async fn undecodable_deletion_blocks_only_repositories_it_could_belong_to() {
             .server
             .put(&snapshot_path("bad").replace("backup", namespace), object);
         fixture.reconcile().await;
-        assert_eq!(fixture.job().is_none(), blocks, "{namespace}");
+        assert_eq!(fixture.job().is_none(), held, "{namespace} {threshold}");
+        let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+        assert_eq!(crate::sweep::setup::is_true(&snapshot, "DeletionHeld"), held);
     }
 }
 
@@ -238,4 +240,38 @@ async fn result_of_a_pod_without_the_reserved_label_is_ignored() {
     fixture.reconcile().await;
     fixture.reconcile().await;
     assert!(fixture.server.get(&snapshot_path("a")).is_some());
+}
+
+#[tokio::test]
+async fn undecodable_pod_does_not_hide_the_result_of_a_job() {
+    let fixture = Fixture::new(3);
+    fixture.snapshot("a", json!({}));
+    fixture.reconcile().await;
+    fixture.finish(&fixture.job().unwrap().0, Some("D"), None);
+    let (path, mut pod) = fixture.server.under("/api/v1/namespaces/backup/pods").remove(0);
+    pod["metadata"]["labels"]
+        .as_object_mut()
+        .unwrap()
+        .remove(names::OP_LABEL);
+    pod["status"]["startTime"] = json!(OUT_OF_RANGE);
+    fixture.server.put(&format!("{path}-forged"), pod);
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    assert!(fixture.server.get(&snapshot_path("a")).is_none());
+}
+
+#[tokio::test]
+async fn invalid_name_in_an_owner_reference_does_not_block_other_deletions() {
+    for name in ["a b", "%", "..", "../../../secrets", "?watch=true"] {
+        let fixture = Fixture::new(3);
+        fixture.snapshot("a", json!({}));
+        fixture.snapshot("bad", json!({}));
+        let owner =
+            json!({ "apiVersion": names::API_VERSION, "kind": "SnapshotSchedule", "name": name, "uid": "x" });
+        fixture.server.edit(&snapshot_path("bad"), |s| {
+            s["metadata"]["ownerReferences"] = json!([owner])
+        });
+        fixture.reconcile().await;
+        assert!(fixture.job().is_some(), "{name}");
+    }
 }

@@ -7,7 +7,7 @@ mod ledger;
 mod secrets;
 mod tenants;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_api::names;
 use serde_json::{Value, json};
 
@@ -128,6 +128,9 @@ async fn approving_and_weakening_require_the_acknowledge_verb() -> Result<()> {
                 let response = editor.patch(kind, name, weak.clone()).await;
                 rejected(&format!("from 2h to {weak}"), response, &["remove or lower"])?;
             }
+            let deletion = editor.api(kind).delete(name, &Default::default()).await;
+            let error = deletion.err().context("deleted despite its minimum age")?;
+            rejected("deleting the repository", Err(error), &["minimumAge"])?;
             allowed(
                 "a higher minimum age",
                 editor.patch(kind, name, age(Some("3h"))).await,
@@ -582,6 +585,7 @@ async fn policy_expressions_pass_type_checking() -> Result<()> {
         for name in [
             "stamp",
             "protection",
+            "minimum-age",
             "repository-records",
             "snapshot-records",
             "mover-jobs",

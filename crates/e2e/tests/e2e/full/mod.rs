@@ -1,1 +1,3 @@
 //! Long scenarios, which only `cargo xtask test --full` runs.
+
+mod tenants;

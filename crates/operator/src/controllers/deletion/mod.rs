@@ -25,7 +25,6 @@ mod waiting;
 use crate::cache::keys::{QueueKey, RepositoryKey};
 use crate::cache::queue::{CacheMisses, Observed, Uncached, queue};
 use crate::context::{Context, Error};
-use crate::metrics::RepositoryKind;
 use crate::repository::backups::Backups;
 use crate::repository::lease::DeletionLease;
 use crate::runtime::queue::Next;
@@ -184,8 +183,7 @@ impl Reconciler<'_> {
             // Waiting for the minimum age must not trigger the alert for stuck deletions.
             let pending = pending.filter(|d| !matches!(d.waits_for(), Some(Wait::MinimumAge(_))));
             let held = pending.clone().filter(|d| d.verdict.is_held()).count();
-            let (kind, name) = key.map_or((RepositoryKind::Unknown, "unknown"), |k| (k.into(), k.name()));
-            self.ctx.metrics.wave(kind, name, pending.count(), held);
+            self.ctx.metrics.wave(key, pending.count(), held);
         };
         plan.repositories.iter().for_each(|r| export(Some(&r.key)));
         if *self.key == QueueKey::Unresolved {

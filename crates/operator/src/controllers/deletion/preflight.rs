@@ -14,8 +14,6 @@ use crate::repository::status;
 use crate::runtime::decode::Decoded;
 use crate::runtime::read::{self, find};
 use crate::runtime::tasks::wait_until;
-use crate::runtime::write::Object;
-use holdfast_api::Snapshot;
 use holdfast_core::deletion::Batch;
 use holdfast_protocol::work::Source;
 use k8s_openapi::api::core::v1::Namespace;
@@ -96,17 +94,9 @@ async fn read_snapshots(
     let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
     let (mut sharing, mut terminating) = (Vec::new(), Vec::new());
     for_each(ctx, |item: Decoded<SnapshotView>| {
-        let view = match item.0 {
-            Ok(view) => view,
-            // The deletion of an undecodable Snapshot still counts where its namespace could use the repository.
-            Err(error) => {
-                let namespace = error.metadata.namespace.as_deref().unwrap_or_default();
-                let in_scope = !ctx.cache.is_outsider(key, namespace);
-                return terminating.extend(UnseenDeletion::of(&error.metadata).filter(|_| in_scope));
-            }
-        };
-        let in_queue = ctx.cache.could_belong_to(&view, key);
-        terminating.extend(UnseenDeletion::of(&view.metadata).filter(|_| in_queue));
+        let in_queue = could_belong_to(ctx, key, &item);
+        terminating.extend(UnseenDeletion::of(item.meta()).filter(|_| in_queue));
+        let Ok(view) = item.0 else { return };
         let protects_data = view.metadata.deletion_timestamp.is_none() && !view.is_discovered();
         let Some(id) = view.snapshot_id().filter(|_| protects_data) else {
             return;
@@ -128,15 +118,28 @@ async fn read_snapshots(
     Ok(())
 }
 
+/// An undecodable Snapshot could belong to any repository that its namespace may use.
+fn could_belong_to(ctx: &Context, key: &QueueKey, item: &Decoded<SnapshotView>) -> bool {
+    match &item.0 {
+        Ok(view) => ctx.cache.could_belong_to(view, key),
+        Err(_) => !ctx.cache.is_outsider(key, &ObjectKey::of(item).namespace),
+    }
+}
+
 fn source_and_start(view: &SnapshotView) -> Option<(Source, i64)> {
     let start = view.status.as_ref()?.timing.as_ref()?.start_time?;
     Some((view.source()?, start.as_second()))
 }
 
-/// Returns the subset of `ids` that no Snapshot records, ignoring discovered Snapshots.
-pub async fn unowned(ctx: &Context, mut ids: HashSet<String>) -> Result<HashSet<String>, Error> {
+/// Returns the subset of `ids` that no Snapshot of this repository records, ignoring discovered Snapshots.
+pub async fn unowned(
+    ctx: &Context,
+    key: &QueueKey,
+    mut ids: HashSet<String>,
+) -> Result<HashSet<String>, Error> {
     for_each(ctx, |item: Decoded<SnapshotView>| {
         if let Ok(view) = item.0
+            && ctx.cache.could_belong_to(&view, key)
             && let Some(id) = view.snapshot_id().filter(|_| !view.is_discovered())
         {
             ids.remove(id);
@@ -146,20 +149,18 @@ pub async fn unowned(ctx: &Context, mut ids: HashSet<String>) -> Result<HashSet<
     Ok(ids)
 }
 
-/// Whether the cache has every terminating Snapshot that the API server has.
-pub async fn cache_has_all_deletions(ctx: &Context) -> Result<bool, Error> {
+/// Whether the cache has every terminating Snapshot of this repository that the API server has.
+pub async fn cache_has_all_deletions(ctx: &Context, key: &QueueKey) -> Result<bool, Error> {
     let mut complete = true;
-    for_each(ctx, |item: Decoded<PartialObjectMeta<Snapshot>>| {
-        complete &= UnseenDeletion::of(item.meta()).is_none_or(|deletion| deletion.is_known(&ctx.cache));
+    for_each(ctx, |item: Decoded<SnapshotView>| {
+        let deletion = UnseenDeletion::of(item.meta()).filter(|_| could_belong_to(ctx, key, &item));
+        complete &= deletion.is_none_or(|deletion| deletion.is_known(&ctx.cache));
     })
     .await?;
     Ok(complete)
 }
 
-async fn for_each<K: Object<DynamicType = ()>>(
-    ctx: &Context,
-    visit: impl FnMut(Decoded<K>),
-) -> Result<(), Error> {
+async fn for_each(ctx: &Context, visit: impl FnMut(Decoded<SnapshotView>)) -> Result<(), Error> {
     let (api, params) = (Api::all(ctx.client.clone()), ListParams::default().limit(500));
     Ok(read::for_each(&api, &params, visit).await?)
 }

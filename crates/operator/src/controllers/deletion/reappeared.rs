@@ -90,7 +90,7 @@ impl Reconciler<'_> {
             return Ok(None);
         };
         let ids = entries.iter().map(|entry| entry.snapshot.clone()).collect();
-        let (unowned, total) = (preflight::unowned(self.ctx, ids).await?, entries.len());
+        let (unowned, total) = (preflight::unowned(self.ctx, self.key, ids).await?, entries.len());
         entries.retain(|entry| unowned.contains(&entry.snapshot));
         if entries.len() < total {
             self.set_reappeared(&repository, &entries, false).await?;

@@ -71,7 +71,7 @@ impl Reconciler<'_> {
             .iter()
             .any(|r| r.held_through == LatchChange::Clear);
         // With a stalled Snapshot watch, a hold would wrongly seem to have nothing left in it.
-        if (clear_lease || clear_status) && !preflight::cache_has_all_deletions(self.ctx).await? {
+        if (clear_lease || clear_status) && !preflight::cache_has_all_deletions(self.ctx, self.key).await? {
             return Err(Error::Conflict);
         }
         if let (true, None, Some(lease)) = (clear_lease, &plan.submit, &mut self.lease) {

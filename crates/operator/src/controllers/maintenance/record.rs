@@ -4,7 +4,7 @@ use super::observe::{Observed, run_status};
 use super::report;
 use crate::context::{Context, Error};
 use crate::jobs::{self, MoverJob, UNEXPECTED_RESULT};
-use crate::metrics::{MaintenanceMode, MaintenanceResult, RepositoryKind};
+use crate::metrics::{MaintenanceMode, MaintenanceResult};
 use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, RunStatus};
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
@@ -267,7 +267,5 @@ fn record_metrics(ctx: &Context, observed: &Observed, parameters: &RunParameters
         RunResult::NotOwner(_) => (MaintenanceResult::LeftToOwner, None),
         RunResult::Failed(..) => (MaintenanceResult::Failed, None),
     };
-    let kind = RepositoryKind::from(&repository.key);
-    ctx.metrics
-        .maintained(kind, repository.key.name(), mode, result, freed);
+    ctx.metrics.maintained(&repository.key, mode, result, freed);
 }

@@ -5,7 +5,7 @@
 use super::decide::Reason;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
-use crate::metrics::{ProbeOutcome, RepositoryKind};
+use crate::metrics::ProbeOutcome;
 use holdfast_api::repository::{HealthStatus, RepositoryStatus};
 use holdfast_api::{conditions, names};
 use jiff::Timestamp;
@@ -71,16 +71,13 @@ pub fn report_failure(ctx: &Context, view: &RepositoryView, reason: Reason, fail
         | Reason::Connecting
         | Reason::NoPlaceToRun => ProbeOutcome::Failed,
     };
-    let kind = RepositoryKind::from(&view.key);
     let unusable = view.unique_id().is_some() && !usable;
-    ctx.metrics
-        .probe_failed(kind, view.key.name(), outcome, failures, unusable);
+    ctx.metrics.probe_failed(&view.key, outcome, failures, unusable);
 }
 
 /// Updates the metrics for a successful probe and emits an event on recovery.
 pub async fn report_success(ctx: &Context, view: &RepositoryView, was_degraded: bool) {
-    let kind = RepositoryKind::from(&view.key);
-    ctx.metrics.probe_succeeded(kind, view.key.name());
+    ctx.metrics.probe_succeeded(&view.key);
     if was_degraded {
         let note = "The repository is reachable again. Pending operations will resume.";
         ctx.events

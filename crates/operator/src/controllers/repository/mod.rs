@@ -27,9 +27,8 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
         return Ok(Next::Settled);
     }
     let Some(view) = ctx.cache.repository(key) else {
-        ctx.metrics.forget_repository(key.into(), key.name());
-        ctx.metrics
-            .object_lock(key.into(), key.namespace(), key.name(), None);
+        ctx.metrics.forget_repository(key);
+        ctx.metrics.object_lock(key, None);
         return Ok(Next::Settled);
     };
     let view = crate::repository::acknowledgement::reject_initial(ctx, view).await?;
@@ -37,8 +36,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     let overlaps = observe::overlaps(ctx, &view);
     let maintenance = managed_maintenance::reconcile(ctx, &view, !overlaps.is_empty()).await?;
     let configured = maintenance.is_configured();
-    ctx.metrics
-        .maintenance_configured(key.into(), key.name(), configured);
+    ctx.metrics.maintenance_configured(key, configured);
     let rejected = maintenance.reason == managed::Reason::MaintenanceApplyFailed;
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
     let now = ctx.clock.now();

@@ -64,6 +64,5 @@ pub fn export_metrics(ctx: &Context, view: &RepositoryView) {
             period.as_secs(),
         )
     });
-    ctx.metrics
-        .object_lock((&view.key).into(), view.key.namespace(), view.key.name(), lock);
+    ctx.metrics.object_lock(&view.key, lock);
 }

@@ -245,6 +245,13 @@ impl Server {
             return;
         };
         let Some(observed) = observe(path, object) else {
+            if path.contains("/snapshots/") {
+                let metadata = serde_json::from_value(object["metadata"].clone()).unwrap();
+                cache.apply(
+                    CacheChange::Unreadable(Kind::Snapshot, metadata),
+                    Timestamp::now(),
+                );
+            }
             return;
         };
         let change = if gone {

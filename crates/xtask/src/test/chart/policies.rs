@@ -1,5 +1,5 @@
-//! Checks that the chart's ValidatingAdmissionPolicies fail closed, apply cluster-wide, never block garbage
-//! collection and use the same names as the Rust source.
+//! Checks that the chart's ValidatingAdmissionPolicies fail closed, apply cluster-wide, never block namespace
+//! deletion and use the same names as the Rust source.
 
 use anyhow::{Context, Result, bail};
 use holdfast_api::names;
@@ -12,13 +12,13 @@ const POLICY: &str = "ValidatingAdmissionPolicy";
 const BINDING: &str = "ValidatingAdmissionPolicyBinding";
 
 /// Each policy, with strings that it must contain.
-fn wanted() -> [(&'static str, Vec<String>); 15] {
+fn wanted() -> Vec<(&'static str, Vec<String>)> {
     let operator = format!(
         "'system:serviceaccount:{}:holdfast-operator'",
         names::OPERATOR_NAMESPACE
     );
     let quoted = |name: &str| format!("'{name}'");
-    [
+    vec![
         (
             "holdfast-stamp",
             vec![
@@ -34,6 +34,13 @@ fn wanted() -> [(&'static str, Vec<String>); 15] {
                 quoted(names::ALLOW_MASS_DELETION),
                 quoted(names::ACCEPT_INCOMPLETE_MEMORY),
                 format!("? {} :", names::DEFAULT_THRESHOLD),
+                "check('acknowledge')".to_owned(),
+            ],
+        ),
+        (
+            MINIMUM_AGE_POLICY,
+            vec![
+                "has(namespaceObject.metadata.deletionTimestamp)".to_owned(),
                 "check('acknowledge')".to_owned(),
             ],
         ),
@@ -136,7 +143,7 @@ fn secrets_policy() -> (&'static str, Vec<String>) {
 /// Checks the rendered policies; `writes_secrets` is whether credential projection is enabled.
 pub fn check(objects: &[Value], writes_secrets: bool) -> Result<()> {
     let policies = of_kind(objects, POLICY);
-    let mut wanted = Vec::from(wanted());
+    let mut wanted = wanted();
     wanted.extend(writes_secrets.then(secrets_policy));
     if policies.len() != wanted.len() || of_kind(objects, BINDING).len() != wanted.len() {
         bail!("{} policies instead of {}", policies.len(), wanted.len());
@@ -163,6 +170,8 @@ pub fn check(objects: &[Value], writes_secrets: bool) -> Result<()> {
 
 /// May match DELETE: Artifacts are cluster-scoped and unowned, so garbage collection never waits for one.
 const DELETION_POLICY: &str = "holdfast-artifact-deletion";
+/// May match DELETE, because `minimumAge` is opt-in and terminating namespaces are exempt.
+const MINIMUM_AGE_POLICY: &str = "holdfast-minimum-age";
 /// May match DELETE, because it applies only to the operator's requests.
 const SECRETS_POLICY: &str = "holdfast-secrets";
 
@@ -190,7 +199,11 @@ fn check_policy(policy: &Value) -> Result<()> {
                 expression.starts_with("request.userInfo.username == '") && !expression.contains("||")
             });
         if list(&rule["operations"]).iter().any(|operation| {
-            operation != "CREATE" && operation != "UPDATE" && !records_alone && !of_the_operator
+            operation != "CREATE"
+                && operation != "UPDATE"
+                && name != MINIMUM_AGE_POLICY
+                && !records_alone
+                && !of_the_operator
         }) {
             bail!("a deletion must never be rejected: {rule}");
         }

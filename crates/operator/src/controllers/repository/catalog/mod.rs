@@ -47,7 +47,10 @@ pub async fn apply_listing(
 ) -> Result<(), Error> {
     let unique_id = view.unique_id().unwrap_or_default();
     let log = BatchLog::load(ctx, unique_id).await?;
-    let snapshots = ctx.cache.all_snapshots();
+    let mut snapshots = ctx.cache.all_snapshots();
+    // Objects without a status are matched by labels, which any tenant can set.
+    let queue = ctx.cache.queue_of(&view.key);
+    snapshots.retain(|s| s.snapshot_id().is_some() || !ctx.cache.is_outsider(&queue, &s.key().namespace));
     // After reading the cache: an object that is gone from the cache is already in the journal.
     let journal = Journal::load(ctx, view).await?;
     let mut unowned: HashSet<&str> = listing.iter().map(|l| l.snapshot_id.as_str()).collect();
