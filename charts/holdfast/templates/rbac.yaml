@@ -145,7 +145,7 @@ rules:
   {{- end }}
   # Follow the drivers' backups and deletions.
   - apiGroups: [velero.io]
-    resources: [backups, deletebackuprequests]
+    resources: [backups, datauploads, deletebackuprequests]
     verbs: [get, list, watch]
   - apiGroups: [postgresql.cnpg.io]
     resources: [backups]
@@ -215,7 +215,7 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [create]
-  {{- if not .Values.rbac.secrets }}
+  {{- if and .Values.backup.enabled (not .Values.rbac.secrets) }}
   # Refresh the copy of a ClusterRepository's Secrets from other namespaces.
   - apiGroups: [""]
     resources: [secrets]

@@ -47,7 +47,10 @@ mod tests {
             "bucket": "shared", "endpoint": "https://s3.example.org", "credentials": { "name": "keys" },
             "layout": { "preset": "Cozystack" }, "releaseThreshold": { "artifacts": 3 },
         });
-        let scope = scope(&BackupStore::new("shared", serde_json::from_value(spec).unwrap())).unwrap();
+        let store = BackupStore::new("shared", serde_json::from_value(spec).unwrap());
+        assert_eq!(store.spec.credential_keys(|_| false), ("accessKey", "secretKey"));
+        assert_eq!(store.spec.credential_keys(|_| true).0, "AWS_ACCESS_KEY_ID");
+        let scope = scope(&store).unwrap();
         assert_eq!(
             scope.layout.namespace_of("velero/kopia/tenant-a/p0"),
             Some("tenant-a")

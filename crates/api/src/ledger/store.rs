@@ -64,6 +64,18 @@ pub struct BackupStoreSpec {
     pub suspend: bool,
 }
 
+impl BackupStoreSpec {
+    /// The Secret keys of the access key ID and the secret access key. `exists` tells whether the Secret has a key.
+    pub fn credential_keys(&self, exists: impl Fn(&str) -> bool) -> (&str, &str) {
+        let id = self.credentials.access_key_id_key.as_str();
+        if self.layout.preset == Some(LayoutPreset::Cozystack) && id == access_key() && !exists(id) {
+            ("accessKey", "secretKey")
+        } else {
+            (id, &self.credentials.secret_access_key_key)
+        }
+    }
+}
+
 /// The most quota that one listing frees per namespace without approval.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StoreReleaseThreshold {
@@ -102,7 +114,8 @@ pub struct StoreLayout {
     #[schemars(length(min = 1, max = 512))]
     #[serde(default = "default_path")]
     pub path: String,
-    /// `Cozystack` also recognizes the Velero and FoundationDB directories of Cozystack's shared bucket.
+    /// `Cozystack` also recognizes the Velero and FoundationDB directories of Cozystack's shared bucket, and
+    /// the keys `accessKey` and `secretKey` in the credentials Secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preset: Option<LayoutPreset>,
     /// Namespace that owns all objects. Required if `path` has no `{namespace}`.

@@ -28,7 +28,7 @@ string_enum! {
     SizeReport {
         /// No size is reported.
         None => "none",
-        /// The driver, in the Backup's status.
+        /// The driver, in the Backup's status or in Velero's DataUploads.
         Driver => "driver",
         /// A measurement of the storage.
         Measured => "measured",
@@ -198,13 +198,13 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             deletion: Deletion::None,
             size: SizeReport::None,
             pruning: Pruning::None,
-            identity: IdentityKind::Shared,
+            identity: IdentityKind::Unknown,
             grows_after_ready: true,
             enumerable: Enumerable::No,
         },
         deadline_seconds: Some(45 * 60),
-        evidence: "deleting a Backup keeps the data; the agent streams continuously; with a fixed backup name, \
-         several Backups reference one stream",
+        evidence: "deleting a Backup keeps the data; the agent streams continuously; each run starts a new \
+                   stream, unless the strategy sets a fixed backup name",
     },
     BuiltIn {
         kind: "Job",
@@ -252,15 +252,15 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
         kind: "Velero",
         capabilities: Capabilities {
             deletion: Deletion::Requested,
-            size: SizeReport::None,
+            size: SizeReport::Driver,
             pruning: Pruning::Ttl,
-            identity: IdentityKind::Shared,
+            identity: IdentityKind::Unique,
             grows_after_ready: false,
             enumerable: Enumerable::OperatorCr,
         },
         deadline_seconds: None,
         evidence: "deleting a Backup creates a DeleteBackupRequest, which may fail permanently; a shared \
-         repository frees space only during later maintenance",
+         repository frees space only during later maintenance; DataUploads report sizes",
     },
     BuiltIn {
         kind: "Kafka",

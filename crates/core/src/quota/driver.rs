@@ -11,11 +11,7 @@
 use super::ledger::Change;
 use super::record::{Reason, Record, State};
 use super::transitions::{Evidence, released};
-use jiff::{SignedDuration, Timestamp};
-
-/// How long a Velero Backup must stay absent to count as deleted. Velero recreates Backups from the bucket
-/// every minute.
-pub const RESYNC: SignedDuration = SignedDuration::from_mins(10);
+use jiff::Timestamp;
 
 /// The combined outcome of all observed deletion requests for one artifact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -67,7 +63,7 @@ pub struct DriverFacts {
 
 /// The outcome of a requested deletion, or `None` while it is undetermined.
 #[must_use]
-pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Evidence> {
+pub fn evidence(record: &Record, facts: DriverFacts) -> Option<Evidence> {
     match record.state {
         State::PendingPurge | State::Retained => {}
         State::InFlight | State::Attributed | State::Released | State::WrittenOff | State::Unknown => {
@@ -84,12 +80,8 @@ pub fn evidence(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<E
             Some(Evidence::Failed)
         }
         (Request::Pending, DriverObject::Gone(_)) => Some(Evidence::DriverRecordGone),
-        // Either the request was missed or a user removed the object. In the second case the driver recreates
-        // it.
-        (Request::None, DriverObject::Gone(since)) => {
-            (now.duration_since(since) >= RESYNC).then_some(Evidence::DriverRecordGone)
-        }
-        (Request::Pending | Request::None, DriverObject::NeverSeen | DriverObject::Exists) => None,
+        // Without a request, a user may have deleted the object or its namespace, which keeps the data.
+        (Request::None, _) | (Request::Pending, DriverObject::NeverSeen | DriverObject::Exists) => None,
     }
 }
 
@@ -163,50 +155,40 @@ mod tests {
         }
     }
 
-    fn proves(request: Request, driver_object: DriverObject, now: Timestamp) -> Option<Evidence> {
+    fn proves(request: Request, driver_object: DriverObject) -> Option<Evidence> {
         let facts = DriverFacts {
             request,
             driver_object,
         };
-        evidence(&record(State::PendingPurge), facts, now)
+        evidence(&record(State::PendingPurge), facts)
     }
 
     #[test]
-    fn missing_driver_object_proves_deletion_only_after_request_or_resync() {
+    fn missing_driver_object_proves_deletion_only_after_request() {
         let gone = DriverObject::Gone(EPOCH);
         for never in [DriverObject::NeverSeen, DriverObject::Exists] {
-            assert_eq!(proves(Request::None, never, EPOCH), None);
-            assert_eq!(proves(Request::Pending, never, EPOCH), None);
+            assert_eq!(proves(Request::None, never), None);
+            assert_eq!(proves(Request::Pending, never), None);
         }
+        assert_eq!(proves(Request::Pending, gone), Some(Evidence::DriverRecordGone));
         assert_eq!(
-            proves(Request::Pending, gone, EPOCH),
-            Some(Evidence::DriverRecordGone)
-        );
-        assert_eq!(
-            proves(Request::None, gone, EPOCH),
+            proves(Request::None, gone),
             None,
-            "the driver may recreate the object from the bucket"
-        );
-        assert_eq!(
-            proves(Request::None, gone, EPOCH + RESYNC),
-            Some(Evidence::DriverRecordGone)
+            "a user may have deleted the object"
         );
     }
 
     #[test]
     fn success_requires_deleted_driver_object_but_failure_does_not() {
         let gone = DriverObject::Gone(EPOCH);
-        assert_eq!(proves(Request::Succeeded, DriverObject::Exists, EPOCH), None);
-        assert_eq!(proves(Request::Succeeded, gone, EPOCH), Some(Evidence::Succeeded));
+        assert_eq!(proves(Request::Succeeded, DriverObject::Exists), None);
+        assert_eq!(proves(Request::Succeeded, gone), Some(Evidence::Succeeded));
         assert_eq!(
-            proves(Request::Succeeded, DriverObject::NeverSeen, EPOCH),
+            proves(Request::Succeeded, DriverObject::NeverSeen),
             Some(Evidence::Succeeded)
         );
         for own in [DriverObject::NeverSeen, DriverObject::Exists, gone] {
-            assert_eq!(
-                proves(Request::Failed, own, EPOCH + RESYNC),
-                Some(Evidence::Failed)
-            );
+            assert_eq!(proves(Request::Failed, own), Some(Evidence::Failed));
         }
     }
 
@@ -218,11 +200,7 @@ mod tests {
         };
         for state in State::ALL {
             let eligible = matches!(state, State::PendingPurge | State::Retained);
-            assert_eq!(
-                evidence(&record(*state), facts, EPOCH).is_some(),
-                eligible,
-                "{state:?}"
-            );
+            assert_eq!(evidence(&record(*state), facts).is_some(), eligible, "{state:?}");
         }
     }
 

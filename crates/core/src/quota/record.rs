@@ -74,7 +74,7 @@ string_enum! {
         BackupMoved => "BackupMoved",
         /// Retained: a run may have written data but has no Backup.
         NoBackupRecorded => "NoBackupRecorded",
-        /// Retained: a started run failed or timed out, and no listing has measured its leftovers.
+        /// Retained: a started run failed or timed out, and may have left data.
         FailedRun => "FailedRun",
         /// Retained: the bytes in a tenant's directory that no backup names.
         MeasuredPrefix => "MeasuredPrefix",
@@ -146,7 +146,7 @@ impl Reason {
             }
             Self::FailedRun => {
                 "the BackupJob failed or timed out after it started and may have left data; it counts \
-                 against the quota until a BackupStore lists its storage or an administrator writes it off"
+                 as a backup until a BackupStore lists its storage, and then only its bytes count"
             }
             Self::MeasuredPrefix => {
                 "this bucket directory holds data that no Backup names by key, such as WAL; it counts \
@@ -461,6 +461,12 @@ impl Record {
         self.subject
             .strategy()
             .is_some_and(|strategy| (strategy.group.as_str(), strategy.kind.as_str()) == PREFIX_STRATEGY)
+    }
+
+    /// Whether the record is exempt from the count limit: a directory, or the measured leftovers of a failed run.
+    #[must_use]
+    pub fn is_size_only(&self) -> bool {
+        self.is_prefix() || (self.reason == Reason::FailedRun && self.size.source == SizeSource::Measured)
     }
 
     /// The storage location, if known.

@@ -178,6 +178,10 @@ fn updated_record(
 
 /// Applies the Backup's reported size if it exceeds the Backup's earlier reports.
 fn with_reported(size: Size, before: Option<&BackupEntry>, fact: &BackupFact) -> Size {
+    // Once a Velero backup is listed, its volume data is charged through the repository's directory.
+    if size.source == SizeSource::Measured && fact.strategy.kind == "Velero" {
+        return size;
+    }
     let reported = before.and_then(|entry| entry.reported);
     match Size::reported(fact.size_bytes) {
         Some(bytes) if reported.is_none_or(|before| bytes > before) => size.with_reported(bytes),

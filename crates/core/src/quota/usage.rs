@@ -60,7 +60,7 @@ impl Usage {
             State::Released => {}
             State::WrittenOff => self.written_off += bytes,
         }
-        if record.state.is_charged() && !record.is_prefix() {
+        if record.state.is_charged() && !record.is_size_only() {
             self.count += sign;
             self.unreported += if record.size.bytes.is_none() && record.size.source != SizeSource::Prefix {
                 sign

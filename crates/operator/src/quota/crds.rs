@@ -61,6 +61,7 @@ fn interest(name: &str, strategy_groups: &BTreeSet<String>) -> Option<Interest> 
         ("backupclasses", names::BACKUPS_GROUP) => Interest::Fixed(Kind::Class, version),
         ("backups", VELERO_GROUP) => Interest::Fixed(Kind::VeleroBackup, "v1"),
         ("deletebackuprequests", VELERO_GROUP) => Interest::Fixed(Kind::VeleroRequest, "v1"),
+        ("datauploads", VELERO_GROUP) => Interest::Fixed(Kind::VeleroUpload, "v2alpha1"),
         ("backups", CNPG_GROUP) => Interest::Fixed(Kind::CnpgBackup, "v1"),
         (_, group) if strategy_groups.contains(group) => Interest::Strategy,
         (_, _) => return None,
@@ -290,6 +291,7 @@ impl WatchManager {
                 | Kind::Class
                 | Kind::VeleroBackup
                 | Kind::VeleroRequest
+                | Kind::VeleroUpload
                 | Kind::CnpgBackup => _ = installed.kinds.insert(kind.clone()),
             }
         }

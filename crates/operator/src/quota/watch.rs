@@ -61,6 +61,7 @@ pub async fn follow(ctx: Arc<QuotaContext>, watched: Watched) {
         Kind::VeleroBackup => objects(ctx, kind, resource, wire::velero_backup).await,
         Kind::CnpgBackup => objects(ctx, kind, resource, wire::cnpg_backup).await,
         Kind::VeleroRequest => objects(ctx, kind, resource, wire::velero_request).await,
+        Kind::VeleroUpload => objects(ctx, kind, resource, wire::velero_upload).await,
         Kind::Strategy(_) => {
             let observe = |object: PartialObjectMeta<DynamicObject>| {
                 wire::strategy_object(&resource.group, &resource.version, &resource.kind, &object)

@@ -1,7 +1,7 @@
 //! Tests that Velero's deletion results free quota, and that CRDs can be added and removed while the operator
 //! runs.
 
-use super::operator::{Tenant, grant_read, install_crd, permissive};
+use super::operator::{Tenant, apply, grant_read, install_crd, permissive};
 use holdfast_api::names;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
@@ -14,13 +14,14 @@ fn velero(tenant: &Tenant, kind: &str, plural: &str) -> Api<DynamicObject> {
 
 /// Installs Velero's CRDs and waits until they are watched.
 pub async fn install(tenant: &Tenant) {
-    for (kind, plural) in [
-        ("Backup", "backups"),
-        ("DeleteBackupRequest", "deletebackuprequests"),
+    for (kind, plural, version) in [
+        ("Backup", "backups", "v1"),
+        ("DeleteBackupRequest", "deletebackuprequests", "v1"),
+        ("DataUpload", "datauploads", "v2alpha1"),
     ] {
         install_crd(
             &tenant.fixture.client,
-            permissive("velero.io", "v1", kind, plural, "Namespaced"),
+            permissive("velero.io", version, kind, plural, "Namespaced"),
         )
         .await;
     }
@@ -29,7 +30,9 @@ pub async fn install(tenant: &Tenant) {
     tenant
         .fixture
         .until("Velero's kinds to be watched", async || {
-            ctx.cache.is_synced(&Kind::VeleroBackup) && ctx.cache.is_synced(&Kind::VeleroRequest)
+            [Kind::VeleroBackup, Kind::VeleroRequest, Kind::VeleroUpload]
+                .iter()
+                .all(|kind| ctx.cache.is_synced(kind))
         })
         .await;
 }
@@ -100,6 +103,66 @@ async fn processed(tenant: &Tenant, name: &str, errors: Value) {
         .patch(&format!("{name}-x"), &PatchParams::default(), &patch)
         .await
         .expect("patched");
+}
+
+/// Applies the DataUpload of one volume of a Velero Backup.
+pub async fn data_upload(tenant: &Tenant, backup: &DynamicObject, volume: &str, bytes: usize) {
+    let (meta, version) = (&backup.metadata, "velero.io/v2alpha1");
+    let name = format!("{}-{volume}", meta.name.as_deref().expect("a name"));
+    let owner = json!({ "apiVersion": "velero.io/v1", "kind": "Backup", "name": meta.name, "uid": meta.uid });
+    let upload = json!({
+        "apiVersion": version, "kind": "DataUpload",
+        "metadata": { "name": name, "namespace": meta.namespace, "ownerReferences": [owner] },
+        "spec": { "sourcePVC": volume },
+        "status": { "phase": "Completed", "progress": { "totalBytes": bytes, "bytesDone": bytes } },
+    });
+    apply(
+        &tenant.fixture.client,
+        "DataUpload",
+        version,
+        "datauploads",
+        upload,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn data_uploads_are_charged_until_velero_expires_the_backup() {
+    let Some(tenant) = Tenant::exclusive("uploads").await else {
+        return;
+    };
+    install(&tenant).await;
+    tenant.quota().await;
+    let backups = velero(&tenant, "Backup", "backups");
+    for name in ["removed", "expired"] {
+        backed_up(&tenant, name).await;
+        let backup = backups.get(name).await.expect("read");
+        for (volume, mebibytes) in [("root", 1), ("root", 2), ("data", 3)] {
+            data_upload(&tenant, &backup, volume, mebibytes << 20).await;
+        }
+    }
+    tenant.until_used("10Mi", "2").await;
+
+    let requests = velero(&tenant, "DeleteBackupRequest", "deletebackuprequests");
+    create(
+        &requests,
+        "DeleteBackupRequest",
+        "expired-x",
+        json!({ "backupName": "expired" }),
+    )
+    .await;
+    for name in ["removed", "expired"] {
+        backups
+            .delete(name, &DeleteParams::default())
+            .await
+            .expect("deleted");
+    }
+    processed(&tenant, "expired", json!([])).await;
+    tenant
+        .until_states(&[("Attributed BackupSeen", 1), ("Released PurgeProven", 1)])
+        .await;
+    tenant.until_used("5Mi", "1").await;
+    tenant.end().await;
 }
 
 /// Case ledger 5.

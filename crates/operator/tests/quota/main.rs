@@ -5,11 +5,11 @@
 //! names a kubeconfig.
 
 mod admission;
+mod cozystack;
 mod driver;
 #[allow(dead_code, reason = "the target quota_keys uses the rest")]
 #[path = "../quota_keys/fixture.rs"]
 mod fixture;
-mod hierarchy;
 mod history;
 mod manifests;
 mod operator;

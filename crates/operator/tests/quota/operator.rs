@@ -196,7 +196,8 @@ pub async fn grant_read(client: &Client, plural: &str) {
     .await;
 }
 
-async fn apply(client: &Client, kind: &str, api_version: &str, plural: &str, value: Value) {
+/// Applies an object with server-side apply.
+pub async fn apply(client: &Client, kind: &str, api_version: &str, plural: &str, value: Value) {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural);
     let api: Api<DynamicObject> = match value["metadata"]["namespace"].as_str() {
@@ -490,11 +491,12 @@ impl Tenant {
     async fn counted(&self) -> Option<(i64, i64)> {
         let (mut size, mut count) = (0, 0);
         for record in self.records().await {
+            let size_only = holdfast_api::ledger::convert::record(&record).is_size_only();
             let status = record.status?;
             match status.state {
                 ArtifactState::Attributed | ArtifactState::PendingPurge | ArtifactState::Retained => {
                     size += status.size_bytes.unwrap_or_default();
-                    count += i64::from(status.reason.as_deref() != Some("MeasuredPrefix"));
+                    count += i64::from(!size_only);
                 }
                 ArtifactState::InFlight | ArtifactState::Released | ArtifactState::WrittenOff => {}
                 ArtifactState::Unknown => panic!("a record without a state: {status:?}"),

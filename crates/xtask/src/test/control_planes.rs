@@ -65,7 +65,10 @@ fn run_version(context: &Context, minor: &str) -> Result<Outcome> {
         "'{}' cluster program --name {name}",
         runner.binary("xtask")?.display()
     );
+    let mut tools = vec![cluster::helm(&context.workspace)?];
+    tools.extend(cluster::weed()?);
     let env: Env = vec![
+        ("PATH", cluster::path_with(&tools)?),
         ("HOLDFAST_E2E_CONTROL_PLANE", running.kubeconfig().into()),
         ("HOLDFAST_E2E_PROGRAM", control.into()),
     ];

@@ -50,6 +50,8 @@ struct KeyOwner {
     namespace: String,
     /// The key was derived from a name that tenants choose, so it can collide across namespaces.
     derived: bool,
+    /// The key comes from a Backup, not from the name of a BackupJob.
+    from_backup: bool,
     released: bool,
 }
 
@@ -83,7 +85,8 @@ impl ListingAccumulator {
                     record: record.name.clone(),
                     namespace: record.namespace().to_owned(),
                     released: record.state == State::Released,
-                    derived: record.location().is_some_and(|at| !scope.contains(at)),
+                    derived: record.location().is_none_or(|at| !scope.contains(at)),
+                    from_backup: record.location().is_some(),
                 });
             }
         }
@@ -92,6 +95,7 @@ impl ListingAccumulator {
             if owners.iter().any(|owner| !owner.released) {
                 owners.retain(|owner| !(owner.derived && owner.released));
             }
+            owners.sort_by_key(|owner| (!owner.from_backup, owner.released));
         }
         let tenants = scope
             .namespaces
@@ -102,6 +106,7 @@ impl ListingAccumulator {
             scope,
             started_at,
             completed_at: started_at,
+            recent_from: BTreeMap::new(),
             found: BTreeMap::new(),
             found_by_time: BTreeMap::new(),
             directories: BTreeMap::new(),
@@ -152,17 +157,24 @@ impl ListingAccumulator {
         let mut charged = false;
         let parents = key.rmatch_indices('/').map(|(slash, _)| &key[..slash]);
         for path in std::iter::once(key).chain(parents) {
-            let Some(owners) = self.keys.get(path) else {
+            let by_pattern = || self.keys.get(&self.result.scope.velero_pattern(path)?);
+            let Some(owners) = self.keys.get(path).or_else(by_pattern) else {
                 continue;
             };
-            let ambiguous = owners.iter().any(|owner| owner.derived)
-                && owners.iter().any(|owner| owner.namespace != owners[0].namespace);
-            for owner in owners {
+            // A run yields to a Backup, so that a failed job of the same name cannot make a backup ambiguous.
+            let rivals =
+                &owners[..owners.partition_point(|owner| owner.from_backup == owners[0].from_backup)];
+            let ambiguous = rivals.iter().any(|owner| owner.derived)
+                && rivals.iter().any(|owner| owner.namespace != rivals[0].namespace);
+            for (index, owner) in owners.iter().enumerate() {
+                let is_first_in_namespace =
+                    rivals.iter().position(|rival| rival.namespace == owner.namespace) == Some(index);
+                let pays = is_first_in_namespace && !charged && !ambiguous;
                 self.result
                     .found
                     .entry(owner.record.clone())
                     .or_default()
-                    .add(if charged || ambiguous { 0 } else { bytes });
+                    .add(if pays { bytes } else { 0 });
             }
             charged |= !ambiguous;
         }
@@ -178,6 +190,11 @@ impl ListingAccumulator {
     /// Completes the listing. Call only after the last page.
     #[must_use]
     pub fn finish(self, completed_at: Timestamp) -> CompletedListing {
+        let recent_from = self
+            .tenants
+            .iter()
+            .map(|(namespace, tenant)| (namespace.clone(), tenant.recent_from))
+            .collect();
         let directories = self
             .tenants
             .into_iter()
@@ -185,6 +202,7 @@ impl ListingAccumulator {
             .collect();
         CompletedListing {
             completed_at,
+            recent_from,
             directories,
             ..self.result
         }
@@ -283,6 +301,8 @@ pub struct CompletedListing {
     pub started_at: Timestamp,
     /// When the listing completed.
     pub completed_at: Timestamp,
+    /// By namespace, the time from which unnamed objects are left for the next listing to charge.
+    pub recent_from: BTreeMap<String, Timestamp>,
     /// Totals of the objects that each record names.
     pub found: BTreeMap<String, Sum>,
     /// Totals of the unnamed objects written to each record's application directory around its backup time.

@@ -3,11 +3,12 @@
 //!
 //! - Bytes that no backup names, such as WAL, are charged through one prefix record per directory.
 //! - A backup without a usable key exists as long as its application's directory holds objects from its time.
-//! - A record is released (no longer charged) only if an earlier listing found its data, two consecutive
-//!   listings missed it, and no new Backup has referenced it since. Large releases need approval.
+//! - A record is released (no longer charged) only if a listing found its data or that of its successors, two
+//!   consecutive listings missed it, and no new Backup has referenced it since. Large releases need approval.
 //! - Evaluating a listing twice is harmless.
 
 mod listing;
+mod pruned;
 mod release;
 mod scope;
 
@@ -54,6 +55,11 @@ pub fn evaluate(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
             .of_namespace(namespace)
             .filter(|record| is_measured_failure(record, &updated, complete));
         records.extend(measured.map(|record| released(record, Reason::Superseded, now)));
+        records.extend(pruned::before_first_listing(
+            ledger.of_namespace(namespace),
+            &updated,
+            complete,
+        ));
         records.append(&mut updated);
     }
     let missing: Vec<&Record> = records
@@ -89,7 +95,7 @@ fn new_prefixes(ledger: &Ledger, complete: &CompletedListing, now: Timestamp) ->
 
 /// The record after this listing, or `None` if the listing says nothing about it.
 fn observe(record: &Record, complete: &CompletedListing) -> Option<Record> {
-    if record.reason == Reason::FailedRun {
+    if record.reason == Reason::FailedRun && !is_matched(record, complete) {
         return None;
     }
     let size = listed_size(record, complete);
@@ -133,7 +139,12 @@ fn listed_size(record: &Record, complete: &CompletedListing) -> Option<Size> {
     (sum.bytes >= before).then_some(Size::IN_PREFIX)
 }
 
-/// Whether this listing has charged the leftovers of a failed run, so that the run need not count any more.
+/// Whether this listing found the record's own keys, or an earlier listing found its data.
+fn is_matched(record: &Record, complete: &CompletedListing) -> bool {
+    record.listing.is_some() || complete.found.contains_key(&record.name)
+}
+
+/// Whether directories now account for any leftovers of a run without a Backup, so that its record can go.
 fn is_measured_failure(record: &Record, observed: &[Record], complete: &CompletedListing) -> bool {
     let is_listed_sibling = |other: &Record| {
         other.application == record.application
@@ -143,7 +154,12 @@ fn is_measured_failure(record: &Record, observed: &[Record], complete: &Complete
                 .as_ref()
                 .is_some_and(|entry| entry.store == complete.scope.store)
     };
-    record.reason == Reason::FailedRun
+    // A run with an unknown outcome has failed if the bucket holds nothing from its time.
+    let left_nothing = record.reason == Reason::NoBackupRecorded
+        && record.job.is_some()
+        && !complete.found_by_time.contains_key(&record.name);
+    (record.reason == Reason::FailedRun || left_nothing)
+        && !is_matched(record, complete)
         && complete.scope.namespaces.contains(record.namespace())
         && record
             .times
@@ -158,8 +174,9 @@ fn is_measured_failure(record: &Record, observed: &[Record], complete: &Complete
 fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option<Record> {
     let started = complete.started_at;
     let after_release = record.times.released_at.is_none_or(|at| at < started);
-    // A Backup created during the listing may have written more than was listed.
-    let no_new_backup = record.times.last_backup_at.is_none_or(|at| at < started);
+    // A recent Backup may have written more than this listing charges.
+    let recent_from = *complete.recent_from.get(record.namespace()).unwrap_or(&started);
+    let no_new_backup = record.times.last_backup_at.is_none_or(|at| at < recent_from);
     let size = match record.size.bytes {
         Some(before) if !no_new_backup && measured.bytes.unwrap_or(0) < before => record.size,
         Some(_) | None => measured,

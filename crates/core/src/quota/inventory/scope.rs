@@ -1,8 +1,11 @@
 //! Describes the part of an S3 bucket that a BackupStore lists, and maps object keys to their owners.
 
 use super::ReleaseThreshold;
-use crate::quota::{Location, Record, SizeSource};
+use crate::quota::{Location, Record, SizeSource, State};
 use std::collections::BTreeSet;
+
+/// Holds the metadata of each Velero backup in Cozystack's shared bucket.
+const VELERO_BACKUPS: &str = "velero/backups/";
 
 /// The drivers that Cozystack's default strategies point at its shared bucket.
 const COZYSTACK_DRIVERS: [&str; 9] = [
@@ -205,17 +208,47 @@ impl Scope {
         at.place == self.place && at.key.starts_with(&self.prefix)
     }
 
-    /// The objects or directories in this scope that a backup's URI refers to.
+    /// The keys that Cozystack derives from the name of a BackupJob, for a run that produced no Backup.
+    fn run_keys(&self, record: &Record) -> Option<Vec<String>> {
+        let job = &record.job.as_ref()?.name;
+        if !self.layout.cozystack || record.state == State::Released {
+            return None;
+        }
+        match record.subject.identity()?.strategy.kind.as_str() {
+            "FoundationDB" => Some(self.foundationdb_keys(job)),
+            "Velero" => {
+                // The API server keeps 58 characters of a `generateName`.
+                let base = format!("{}.{job}-", record.namespace());
+                Some(vec![format!("{}{VELERO_BACKUPS}{base:.58}*", self.prefix)])
+            }
+            _ => None,
+        }
+    }
+
+    fn foundationdb_keys(&self, name: &str) -> Vec<String> {
+        ["data", "backups"]
+            .map(|directory| format!("{}{directory}/{name}", self.prefix))
+            .into()
+    }
+
+    /// The directory of a Velero backup with `*` for the random suffix of its name, or `None` for other paths.
+    pub(super) fn velero_pattern(&self, path: &str) -> Option<String> {
+        let name = path.strip_prefix(&self.prefix)?.strip_prefix(VELERO_BACKUPS)?;
+        let base = name.get(..name.len().checked_sub(5)?)?;
+        Some(format!("{}{VELERO_BACKUPS}{base}*", self.prefix))
+    }
+
+    /// The objects or directories in this scope that belong to a backup or run.
     pub(super) fn keys(&self, record: &Record) -> Vec<String> {
         let Some(at) = record.location() else {
-            return Vec::new();
+            return self.run_keys(record).unwrap_or_default();
         };
         if self.contains(at) {
             return vec![at.key.clone()];
         }
         let prefix = &self.prefix;
         match at.place.split_once("://").filter(|_| self.layout.cozystack) {
-            Some(("velero", _)) => vec![format!("{prefix}velero/backups/{}", at.key)],
+            Some(("velero", _)) => vec![format!("{prefix}{VELERO_BACKUPS}{}", at.key)],
             // FoundationDB: `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
             Some(("blobstore", host)) => {
                 let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
@@ -223,7 +256,7 @@ impl Scope {
                 if self.place.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {
                     return Vec::new();
                 }
-                vec![format!("{prefix}data/{name}"), format!("{prefix}backups/{name}")]
+                self.foundationdb_keys(name)
             }
             Some(_) | None => Vec::new(),
         }

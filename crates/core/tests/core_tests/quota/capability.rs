@@ -16,7 +16,7 @@ fn four_drivers_request_deletion_and_none_confirms_it() {
         assert_ne!(row.capabilities.deletion, Deletion::Confirmed, "{}", row.kind);
         assert_eq!(
             row.capabilities.size == SizeReport::Driver,
-            row.kind == "Etcd",
+            ["Etcd", "Velero"].contains(&row.kind),
             "{}",
             row.kind
         );

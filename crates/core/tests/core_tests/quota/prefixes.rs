@@ -4,7 +4,7 @@ use crate::quota::support::*;
 use holdfast_core::quota::admission::{Decision, LedgerState, NameExists, Operation, Quota, Request, decide};
 use holdfast_core::quota::driver::{self, DriverFacts, DriverObject};
 use holdfast_core::quota::inventory::*;
-use holdfast_core::quota::runs::{Phase, RunFact, run_seen};
+use holdfast_core::quota::runs::{Phase, RunEnd, RunFact, run_finished, run_seen};
 use holdfast_core::quota::transitions::{BackupFact, WriteOff, write_off};
 use holdfast_core::quota::{Application, Ledger, floor};
 use jiff::SignedDuration;
@@ -102,9 +102,9 @@ impl Store {
                 vec![format!("{dir}/{name}/rs0/dump"), format!("{dir}/{name}.pbm.json")],
             ),
             "Velero" => (
-                Some(format!("velero://cozy-velero/{name}")),
+                Some(format!("velero://cozy-velero/{name}-x7k2p")),
                 vec![
-                    format!("velero/backups/{name}/backup.tar.gz"),
+                    format!("velero/backups/{name}-x7k2p/backup.tar.gz"),
                     format!("velero/kopia/{namespace}/{name}"),
                 ],
             ),
@@ -120,7 +120,7 @@ impl Store {
             effective: effective(kind),
             application: application(kind),
             uri,
-            size_bytes: (kind == "Etcd").then_some(8 * MI),
+            size_bytes: ["Etcd", "Velero"].contains(&kind).then_some(8 * MI),
             ..backup(&name, 0)
         }
     }
@@ -140,6 +140,24 @@ impl Store {
         };
         fact.job.created_at = Some(t(self.now));
         let changes = run_seen(COZYSTACK_GROUP, &self.ledger, &fact, t(self.now));
+        apply(&mut self.ledger, changes);
+    }
+
+    /// A run in `NS` that uploads its data but produces no Backup.
+    fn abandon(&mut self, kind: &str, end: RunEnd) {
+        let name = self.upload(NS, kind).name;
+        // Cozystack prepends the namespace to the name of a Velero backup.
+        let job = if kind == "Velero" {
+            self.now.to_string()
+        } else {
+            name
+        };
+        self.see_run(&job, kind, Phase::Running);
+        self.finish(&job, end);
+    }
+
+    fn finish(&mut self, job: &str, end: RunEnd) {
+        let changes = run_finished(&self.ledger, &format!("job-{job}"), end, t(self.now));
         apply(&mut self.ledger, changes);
     }
 
@@ -423,6 +441,116 @@ fn name_of_released_backup_can_be_reused_by_another_namespace() {
     assert_eq!(store.ledger.usage(OTHER).used_size(), 8 * MI);
 }
 
+#[test]
+fn run_without_backup_is_charged_its_bytes_with_every_driver() {
+    for kind in DRIVERS {
+        for (end, count) in [(RunEnd::Failed, 1), (RunEnd::Completed, 2)] {
+            let mut store = Store::new();
+            store.abandon(kind, end);
+            store.now += DAY;
+            store.back_up(NS, kind);
+            assert_eq!(usage(&store.ledger).2, 2, "{kind} {end:?}");
+            store.list_twice();
+            let used = store.ledger.usage(NS);
+            assert_eq!(
+                (used.used_size(), used.used_count()),
+                (16 * MI, count),
+                "{kind} {end:?}"
+            );
+            store.objects.retain(|_, (_, modified)| *modified > DAY);
+            assert_eq!(store.list_twice(), None, "{kind} {end:?}");
+            assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{kind} {end:?}");
+            store.abandon(kind, RunEnd::Failed);
+            assert_eq!(
+                usage(&store.ledger).2,
+                2,
+                "{kind}: an earlier backup does not cover a new run"
+            );
+        }
+    }
+}
+
+#[test]
+fn run_without_backup_or_data_stops_counting_once_its_storage_is_listed() {
+    let mut store = Store::new();
+    for kind in ["CNPG", "FoundationDB", "Velero", "TapeLibrary"] {
+        store.see_run(kind, kind, Phase::Running);
+        store.finish(kind, RunEnd::Completed);
+    }
+    assert_eq!(usage(&store.ledger), (0, 0, 4));
+    store.list();
+    assert_eq!(usage(&store.ledger), (0, 0, 1));
+}
+
+#[test]
+fn failed_job_named_after_a_backup_neither_hides_nor_doubles_its_bytes() {
+    for namespace in [NS, OTHER] {
+        let mut store = Store::new();
+        let name = store.back_up(namespace, "FoundationDB").name;
+        store.now += 1;
+        store.see_run(&name, "FoundationDB", Phase::Running);
+        store.finish(&name, RunEnd::Failed);
+        store.list();
+        for namespace in [NS, OTHER] {
+            assert_eq!(store.ledger.usage(namespace).used_size(), store.stored(namespace));
+        }
+    }
+}
+
+#[test]
+fn backups_pruned_before_installation_are_released_if_their_successors_are_listed() {
+    for (kind, kept, counted) in [
+        ("CNPG", 3, 3),
+        ("MariaDB", 3, 3),
+        ("Velero", 3, 3),
+        ("CNPG", 0, 20),
+        ("MongoDB", 3, 20),
+    ] {
+        let mut store = Store::new();
+        for day in 0..20 {
+            store.now = day * DAY;
+            let fact = BackupFact {
+                size_bytes: None,
+                ..store.upload(NS, kind)
+            };
+            observe(&mut store.ledger, &fact, 20 * DAY);
+        }
+        store.now = 20 * DAY;
+        store
+            .objects
+            .retain(|_, (_, modified)| *modified / DAY >= 20 - kept);
+        store.list();
+        assert_eq!(usage(&store.ledger).2, 20, "{kind}");
+        assert_eq!(store.list(), None, "{kind}");
+        assert_eq!(usage(&store.ledger), (kept * 8 * MI, 0, counted), "{kind}");
+    }
+}
+
+#[test]
+fn velero_upload_size_counts_exactly_until_a_listing_charges_the_repository() {
+    let mut store = Store::new();
+    store.see_run("slow", "Velero", Phase::Running);
+    let fact = store.back_up(NS, "Velero");
+    store.list();
+    assert_eq!(
+        usage(&store.ledger),
+        (8 * MI, 0, 1),
+        "a running backup defers the repository"
+    );
+    store.finish("slow", RunEnd::Failed);
+    store.list();
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+    observe(
+        &mut store.ledger,
+        &BackupFact {
+            size_bytes: Some(GI),
+            ..fact
+        },
+        store.now,
+    );
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "a late report adds nothing");
+}
+
 /// Daily backups with 30-day driver retention under a count limit of 60. No Backup object is ever deleted.
 fn simulate_retention(tenants: usize, days: i64) {
     let quotas = [Quota {
@@ -504,6 +632,7 @@ fn check_history(steps: Vec<(u8, usize)>) {
                 store.list();
                 assert!(size(&store, namespace) >= store.stored(namespace));
             }
+            7 => store.abandon(kind, [RunEnd::Failed, RunEnd::Completed][n % 2]),
             _ => store.now += DAY,
         }
         assert!(
@@ -528,7 +657,7 @@ proptest! {
 
     #[test]
     fn charged_size_converges_to_stored_bytes_in_random_histories(
-        steps in prop::collection::vec((0_u8..8, 0_usize..64), 1..40)
+        steps in prop::collection::vec((0_u8..9, 0_usize..64), 1..40)
     ) {
         check_history(steps);
     }

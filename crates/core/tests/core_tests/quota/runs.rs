@@ -1,7 +1,7 @@
 //! Tests how running, finished and deleted BackupJobs count against the quota.
 
 use crate::quota::support::*;
-use holdfast_core::quota::capability::KNOWN_DRIVERS;
+use holdfast_core::quota::capability::{IdentityKind, KNOWN_DRIVERS};
 use holdfast_core::quota::ledger::{Change, Ledger};
 use holdfast_core::quota::record::{Reason, RemoveReason, State};
 use holdfast_core::quota::runs::*;
@@ -124,6 +124,7 @@ fn runs_without_backup_on_shared_key_are_charged_once() {
     let mut ledger = Ledger::default();
     for (uid, charged) in [("job-1", 1), ("job-2", 1)] {
         let mut fact = run("r", "FoundationDB");
+        fact.effective.capabilities.identity = IdentityKind::Shared;
         fact.job.uid = uid.into();
         seen(&mut ledger, &fact, 0);
         fact.phase = Phase::Succeeded;

@@ -240,6 +240,13 @@ impl Cache {
         self.read().driver_facts(location)
     }
 
+    /// The bytes that Velero's DataUploads report for a location.
+    #[must_use]
+    pub fn uploaded_bytes(&self, location: &Location) -> Option<i64> {
+        let bytes = *self.read().uploaded.get(location)?;
+        Some(i64::try_from(bytes).unwrap_or(i64::MAX))
+    }
+
     /// Drops the observations for a location that no record references.
     pub fn forget_location(&self, location: &Location) {
         self.state.write().forget_location(location);

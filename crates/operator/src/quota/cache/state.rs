@@ -2,7 +2,7 @@
 
 use super::views::{
     BackupView, ClassView, DriverPhase, DriverView, JobView, NamespaceView, QuotaView, RequestView,
-    StrategyRef, StrategyView,
+    StrategyRef, StrategyView, UploadView,
 };
 use crate::quota::crds::Installed;
 use holdfast_api::backups::TypedRef;
@@ -37,13 +37,15 @@ pub enum Kind {
     VeleroBackup,
     /// Velero's DeleteBackupRequest.
     VeleroRequest,
+    /// Velero's DataUpload.
+    VeleroUpload,
     /// CNPG's Backup.
     CnpgBackup,
 }
 
 impl Kind {
     /// All kinds except strategies, which are discovered at run time.
-    pub(in crate::quota) const FIXED: [Kind; 9] = [
+    pub(in crate::quota) const FIXED: [Kind; 10] = [
         Kind::Quota,
         Kind::Namespace,
         Kind::Artifact,
@@ -52,6 +54,7 @@ impl Kind {
         Kind::Class,
         Kind::VeleroBackup,
         Kind::VeleroRequest,
+        Kind::VeleroUpload,
         Kind::CnpgBackup,
     ];
 
@@ -65,6 +68,7 @@ impl Kind {
             | Self::Strategy(_)
             | Self::VeleroBackup
             | Self::VeleroRequest
+            | Self::VeleroUpload
             | Self::CnpgBackup => false,
         }
     }
@@ -103,6 +107,8 @@ pub enum Observed {
     VeleroBackup(Box<DriverView>),
     /// A DeleteBackupRequest.
     VeleroRequest(Box<RequestView>),
+    /// A DataUpload.
+    VeleroUpload(Box<UploadView>),
     /// A CNPG Backup.
     CnpgBackup(Box<DriverView>),
     /// The kind and UID of an object that failed to deserialize.
@@ -171,6 +177,9 @@ pub(super) struct State {
     pub(super) quotas: HashMap<String, BTreeMap<String, Arc<QuotaView>>>,
     velero_backups: HashMap<Key, DriverView>,
     velero_requests: HashMap<Key, RequestView>,
+    velero_uploads: HashMap<Key, UploadView>,
+    /// Total bytes of the DataUploads of each Velero Backup.
+    pub(super) uploaded: HashMap<Location, i128>,
     cnpg_backups: HashMap<Key, DriverView>,
     /// Outcomes of deletion requests, kept after Velero removes the requests.
     requests: HashMap<Location, Request>,
@@ -348,6 +357,10 @@ impl State {
                 }
             }
             Kind::VeleroRequest => self.velero_requests.clear(),
+            Kind::VeleroUpload => {
+                self.velero_uploads.clear();
+                self.uploaded.clear();
+            }
             Kind::CnpgBackup => {
                 for view in std::mem::take(&mut self.cnpg_backups).into_values() {
                     self.run_changed(&view, None, dirty);
@@ -387,6 +400,7 @@ impl State {
             }
             Kind::VeleroBackup => self.velero_backups.keys().cloned().collect(),
             Kind::VeleroRequest => self.velero_requests.keys().cloned().collect(),
+            Kind::VeleroUpload => self.velero_uploads.keys().cloned().collect(),
             Kind::CnpgBackup => self.cnpg_backups.keys().cloned().collect(),
             Kind::Artifact => Vec::new(),
         }
@@ -439,6 +453,7 @@ impl State {
                 }
                 self.velero_requests.insert(key, *view);
             }
+            Observed::VeleroUpload(view) => self.set_upload(key, *view, dirty),
             Observed::CnpgBackup(view) => {
                 self.run_changed(&view, Some(view.phase), dirty);
                 self.cnpg_backups.insert(key, *view);
@@ -477,6 +492,25 @@ impl State {
             .insert((Arc::clone(&view.namespace), view.name.clone()));
         self.jobs.insert(Arc::clone(&uid), Arc::new(view));
         dirty.insert(Dirty::Job(uid));
+    }
+
+    fn set_upload(&mut self, key: Key, view: UploadView, dirty: &mut BTreeSet<Dirty>) {
+        self.drop_upload(&key);
+        let at = location(VELERO, &view.namespace, &view.backup);
+        *self.uploaded.entry(at.clone()).or_default() += i128::from(view.bytes);
+        self.velero_uploads.insert(key, view);
+        dirty.insert(Dirty::Location(at));
+    }
+
+    fn drop_upload(&mut self, key: &Key) {
+        let Some(view) = self.velero_uploads.remove(key) else {
+            return;
+        };
+        let at = location(VELERO, &view.namespace, &view.backup);
+        let rest = self.uploaded.remove(&at).unwrap_or_default() - i128::from(view.bytes);
+        if rest > 0 {
+            self.uploaded.insert(at, rest);
+        }
     }
 
     fn remember_start(&mut self, job: &JobView) {
@@ -592,6 +626,7 @@ impl State {
                 }
             }
             (Kind::VeleroRequest, key) => _ = self.velero_requests.remove(key),
+            (Kind::VeleroUpload, key) => self.drop_upload(key),
             (Kind::CnpgBackup, key) => {
                 if let Some(view) = self.cnpg_backups.remove(key) {
                     self.run_changed(&view, None, dirty);
@@ -730,6 +765,10 @@ fn key_of(observed: &Observed) -> (Kind, Key) {
         ),
         Observed::VeleroRequest(view) => (
             Kind::VeleroRequest,
+            Key::Named(view.namespace.clone(), view.name.clone()),
+        ),
+        Observed::VeleroUpload(view) => (
+            Kind::VeleroUpload,
             Key::Named(view.namespace.clone(), view.name.clone()),
         ),
         Observed::CnpgBackup(view) => (

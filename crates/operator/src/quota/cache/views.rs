@@ -197,3 +197,16 @@ pub struct RequestView {
     /// The error count, or `None` until the request is processed.
     pub processed: Option<usize>,
 }
+
+/// Velero's DataUpload, which copies one volume of a Velero Backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct UploadView {
+    /// `metadata.namespace`.
+    pub namespace: String,
+    /// `metadata.name`.
+    pub name: String,
+    /// Name of the Velero Backup that owns the upload.
+    pub backup: String,
+    /// Bytes read from the volume, before deduplication. Never negative.
+    pub bytes: i64,
+}

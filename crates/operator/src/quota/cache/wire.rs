@@ -6,7 +6,7 @@
 use super::Observed;
 use super::views::{
     BackupView, ClassView, DriverPhase, DriverView, JobView, NamespaceView, QuotaView, RequestView,
-    StrategyRef, StrategyView, phase,
+    StrategyRef, StrategyView, UploadView, phase,
 };
 use holdfast_api::backups::{BackupClass, BackupJobStatus, NameRef, TypedRef};
 use holdfast_api::{Backup, BackupJob, names};
@@ -324,6 +324,35 @@ pub fn velero_request(wire: WireRequest) -> Observed {
         uid: wire.metadata.uid.unwrap_or_default(),
         backup: wire.spec.backup_name,
         processed: (status.phase == "Processed").then_some(status.errors.len()),
+    }))
+}
+
+/// The status of a DataUpload.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WireUploadStatus {
+    progress: WireProgress,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct WireProgress {
+    bytes_done: i64,
+}
+
+/// Converts a DataUpload to its cached form.
+#[must_use]
+pub fn velero_upload(wire: Object<IgnoredSpec, WireUploadStatus>) -> Observed {
+    // The label `velero.io/backup-name` truncates long names.
+    let owner = wire
+        .owner_references()
+        .iter()
+        .find(|owner| owner.kind == "Backup");
+    Observed::VeleroUpload(Box::new(UploadView {
+        backup: owner.map(|owner| owner.name.clone()).unwrap_or_default(),
+        namespace: wire.metadata.namespace.unwrap_or_default(),
+        name: wire.metadata.name.unwrap_or_default(),
+        bytes: wire.status.unwrap_or_default().progress.bytes_done.max(0),
     }))
 }
 

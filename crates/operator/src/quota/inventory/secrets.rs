@@ -22,9 +22,11 @@ pub async fn read(
         name: &credentials.name,
     };
     let object = secret.get(ctx).await?;
+    let (id_key, secret_key) =
+        spec.credential_keys(|key| object.data.as_ref().is_some_and(|data| data.contains_key(key)));
     let keys = Credentials {
-        id: secret.text(&object, &credentials.access_key_id_key)?,
-        secret: secret.text(&object, &credentials.secret_access_key_key)?,
+        id: secret.text(&object, id_key)?,
+        secret: secret.text(&object, secret_key)?,
     };
     let Some(bundle) = &spec.ca_bundle else {
         return Ok((keys, None));

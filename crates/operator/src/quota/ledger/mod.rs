@@ -16,10 +16,10 @@ use super::cache::views::{BackupView, StrategyRef};
 use crate::runtime::Error;
 use crate::runtime::queue::Next;
 use holdfast_api::names;
-use holdfast_core::quota::driver;
 use holdfast_core::quota::runs::StrategyGroup;
 use holdfast_core::quota::transitions::{self, BackupFact, BackupRemoval};
 use holdfast_core::quota::{Change, Ledger, Location, Record};
+use holdfast_core::quota::{driver, identity};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::runtime::events::EventType;
 pub use resync::{missing_backups, resync};
@@ -87,6 +87,9 @@ pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
 
 /// Builds the decision input for a cached Backup.
 fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
+    let driver_metadata = view.driver_metadata();
+    let uploaded =
+        identity::locate(view.uri.as_deref(), &driver_metadata).and_then(|at| ctx.cache.uploaded_bytes(&at));
     BackupFact {
         uid: view.uid.to_string(),
         name: view.name.to_string(),
@@ -100,8 +103,8 @@ fn backup_fact(ctx: &QuotaContext, view: &BackupView) -> BackupFact {
         effective: ctx.cache.effective(&view.strategy).0,
         application: (*view.application).clone(),
         uri: view.uri.as_deref().map(str::to_owned),
-        driver_metadata: view.driver_metadata(),
-        size_bytes: view.size_bytes,
+        driver_metadata,
+        size_bytes: view.size_bytes.max(uploaded),
     }
 }
 
@@ -143,6 +146,13 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     let Some(record) = ctx.ledger.read(|ledger| ledger.get(name).cloned()) else {
         return Ok(Next::Settled);
     };
+    // The DataUpload watch may lag behind the Backup watch.
+    let uploaded = record.location().and_then(|at| ctx.cache.uploaded_bytes(at));
+    for (uid, backup) in &record.backups {
+        if backup.reported < uploaded {
+            ctx.items.add(Item::Backup(uid.as_str().into()));
+        }
+    }
     let deletion_evidence = deletion_evidence(ctx, &record);
     let facts = record.location().and_then(|at| ctx.cache.driver_facts(at));
     let steps = ctx.ledger.decide(|ledger| {
@@ -175,7 +185,7 @@ pub fn due(ctx: &QuotaContext) -> Vec<Arc<str>> {
 fn deletion_evidence(ctx: &QuotaContext, record: &Record) -> Option<transitions::Evidence> {
     let location = record.subject.identity()?.location()?;
     let facts = ctx.cache.driver_facts(location)?;
-    driver::evidence(record, facts, ctx.clock.now())
+    driver::evidence(record, facts)
 }
 
 /// Names of the Velero records at a location.

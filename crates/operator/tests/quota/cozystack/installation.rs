@@ -1,0 +1,236 @@
+//! Installs Cozystack's CRDs, default backup strategies and tenants from a source checkout, and runs its
+//! controllers. Schemaless CRDs replace Cozystack's aggregated API, Flux and the database operators' APIs.
+
+use super::operators::DRIVERS;
+use super::weed::BUCKET;
+use crate::operator::{Tenant, install_crd, permissive};
+use holdfast_api::names;
+use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
+use kube::core::{ApiResource, GroupVersion, GroupVersionKind};
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use tokio::process::{Child, Command};
+
+const SOURCE: &str = "HOLDFAST_E2E_COZYSTACK";
+const CONTROLLERS: &str = "HOLDFAST_E2E_COZYSTACK_CONTROLLERS";
+
+/// An `apiVersion` and a `kind`.
+pub type Type<'a> = (&'a str, &'a str);
+const HELM_RELEASE: Type<'static> = ("helm.toolkit.fluxcd.io/v2", "HelmRelease");
+pub const APPS: &str = "apps.cozystack.io/v1alpha1";
+pub const BACKUPS: &str = "backups.cozystack.io/v1alpha1";
+pub const ROOT: &str = "tenant-root";
+pub const VELERO: &str = "cozy-velero";
+
+/// Running Cozystack controllers and one tenant below the root.
+pub struct Cozystack {
+    pub tenant: Tenant,
+    source: PathBuf,
+    controllers: Option<Child>,
+}
+
+fn gvk((api_version, kind): Type<'_>) -> GroupVersionKind {
+    api_version
+        .parse::<GroupVersion>()
+        .expect("an apiVersion")
+        .with_kind(kind)
+}
+
+impl Cozystack {
+    /// Returns `None` if Cozystack or the control plane is not configured. `limits` is the Tenant's `resourceQuotas`.
+    pub async fn start(limits: Value) -> Option<Self> {
+        let (Ok(source), Ok(command)) = (std::env::var(SOURCE), std::env::var(CONTROLLERS)) else {
+            println!("skipped: no Cozystack ({SOURCE} or {CONTROLLERS} is not set)");
+            return None;
+        };
+        let mut tenant = Tenant::exclusive("cozy").await?;
+        // The tenant chart creates the namespace instead.
+        tenant.fixture.clone().end().await;
+        let name = tenant.namespace().replace('-', "");
+        tenant.fixture.namespace = format!("tenant-{name}");
+        let mut this = Self {
+            tenant,
+            source: source.into(),
+            controllers: None,
+        };
+        this.install_crds().await;
+        for namespace in [ROOT, VELERO] {
+            this.apply(("v1", "Namespace"), "", namespace, json!({})).await;
+        }
+        this.apply_tenant(ROOT, &name, limits).await;
+        let kubeconfig = std::env::var("HOLDFAST_E2E_CONTROL_PLANE").expect("checked");
+        let child = Command::new("sh")
+            .args(["-c", &format!("exec {command}")])
+            .env("KUBECONFIG", kubeconfig)
+            .kill_on_drop(true)
+            .spawn();
+        this.controllers = Some(child.expect("a shell"));
+        Some(this)
+    }
+
+    async fn install_crds(&self) {
+        let client = &self.tenant.fixture.client;
+        for chart in ["backup-controller", "backupstrategy-controller"] {
+            let directory = self.source.join(format!("packages/system/{chart}/definitions"));
+            for file in std::fs::read_dir(directory)
+                .expect("a Cozystack checkout")
+                .flatten()
+            {
+                if file.path().extension() == Some("yaml".as_ref()) {
+                    let text = std::fs::read_to_string(file.path()).expect("read");
+                    install_crd(client, serde_saphyr::from_str(&text).expect("YAML")).await;
+                }
+            }
+        }
+        let mut fakes = vec![HELM_RELEASE, ("barmancloud.cnpg.io/v1", "ObjectStore")];
+        for driver in &DRIVERS {
+            fakes.push((APPS, driver.application));
+            if let Some(cluster) = driver.cluster {
+                fakes.extend([driver.run, (driver.run.0, cluster)]);
+            }
+        }
+        for fake in fakes {
+            let resource = ApiResource::from_gvk(&gvk(fake));
+            install_crd(
+                client,
+                permissive(
+                    &resource.group,
+                    &resource.version,
+                    &resource.kind,
+                    &resource.plural,
+                    "Namespaced",
+                ),
+            )
+            .await;
+        }
+        crate::driver::install(&self.tenant).await;
+    }
+
+    /// Applies the default strategies and the BackupClass `cozy-default`.
+    pub async fn install_strategies(&self) {
+        let bucket = format!("--set=backupStorage.bucketNameOverride={BUCKET}");
+        for object in self.render("system/backupstrategy-controller", &[&bucket]).await {
+            if object["apiVersion"]
+                .as_str()
+                .is_some_and(|version| version.contains(names::BACKUPS_GROUP))
+            {
+                self.apply_rendered(&object).await;
+            }
+        }
+    }
+
+    /// Creates or updates a Tenant: its HelmRelease, and the namespace and quota that the tenant chart renders.
+    pub async fn apply_tenant(&self, parent: &str, name: &str, limits: Value) {
+        let release = format!("tenant-{name}");
+        let values =
+            format!(r#"_cluster={{"root-host":"example.test"}},_namespace={{}},resourceQuotas={limits}"#);
+        let args = [
+            "--name-template",
+            &release,
+            "--namespace",
+            parent,
+            "--set-json",
+            &values,
+        ];
+        for object in self.render("apps/tenant", &args).await {
+            if matches!(
+                object["kind"].as_str(),
+                Some("Namespace" | "ResourceQuota" | "LimitRange")
+            ) {
+                self.apply_rendered(&object).await;
+            }
+        }
+        let labelled =
+            json!({ "metadata": { "labels": { "apps.cozystack.io/application.kind": "Tenant" } } });
+        self.apply(HELM_RELEASE, parent, &release, labelled).await;
+    }
+
+    async fn render(&self, chart: &str, args: &[&str]) -> Vec<Value> {
+        let chart = self.source.join("packages").join(chart);
+        let output = Command::new("helm")
+            .arg("template")
+            .arg(chart)
+            .args(args)
+            .output()
+            .await
+            .expect("helm in PATH");
+        assert!(
+            output.status.success(),
+            "{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        String::from_utf8_lossy(&output.stdout)
+            .split("\n---\n")
+            .filter(|document| document.contains("apiVersion:"))
+            .map(|document| serde_saphyr::from_str(document).expect("YAML"))
+            .collect()
+    }
+
+    async fn apply_rendered(&self, object: &Value) {
+        let text = |pointer| {
+            object
+                .pointer(pointer)
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+        };
+        self.apply(
+            (text("/apiVersion"), text("/kind")),
+            text("/metadata/namespace"),
+            text("/metadata/name"),
+            object.clone(),
+        )
+        .await;
+    }
+
+    /// The API of a kind. The namespace is empty for a cluster-scoped kind.
+    pub async fn api(&self, kind: Type<'_>, namespace: &str) -> Api<DynamicObject> {
+        let client = self.tenant.fixture.client.clone();
+        let (resource, _) = kube::discovery::pinned_kind(&client, &gvk(kind))
+            .await
+            .expect(kind.1);
+        if namespace.is_empty() {
+            Api::all_with(client, &resource)
+        } else {
+            Api::namespaced_with(client, namespace, &resource)
+        }
+    }
+
+    /// Applies an object with server-side apply.
+    pub async fn apply(&self, kind: Type<'_>, namespace: &str, name: &str, mut object: Value) {
+        (object["apiVersion"], object["kind"]) = (json!(kind.0), json!(kind.1));
+        object["metadata"]["name"] = json!(name);
+        self.api(kind, namespace)
+            .await
+            .patch(name, &PatchParams::apply("tests").force(), &Patch::Apply(&object))
+            .await
+            .expect(name);
+    }
+
+    /// Deletes a namespace's Backups and waits for Cozystack to remove its finalizers.
+    pub async fn delete_backups(&self, namespace: &str) {
+        let (backups, all) = (
+            self.api((BACKUPS, "Backup"), namespace).await,
+            ListParams::default(),
+        );
+        backups
+            .delete_collection(&DeleteParams::default(), &all)
+            .await
+            .expect("deleted");
+        self.tenant
+            .fixture
+            .until("the Backups to be deleted", async || {
+                backups.list(&all).await.expect("listed").items.is_empty()
+            })
+            .await;
+    }
+
+    /// Stops the controllers and restores the CRDs that the other tests expect.
+    pub async fn end(self) {
+        self.delete_backups(self.tenant.namespace()).await;
+        self.controllers.expect("started").kill().await.expect("stopped");
+        for crd in holdfast_api::crd::cozystack() {
+            install_crd(&self.tenant.fixture.client, json!(crd)).await;
+        }
+        self.tenant.end().await;
+    }
+}
