@@ -82,6 +82,10 @@ pub struct CatalogStatus {
     /// Snapshots that have no object because their namespace is missing or may not use the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unplaced_count: Option<i64>,
+    /// IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
+    /// `replaces-clusters` annotation lists the ID.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_clusters: Vec<String>,
     /// Error of the last scan.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_error: Option<String>,

@@ -69,7 +69,8 @@ pub struct RepositoryMaintenance {
     /// Action if the repository has another maintenance owner. Kopia only. Defaults to Never.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub takeover_policy: Option<TakeoverPolicy>,
-    /// Namespace of the Maintenance. Must be where the repository's Jobs run, which is the default.
+    /// Namespace of the Maintenance and its Jobs. For a ClusterRepository, an allowed namespace that has the
+    /// repository's Secrets; defaults to the operator's namespace. For a Repository, its own namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63))]
     pub namespace: Option<String>,
@@ -118,6 +119,10 @@ pub struct Ownership {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]
     pub owner: Option<String>,
+    /// Earlier values of `owner`. Ownership recorded under one of these names is taken over.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(min = 1, max = 253)))]
+    pub owner_aliases: Vec<String>,
     /// Action if another owner is recorded. Never skips maintenance, PromptCondition also asks for a decision
     /// in a condition, and Force takes over.
     #[serde(default)]
@@ -176,6 +181,7 @@ pub struct MaintenanceStatus {
 #[serde(rename_all = "camelCase")]
 pub struct OwnershipStatus {
     /// Owner name recorded in the repository.
+    #[serde(default)]
     pub owner: String,
     /// Time this Maintenance became the owner. Unset if it is not the owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -220,11 +226,15 @@ pub struct RunStatus {
 #[serde(rename_all = "camelCase")]
 pub struct ManualRun {
     /// Exact value of the `run-requested` annotation.
+    #[serde(default)]
     pub requested_at: String,
     /// `quick` or `full`.
+    #[serde(default)]
     pub mode: String,
     /// Whether the run succeeded.
+    #[serde(default)]
     pub succeeded: bool,
     /// Human-readable result.
+    #[serde(default)]
     pub message: String,
 }

@@ -137,9 +137,9 @@ pub const RUN_REQUESTED: &str = "kopiur.home-operations.com/run-requested";
 pub const RUN_MODE: &str = "kopiur.home-operations.com/run-mode";
 /// Annotation on a PVC: UID of the Restore that created it.
 pub const MADE_BY_RESTORE: &str = "kopiur.home-operations.com/made-by-restore";
-/// Annotation on a Restore or a ClusterRepository: UIDs of other clusters (of their namespace `kube-system`), separated by
-/// commas, whose snapshots may be restored here.
-pub const RESTORE_FROM_CLUSTERS: &str = "kopiur.home-operations.com/restore-from-clusters";
+/// Annotation on a repository: comma-separated IDs (the UID of `kube-system`) of clusters that no longer use it.
+/// This cluster may then adopt and prune their snapshots, and takes over their maintenance.
+pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-clusters";
 /// Annotation on a Namespace: `"true"` allows backups and restores there to run as root. Ignored on other
 /// kinds.
 pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-movers";

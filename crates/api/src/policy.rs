@@ -68,7 +68,8 @@ pub struct SnapshotPolicySpec {
     /// Settings of the temporary PVC for `copyMethod: Snapshot` and `Clone`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staging: Option<Staging>,
-    /// Only None is supported: each source gets its own VolumeSnapshot.
+    /// None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted only with a single source,
+    /// where it has the same result.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub group_by: Option<String>,
@@ -143,9 +144,10 @@ pub struct PolicySource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 4096))]
     pub source_path_override: Option<String>,
-    /// Not supported yet.
+    /// Only PvcName, the default, is supported: the recorded path is `/pvc/<name>`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub source_path_strategy: Option<UnsupportedValue>,
+    #[schemars(length(max = 32))]
+    pub source_path_strategy: Option<String>,
     /// Mount read-only (only `true` is supported yet).
     #[serde(default = "crate::shared::default_true")]
     pub read_only: bool,

@@ -588,7 +588,8 @@ pub struct StorageStats {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_count: Option<i64>,
     /// Total logical size of the snapshots, in bytes.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    // Kopiur stores a string in `totalSize`.
+    #[serde(default, rename = "totalSizeBytes", skip_serializing_if = "Option::is_none")]
     pub total_size: Option<i64>,
     /// Time of the observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -344,6 +344,7 @@ pub enum RestorePhase {
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedRestore {
     /// Whether a matching snapshot was found.
+    #[serde(default)]
     pub resolution: Resolution,
     /// Snapshot ID in the repository, for both Kopia and Restic.
     #[serde(default, rename = "kopiaSnapshotID", skip_serializing_if = "Option::is_none")]
@@ -367,13 +368,15 @@ pub struct ResolvedRestore {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
     /// Time the snapshot was selected.
+    #[serde(default)]
     pub pinned_at: Timestamp,
 }
 
 /// Whether there is a snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub enum Resolution {
     /// A snapshot was selected.
+    #[default]
     Snapshot,
     /// No snapshot matched, so the target stays empty.
     NoSnapshot,

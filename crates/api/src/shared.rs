@@ -322,6 +322,7 @@ pub struct Identity {
     /// Hostname recorded with the snapshot, usually the namespace.
     pub hostname: String,
     /// Source path recorded with the snapshot, such as `/pvc/data`.
+    #[serde(default)]
     pub source_path: String,
 }
 

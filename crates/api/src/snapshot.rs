@@ -212,6 +212,7 @@ pub struct Stats {
 #[serde(rename_all = "camelCase")]
 pub struct JobStatus {
     /// Name of the Job, in this object's namespace.
+    #[serde(default)]
     pub name: String,
 }
 
@@ -265,8 +266,10 @@ pub struct Staged {
 #[serde(rename_all = "camelCase")]
 pub struct ResolvedSource {
     /// Name of the PVC.
+    #[serde(default)]
     pub pvc: String,
     /// Source path recorded with the snapshot.
+    #[serde(default)]
     pub source_path: String,
 }
 

@@ -74,7 +74,6 @@ const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
 const PVC: &str = "use sources[].pvc";
 const ENGINE: &str = "remove the field; the engine chooses the value";
 
-const PATH: &str = "use sourcePathOverride";
 const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
 const EPOCH: &str = "remove the field; only minDuration can be set";
@@ -222,7 +221,6 @@ pub const POLICY: &[Unsupported] = with_mover!(
     object("spec.sources[]", "pvcSelector", PVC),
     object("spec.sources[]", "nfs", PVC),
     object("spec.sources[]", "stream", PVC),
-    typed(Shape::String, "spec.sources[]", "sourcePathStrategy", PATH),
     typed(
         Shape::Boolean,
         "spec.sources[]",

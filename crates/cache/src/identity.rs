@@ -94,6 +94,15 @@ pub fn namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) -> &'a str 
     }
 }
 
+/// The namespace to which a ClusterRepository's own naming scheme assigns the identity. Takes precedence over
+/// [`namespace_of`].
+#[must_use]
+pub fn assigned_namespace(cache: &Cache, view: &RepositoryView, named: &SourceIdentity) -> Option<String> {
+    view.identity_pattern
+        .as_ref()?
+        .namespace_of(named, |name| cache.namespace_view(name).is_some())
+}
+
 /// Like [`namespace_of`] for a hostname that the operator recorded, ignoring the current identity defaults.
 #[must_use]
 pub fn recorded_namespace_of<'a>(view: &'a RepositoryView, hostname: &'a str) -> &'a str {
@@ -121,7 +130,7 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
     let view = repository.as_ref().and_then(|key| cache.repository(key));
     let view = view.as_deref();
     let shared = view.is_some_and(|view| is_shared(cache, view));
-    let asked = asked(key, policy, view, shared);
+    let asked = asked(cache, key, policy, view, shared);
     let snapshot_identity = existing_identity(cache, key, policy, view);
     let allowed_by = allowed_by(policy, view);
     let changes =
@@ -176,12 +185,13 @@ pub fn for_restore(
             let view = repository.and_then(|key| cache.repository(&key));
             let view = view.as_deref();
             existing_identity(cache, key, policy, view)
-                .or_else(|| Some(recorded_for(policy, key, view)?.named))
+                .or_else(|| Some(recorded_for(cache, policy, key, view)?.named))
                 .ok_or(error)
         })
 }
 
 fn asked(
+    cache: &Cache,
     key: &ObjectKey,
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
@@ -205,6 +215,26 @@ fn asked(
         cluster: view.and_then(cluster),
         shared,
     };
+    if let Some(view) = view.filter(|view| view.identity_pattern.is_some()) {
+        let named = identity::resolve(
+            own,
+            defaults,
+            &PolicyContext {
+                shared: false,
+                ..about
+            },
+        )?;
+        match assigned_namespace(cache, view, &named) {
+            Some(owner) if owner == key.namespace => return Ok(named),
+            Some(owner) => {
+                return Err(format!(
+                    "spec.identityDefaults of {} assigns {}@{} to namespace {owner}: rename the policy or change its spec.identity",
+                    view.key, named.username, named.hostname
+                ));
+            }
+            None => {}
+        }
+    }
     identity::resolve(own, defaults, &about)
 }
 
@@ -231,16 +261,27 @@ fn recorded(policy: &SnapshotPolicy) -> Option<Recorded> {
 }
 
 /// Reads `status.resolved` if it applies to this repository; `spec.repository` may have changed.
-fn recorded_for(policy: &SnapshotPolicy, key: &ObjectKey, view: Option<&RepositoryView>) -> Option<Recorded> {
+fn recorded_for(
+    cache: &Cache,
+    policy: &SnapshotPolicy,
+    key: &ObjectKey,
+    view: Option<&RepositoryView>,
+) -> Option<Recorded> {
     let unique_id = view.and_then(RepositoryView::unique_id);
     recorded(policy)
         .filter(|recorded| recorded.unique_id.as_deref() == unique_id)
-        .filter(|recorded| may_keep(key, view, &recorded.named))
+        .filter(|recorded| may_keep(cache, key, view, &recorded.named))
 }
 
 /// In a shared repository the hostname determines ownership, so it must match the policy's namespace.
-fn may_keep(key: &ObjectKey, view: Option<&RepositoryView>, named: &SourceIdentity) -> bool {
-    view.is_none_or(|view| recorded_namespace_of(view, &named.hostname) == key.namespace)
+fn may_keep(cache: &Cache, key: &ObjectKey, view: Option<&RepositoryView>, named: &SourceIdentity) -> bool {
+    view.is_none_or(|view| {
+        let assigned = assigned_namespace(cache, view, named);
+        assigned
+            .as_deref()
+            .unwrap_or(recorded_namespace_of(view, &named.hostname))
+            == key.namespace
+    })
 }
 
 /// The identity of the policy's existing snapshots: the one in its status, or else that of the newest
@@ -251,14 +292,16 @@ fn existing_identity(
     policy: &SnapshotPolicy,
     view: Option<&RepositoryView>,
 ) -> Option<SourceIdentity> {
-    let used_identities = used_identities(cache, key, view?).filter(|(_, named)| may_keep(key, view, named));
+    let used_identities =
+        used_identities(cache, key, view?).filter(|(_, named)| may_keep(cache, key, view, named));
     let newest = used_identities
         .max_by(|a, b| a.0.cmp(&b.0))
         .map(|(_, named)| named)?;
-    let recorded = recorded_for(policy, key, view).or_else(|| {
+    let recorded = recorded_for(cache, policy, key, view).or_else(|| {
         // Kopiur records no unique ID, so look for a snapshot with the recorded identity.
         let recorded = recorded(policy).filter(|recorded| recorded.unique_id.is_none())?;
-        let is_in_use = may_keep(key, view, &recorded.named) && is_in_use(cache, key, view?, &recorded.named);
+        let is_in_use =
+            may_keep(cache, key, view, &recorded.named) && is_in_use(cache, key, view?, &recorded.named);
         is_in_use.then_some(recorded)
     });
     Some(recorded.map_or(newest, |recorded| recorded.named))

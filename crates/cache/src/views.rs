@@ -16,6 +16,7 @@ use holdfast_api::snapshot::{
 };
 use holdfast_api::source_options;
 use holdfast_api::{SnapshotSchedule, conditions, names};
+use holdfast_core::identity::pattern::Pattern;
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
@@ -289,6 +290,8 @@ pub struct RepositoryView {
     pub allowed: Option<AllowedNamespaces>,
     /// Whether the repository's Secrets may be copied to the namespaces where its Jobs run.
     pub allows_projection: bool,
+    /// Set if a ClusterRepository assigns identities whose hostname is not simply the namespace.
+    pub identity_pattern: Option<Pattern>,
     /// Validation errors of the spec.
     pub spec_errors: Vec<String>,
     /// The status, or its default.
@@ -312,6 +315,7 @@ impl RepositoryView {
             spec: object.spec,
             allowed: None,
             allows_projection: false,
+            identity_pattern: None,
             spec_errors,
             status: object.status.unwrap_or_default(),
         }
@@ -329,6 +333,18 @@ impl RepositoryView {
                 name: object.metadata.name.clone().unwrap_or_default(),
             },
             metadata: object.metadata,
+            identity_pattern: object
+                .spec
+                .repository
+                .identity_defaults
+                .as_ref()
+                .and_then(|defaults| {
+                    Pattern::new(
+                        defaults.username_expr.as_deref(),
+                        defaults.hostname_expr.as_deref()?,
+                        defaults.cluster.as_deref(),
+                    )
+                }),
             spec: object.spec.repository,
             allowed: Some(object.spec.allowed_namespaces),
             allows_projection: object
@@ -338,6 +354,28 @@ impl RepositoryView {
             spec_errors,
             status: object.status.unwrap_or_default(),
         }
+    }
+
+    /// IDs of the clusters that an approver has declared replaced by this one.
+    #[must_use]
+    pub fn replaced_clusters(&self) -> Vec<String> {
+        let list = self.annotation(names::REPLACES_CLUSTERS).unwrap_or_default();
+        list.split(',')
+            .map(str::trim)
+            .filter(|id| !id.is_empty())
+            .map(str::to_owned)
+            .collect()
+    }
+
+    /// The namespace of the repository's Maintenance and its Jobs.
+    #[must_use]
+    pub fn maintenance_namespace<'a>(&'a self, operator_namespace: &'a str) -> &'a str {
+        let configured = self
+            .spec
+            .maintenance
+            .as_ref()
+            .and_then(|m| m.namespace.as_deref());
+        self.key.namespace().or(configured).unwrap_or(operator_namespace)
     }
 
     /// `metadata.uid`.

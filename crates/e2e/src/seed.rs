@@ -208,6 +208,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
     let document = MoverJobSpec {
         version: holdfast_protocol::VERSION,
         cluster: lab.cluster.clone(),
+        replaced_clusters: Vec::new(),
         repository: RepositoryAccess {
             engine: match repository["spec"]["engine"].as_str() {
                 Some("Restic") => EngineKind::Restic,

@@ -20,14 +20,14 @@ const MAX_RELISTS: usize = 16;
 /// Deletes the snapshots and returns one result code per deletion.
 pub(crate) fn run(
     repository: &dyn Repository,
-    cluster: &str,
+    clusters: &[&str],
     members: &[BatchMember],
     kept: &[Vec<String>],
     others: &[String],
     ids: IdStability,
 ) -> Result<OperationResult, Failed> {
     let listing = repository.list()?;
-    let plan = plan::plan(members, kept, others, &listing, cluster, ids);
+    let plan = plan::plan(members, kept, others, &listing, clusters, ids);
     log(&format!(
         "{} deletions requested, {} snapshots to delete",
         members.len(),

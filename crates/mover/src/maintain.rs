@@ -15,7 +15,10 @@ pub fn run(
     ownership: &Ownership,
 ) -> Result<OperationResult, Failed> {
     let recorded = repository.maintainer()?;
-    let takeover = if ownership.take_over {
+    let is_successor = recorded
+        .as_ref()
+        .is_some_and(|owner| ownership.predecessors.contains(&owner.name));
+    let takeover = if ownership.take_over || is_successor {
         Takeover::Force
     } else {
         Takeover::Never

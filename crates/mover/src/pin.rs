@@ -15,11 +15,11 @@ use std::collections::BTreeSet;
 /// Pins or unpins.
 pub(crate) fn run(
     repository: &dyn Repository,
-    cluster: &str,
+    clusters: &[&str],
     item: &PinItem,
     ids: IdStability,
 ) -> Result<OperationResult, Failed> {
-    let found = find(&repository.list()?, cluster, item, ids)?;
+    let found = find(&repository.list()?, clusters, item, ids)?;
     if has_requested_state(&found, item) {
         log(&format!(
             "snapshot {} already has the requested pin state",
@@ -55,7 +55,12 @@ fn result(item: &PinItem, found: &SnapshotInfo) -> OperationResult {
 }
 
 /// Finds the snapshot under its current id.
-fn find(listing: &Listing, cluster: &str, item: &PinItem, ids: IdStability) -> Result<SnapshotInfo, Failed> {
+fn find(
+    listing: &Listing,
+    clusters: &[&str],
+    item: &PinItem,
+    ids: IdStability,
+) -> Result<SnapshotInfo, Failed> {
     let member = BatchMember {
         uid: item.uid.clone(),
         snapshot_id: item.snapshot_id.clone(),
@@ -65,7 +70,7 @@ fn find(listing: &Listing, cluster: &str, item: &PinItem, ids: IdStability) -> R
         seen_here: true,
     };
     let id = &item.snapshot_id;
-    let recorded = match plan::action(&member, listing, cluster) {
+    let recorded = match plan::action(&member, listing, clusters) {
         Action::Delete => listing.find(id),
         Action::AlreadyGone => None,
         Action::Keep(ResultCode::OtherCluster) => {
@@ -93,7 +98,7 @@ fn find(listing: &Listing, cluster: &str, item: &PinItem, ids: IdStability) -> R
     };
     let other = match ids {
         IdStability::MayChange => {
-            plan::rewritten_id(&member, listing, cluster, &BTreeSet::from([id.as_str()]))
+            plan::rewritten_id(&member, listing, clusters, &BTreeSet::from([id.as_str()]))
         }
         IdStability::Fixed => None,
     };
@@ -257,7 +262,7 @@ mod tests {
     }
 
     fn run_pin(fake: &Fake, item: &PinItem) -> Result<(String, bool, bool), String> {
-        match run(fake, "here", item, IdStability::MayChange) {
+        match run(fake, &["here"], item, IdStability::MayChange) {
             Ok(OperationResult::Pinned {
                 uid,
                 snapshot_id,

@@ -2,7 +2,7 @@
 //! 3.7). Pure functions.
 //!
 //! - A snapshot is deleted only if it is readable, matches the recorded source and start time (to the
-//!   second), and was not taken by another cluster.
+//!   second), and was not taken by another cluster. `clusters` holds this cluster and those that it replaces.
 //! - A retention prune also requires that the snapshot is not pinned and that every snapshot retention kept
 //!   still exists.
 //! - Pinning changes ids. A stale id resolves to a new id only if exactly one snapshot matches and no other
@@ -51,7 +51,7 @@ pub(crate) fn plan(
     kept: &[Vec<String>],
     others: &[String],
     listing: &Listing,
-    cluster: &str,
+    clusters: &[&str],
     ids: IdStability,
 ) -> Plan {
     let groups: Vec<Group<'_>> = kept.iter().map(|ids| Group::new(ids, listing)).collect();
@@ -60,10 +60,10 @@ pub(crate) fn plan(
     let mut rewritten = BTreeMap::new();
     let mut actions = Vec::new();
     for (number, member) in members.iter().enumerate() {
-        let decided = action(member, listing, cluster);
+        let decided = action(member, listing, clusters);
         let other = match (ids, decided) {
             (IdStability::MayChange, Action::Delete | Action::AlreadyGone) => {
-                rewritten_id(member, listing, cluster, &recorded)
+                rewritten_id(member, listing, clusters, &recorded)
             }
             (IdStability::MayChange, Action::Keep(_)) | (IdStability::Fixed, _) => None,
         };
@@ -129,7 +129,7 @@ fn is_pinned_prune(member: &BatchMember, listing: &Listing, other: Option<&str>)
 pub(crate) fn rewritten_id<'a>(
     member: &BatchMember,
     listing: &'a Listing,
-    cluster: &str,
+    clusters: &[&str],
     recorded: &BTreeSet<&str>,
 ) -> Option<&'a str> {
     let listed = listing.find(&member.snapshot_id);
@@ -148,7 +148,10 @@ pub(crate) fn rewritten_id<'a>(
                 && (listed.is_some() || s.snapshot_uid.as_deref().is_none_or(|uid| uid == member.uid))
         };
         let same_files = listed.is_none_or(|listed| is_rewritten_copy(listed, s));
-        let same_cluster = s.cluster.as_deref().is_none_or(|tagged| tagged == cluster);
+        let same_cluster = s
+            .cluster
+            .as_deref()
+            .is_none_or(|tagged| clusters.contains(&tagged));
         same_source && same_run && same_cluster && same_files
     };
     let mut candidates = listing
@@ -221,7 +224,7 @@ fn justified(member: &BatchMember, groups: &[Group<'_>]) -> Action {
     }
 }
 
-pub(crate) fn action(member: &BatchMember, listing: &Listing, cluster: &str) -> Action {
+pub(crate) fn action(member: &BatchMember, listing: &Listing, clusters: &[&str]) -> Action {
     let Some(found) = listing.find(&member.snapshot_id) else {
         // An unreadable snapshot cannot be verified, so it is kept.
         let unreadable = listing.contains(&member.snapshot_id);
@@ -231,7 +234,11 @@ pub(crate) fn action(member: &BatchMember, listing: &Listing, cluster: &str) -> 
             Action::AlreadyGone
         };
     };
-    if found.cluster.as_deref().is_some_and(|tagged| tagged != cluster) {
+    if found
+        .cluster
+        .as_deref()
+        .is_some_and(|tagged| !clusters.contains(&tagged))
+    {
         return Action::Keep(ResultCode::OtherCluster);
     }
     if matches_recorded(member, found) {

@@ -200,6 +200,12 @@ fn dispatch(
     if let Some(recorded) = recorded.filter(|r| *r != repository.unique_id()) {
         return Err(replaced(&spec.operation, recorded, repository));
     }
+    let clusters: Vec<&str> = spec
+        .replaced_clusters
+        .iter()
+        .chain([&spec.cluster])
+        .map(String::as_str)
+        .collect();
     match &spec.operation {
         Operation::Bootstrap { create: _ } => bootstrap::run(repository, spec, created),
         Operation::Backup { items } => backup::run(repository, &spec.cluster, items),
@@ -209,9 +215,9 @@ fn dispatch(
             others,
         } => {
             let ids = ids_of(spec, settings);
-            delete::run(repository, &spec.cluster, members, kept, others, ids)
+            delete::run(repository, &clusters, members, kept, others, ids)
         }
-        Operation::Pin { item } => pin::run(repository, &spec.cluster, item, ids_of(spec, settings)),
+        Operation::Pin { item } => pin::run(repository, &clusters, item, ids_of(spec, settings)),
         Operation::Verify {
             source,
             read_percent,

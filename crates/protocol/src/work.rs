@@ -15,6 +15,9 @@ pub struct MoverJobSpec {
     pub version: u32,
     /// Cluster id: the UID of the `kube-system` namespace (`docs/design.md` 3.7).
     pub cluster: String,
+    /// IDs of former clusters whose snapshots this cluster may delete and pin.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_clusters: Vec<String>,
     /// How to reach the repository.
     pub repository: RepositoryAccess,
     /// What to do once connected.
@@ -221,6 +224,9 @@ pub struct Ownership {
     pub owner: String,
     /// Whether to replace a different owner.
     pub take_over: bool,
+    /// Owners that are replaced even without `take_over`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub predecessors: Vec<String>,
 }
 
 /// One snapshot to take.

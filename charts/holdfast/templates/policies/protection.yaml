@@ -49,6 +49,13 @@ spec:
       expression: >-
         oldObject == null ? ''
         : oldObject.metadata.?annotations[?'kopiur.home-operations.com/accept-incomplete-memory'].orValue('')
+    # Lets this cluster prune the snapshots of the listed clusters.
+    - name: replaces
+      expression: "object.metadata.?annotations[?'kopiur.home-operations.com/replaces-clusters'].orValue('')"
+    - name: replacesBefore
+      expression: >-
+        oldObject == null ? ''
+        : oldObject.metadata.?annotations[?'kopiur.home-operations.com/replaces-clusters'].orValue('')
     # The threshold defaults to 10; 0 disables protection.
     - name: protection
       expression: dyn(object.spec).?deletionProtection.orValue(null)
@@ -119,6 +126,13 @@ spec:
       messageExpression: >-
         request.userInfo.username + ' may not remove, shorten or raise spec.deletionProtection.slidingWindow of '
         + variables.repository + ': weakening spec.deletionProtection needs the verb acknowledge.' + variables.hint
+    - expression: variables.replaces == '' || variables.replaces == variables.replacesBefore || variables.authorized
+      reason: Forbidden
+      message: taking over the snapshots of another cluster needs the verb acknowledge
+      messageExpression: >-
+        request.userInfo.username + ' may not take over the snapshots of another cluster in ' + variables.repository
+        + ': the annotation kopiur.home-operations.com/replaces-clusters lets retention delete them, so it needs '
+        + 'the verb acknowledge.' + variables.hint
     - expression: duration(variables.minimumAge) >= duration(variables.minimumAgeBefore) || variables.authorized
       reason: Forbidden
       message: a lower minimumAge on a repository needs the verb acknowledge

@@ -96,7 +96,8 @@ pub const REPOSITORY: &[Rule] = with_mover!(
     ),
     rule(
         "spec.catalog",
-        "!has(self.refreshInterval) || (has(self.periodicRefresh) && self.periodicRefresh)",
+        // Kopiur stores the default interval in every object.
+        "!has(self.refreshInterval) || self.refreshInterval == '1h' || (has(self.periodicRefresh) && self.periodicRefresh)",
         "spec.catalog.refreshInterval has no effect without periodicRefresh: true: set it, or remove the interval",
     ),
     rule(
@@ -347,8 +348,8 @@ pub const POLICY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
-        "!has(self.groupBy) || self.groupBy == 'None'",
-        "spec.groupBy: group snapshots are not supported by this release: use None",
+        "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1)",
+        "spec.groupBy: group snapshots of several sources are not supported by this release: use None",
     ),
     rule(
         "spec.retention",
@@ -401,6 +402,11 @@ pub const POLICY: &[Rule] = with_mover!(
         "spec.identity",
         r"!has(self.hostname) || self.hostname.matches('^[^-@:/[:cntrl:][:space:]]([^@:/[:cntrl:]]*[^@:/[:cntrl:][:space:]])?$')",
         HOSTNAME,
+    ),
+    rule(
+        "spec.sources[]",
+        "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName'",
+        "spec.sources[].sourcePathStrategy supports only PvcName: use sourcePathOverride",
     ),
     rule(
         "spec.sources[]",

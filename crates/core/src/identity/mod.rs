@@ -6,6 +6,7 @@
 //! `<namespace>.<cluster>` is unambiguous. Once snapshots exist, changing the identity needs user approval.
 
 pub mod expression;
+pub mod pattern;
 
 use std::collections::BTreeMap;
 

@@ -49,3 +49,26 @@ pub fn lease(found: Found<'_>, own: &str, takeover: Takeover) -> Lease {
         },
     }
 }
+
+/// The owner name that a cluster records by default.
+#[must_use]
+pub fn cluster_owner(cluster: &str) -> String {
+    format!("holdfast@{cluster}")
+}
+
+/// The owner that Kopiur records in kopia for a `spec.ownership.owner`: `kopiur/apps/nas` becomes
+/// `kopiur@kopiur-apps-nas`. A name that includes a cluster, such as `kopiur/east/apps/nas`, is joined with dots.
+#[must_use]
+pub fn kopiur_owner(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    let parts: Vec<String> = name
+        .split('/')
+        .map(|part| part.replace(|c: char| !c.is_ascii_alphanumeric(), "-"))
+        .collect();
+    let separator = if parts.len() == 4 && parts[0] == "kopiur" {
+        "."
+    } else {
+        "-"
+    };
+    format!("kopiur@{}", parts.join(separator))
+}

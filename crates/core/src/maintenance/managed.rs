@@ -15,7 +15,7 @@ pub struct Facts {
     pub records_owner: bool,
     /// The repository is connected, valid and not suspended.
     pub settled: bool,
-    /// `spec.maintenance.namespace` is unset or is the repository's Job namespace.
+    /// `spec.maintenance.namespace` is unset or may use the repository.
     pub in_place: bool,
     /// The repository's prefix overlaps that of another repository.
     pub overlaps: bool,
@@ -60,7 +60,7 @@ pub enum Reason {
     MaintenanceDisabled,
     /// Maintenance is not enabled, and is opt-in because the format records no owner.
     MaintenanceNotConfigured,
-    /// `spec.maintenance.namespace` is not the repository's Job namespace.
+    /// `spec.maintenance.namespace` may not use the repository.
     MaintenanceNamespaceUnresolved,
     /// The repository's prefix overlaps that of another repository.
     MaintenanceOverlaps,
@@ -115,8 +115,8 @@ impl Reason {
                  spec.maintenance.enabled to true."
             }
             Self::MaintenanceNamespaceUnresolved => {
-                "spec.maintenance.namespace must be the namespace of the Repository, or the \
-                 operator's namespace for a ClusterRepository. Correct or remove the field."
+                "spec.maintenance.namespace must be the namespace of the Repository. For a ClusterRepository, \
+                 it must be the operator's namespace or an allowed namespace. Correct or remove the field."
             }
             Self::MaintenanceOverlaps => {
                 "This repository's prefix overlaps that of another repository. Kopia mistakes the \

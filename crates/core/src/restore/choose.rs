@@ -52,8 +52,8 @@ pub enum Choice<'a> {
 }
 
 /// Selects the matching snapshot `offset` positions before the newest. On equal start times the greater ID is
-/// newer. If this cluster has snapshots of the identity, those of other clusters are ignored, because they
-/// come from different volumes.
+/// newer. If this cluster has snapshots of the identity, other snapshots count only if they precede all of them.
+/// Earlier ones are the history before a rebuild or migration; later ones come from a different volume.
 #[must_use]
 pub fn choose<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
     let of_identity: Vec<&Candidate> = candidates
@@ -62,11 +62,16 @@ pub fn choose<'a>(candidates: &'a [Candidate], wanted: &Wanted) -> Choice<'a> {
         .filter(|c| wanted.path.as_ref().is_none_or(|path| *path == c.path))
         .collect();
     let is_local = |c: &&Candidate| c.cluster.as_deref() == Some(wanted.cluster.as_str());
-    let local_only = of_identity.iter().any(is_local);
+    let first_local = of_identity
+        .iter()
+        .copied()
+        .filter(is_local)
+        .map(|c| c.start)
+        .min();
     let mut matching: Vec<&Candidate> = of_identity
         .iter()
         .copied()
-        .filter(|c| !local_only || is_local(c))
+        .filter(|c| is_local(c) || first_local.is_none_or(|first| c.start < first))
         .collect();
     let paths: BTreeSet<&str> = matching.iter().map(|c| c.path.as_str()).collect();
     if paths.len() > 1 {

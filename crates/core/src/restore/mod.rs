@@ -21,21 +21,6 @@ pub fn may_restore(cluster_scoped: bool, hostname: &str, namespace: &str) -> boo
     !cluster_scoped || hostname == namespace
 }
 
-/// Whether a snapshot taken by `other_cluster` may be restored. In a ClusterRepository, the same namespace
-/// name may belong to another tenant there, so the user must give the snapshot ID or allow the cluster.
-#[must_use]
-pub fn may_restore_from_cluster(
-    cluster_scoped: bool,
-    other_cluster: Option<&str>,
-    by_id: bool,
-    allowed_clusters: &[&str],
-) -> bool {
-    let Some(other) = other_cluster else {
-        return true;
-    };
-    !cluster_scoped || by_id || allowed_clusters.contains(&other)
-}
-
 /// Minimum size of an automatically sized PVC.
 pub const MIN_PVC_BYTES: u64 = 1 << 30;
 

@@ -30,8 +30,6 @@ pub enum Reason {
     RepositoryNotReady,
     /// The namespace may not use the repository.
     NamespaceNotAllowed,
-    /// The newest snapshot that fits was taken by another cluster.
-    OtherCluster,
     /// The path has snapshots only under another identity.
     OtherIdentity,
     /// The namespace has not opted in to privileged movers.
@@ -100,7 +98,7 @@ pub enum Reason {
 
 impl Reason {
     /// Every reason, in the order of the docs.
-    pub const ALL: [Self; 40] = [
+    pub const ALL: [Self; 39] = [
         Self::SnapshotNotFound,
         Self::SnapshotNotReady,
         Self::PolicyNotFound,
@@ -108,7 +106,6 @@ impl Reason {
         Self::RepositoryNotFound,
         Self::RepositoryNotReady,
         Self::NamespaceNotAllowed,
-        Self::OtherCluster,
         Self::OtherIdentity,
         Self::PrivilegedMoverNotPermitted,
         Self::MissingCredentialsSecret,
@@ -204,13 +201,6 @@ impl Reason {
                 Waiting,
                 "This namespace may not use the repository. A Repository serves only its own \
                  namespace, and a ClusterRepository only those in `spec.allowedNamespaces`.",
-            ),
-            Self::OtherCluster => (
-                "OtherCluster",
-                Waiting,
-                "The only matching snapshots in the ClusterRepository come from another cluster, \
-                 where this namespace name may belong to a different tenant. To restore them, set the \
-                 annotation shown in the condition message.",
             ),
             Self::OtherIdentity => (
                 "OtherIdentity",

@@ -2,7 +2,7 @@
 //! subject to the policy's retention (`docs/design.md` 3.7).
 //!
 //! A snapshot is not adopted if:
-//! - it belongs to another cluster, namespace or identity, or a Snapshot object already records it;
+//! - it belongs to another live cluster, namespace or identity, or a Snapshot object already records it;
 //! - two policies use its identity, or any input is unknown;
 //! - its object was deleted with the data retained while this policy existed;
 //! - it is untagged and newer than the policy, because another client is then still managing it.
@@ -20,6 +20,8 @@ pub enum Tagged {
     ThisCluster,
     /// Tagged by another cluster.
     OtherCluster,
+    /// Tagged by a cluster that an approver has declared replaced by this one.
+    ReplacedCluster,
     /// Untagged: created by another client, which may still be active, or by an older release.
     Untagged,
 }
@@ -182,7 +184,7 @@ pub fn adopt(found: &Found<'_>, adopter: &Adopter<'_>) -> Adoption {
 fn check_cluster(found: &Found<'_>) -> Option<SkipReason> {
     match found.tagged {
         Tagged::OtherCluster => Some(SkipReason::OtherCluster),
-        Tagged::ThisCluster | Tagged::Untagged => None,
+        Tagged::ThisCluster | Tagged::ReplacedCluster | Tagged::Untagged => None,
     }
 }
 
@@ -213,7 +215,7 @@ fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReaso
     }
     match found.tagged {
         Tagged::Untagged => found.taken_since.then_some(SkipReason::OfAnotherProgram),
-        Tagged::ThisCluster | Tagged::OtherCluster => None,
+        Tagged::ThisCluster | Tagged::ReplacedCluster | Tagged::OtherCluster => None,
     }
 }
 

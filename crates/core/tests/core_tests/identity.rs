@@ -316,3 +316,20 @@ fn variable_references_come_from_syntax_tree() {
         assert!(!names(text), "{text}");
     }
 }
+
+#[test]
+fn pattern_finds_the_longest_existing_namespace() {
+    use holdfast_core::identity::pattern::Pattern;
+    let owner = |pattern: &Pattern, user, host| {
+        pattern.namespace_of(&named(user, host), |n| ["a", "a-b"].contains(&n))
+    };
+    let prefixed = Pattern::new(Some("namespace + '-' + policyName"), "'main'", None).unwrap();
+    assert_eq!(owner(&prefixed, "a-x-y", "main").unwrap(), "a");
+    assert_eq!(owner(&prefixed, "a-b-c", "main").unwrap(), "a-b");
+    assert_eq!(owner(&prefixed, "a-x", "other"), None);
+    assert_eq!(owner(&prefixed, "ab-x", "main"), None);
+    let in_hostname = Pattern::new(None, "'k8s-' + namespace", None).unwrap();
+    assert_eq!(owner(&in_hostname, "db", "k8s-a").unwrap(), "a");
+    assert_eq!(Pattern::new(None, "'main'", None), None);
+    assert_eq!(Pattern::new(None, "namespace", None), None);
+}

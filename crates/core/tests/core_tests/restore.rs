@@ -225,10 +225,12 @@ proptest! {
                 && c.hostname == wanted.hostname
                 && wanted.path.as_ref().is_none_or(|p| *p == c.path)
         };
-        let has_local = all.iter().any(|c| fits(c) && c.cluster.as_deref() == Some("here"));
+        let follows_local = |c: &Candidate| {
+            all.iter().any(|l| fits(l) && l.cluster.as_deref() == Some("here") && l.start <= c.start)
+        };
         let counts = |c: &&Candidate| {
             fits(c)
-                && (!has_local || c.cluster.as_deref() == Some("here"))
+                && (!follows_local(c) || c.cluster.as_deref() == Some("here"))
                 && wanted.as_of.is_none_or(|t| c.start <= t)
         };
         match choose(&all, &wanted) {

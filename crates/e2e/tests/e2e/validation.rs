@@ -430,10 +430,11 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ),
         ("SnapshotPolicy", "spec.sources", Some(json!([claim(), claim()]))),
         ("SnapshotPolicy", "spec.staging", Some(json!({}))),
+        ("SnapshotPolicy", "spec.groupBy", Some(json!("Namespace"))),
         (
             "SnapshotPolicy",
-            "spec.groupBy",
-            Some(json!("VolumeGroupSnapshot")),
+            "spec.sources[].sourcePathStrategy",
+            Some(json!("PvcNamespacedName")),
         ),
         ("SnapshotPolicy", "spec.sources", Some(json!([{}]))),
         ("SnapshotPolicy", "spec.sources[].readOnly", Some(json!(false))),

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 mod rewritten_ids;
 
-const CLUSTER: &str = "this-cluster";
+const CLUSTER: &[&str] = &["this-cluster"];
 
 fn member(id: &str) -> BatchMember {
     BatchMember {
@@ -37,7 +37,7 @@ fn listed(id: &str) -> SnapshotInfo {
         // Kubernetes timestamps drop this fraction.
         start: Timestamp::new(0, 999_000_000).unwrap(),
         end: None,
-        cluster: Some(CLUSTER.to_owned()),
+        cluster: Some(CLUSTER[0].to_owned()),
         snapshot_uid: None,
         pinned: false,
         pin_is_ours: false,
@@ -55,7 +55,7 @@ fn listing(ids: &[&str]) -> Listing {
 }
 
 /// Plans with fixed ids. See `rewritten_ids` for ids that change.
-fn plan(members: &[BatchMember], kept: &[Vec<String>], listing: &Listing, cluster: &str) -> Plan {
+fn plan(members: &[BatchMember], kept: &[Vec<String>], listing: &Listing, cluster: &[&str]) -> Plan {
     super::plan(members, kept, &[], listing, cluster, IdStability::Fixed)
 }
 
@@ -168,7 +168,7 @@ fn other_clusters_snapshot_is_kept_and_untagged_is_deleted() {
         (Some("other"), Action::Keep(ResultCode::OtherCluster)),
         (Some("this-cluster,other"), Action::Keep(ResultCode::OtherCluster)),
         (Some(""), Action::Keep(ResultCode::OtherCluster)),
-        (Some(CLUSTER), Action::Delete),
+        (Some(CLUSTER[0]), Action::Delete),
         (None, Action::Delete),
     ] {
         let mut listing = listing(&["a"]);

@@ -277,6 +277,11 @@ fn batch_deletes_only_matching_snapshots() {
     assert_eq!(fixture.ids(), left);
     let again = fixture.run(batch(vec![member(&taken[0]), member(&taken[3])]));
     assert_eq!((again.result_codes(), again.code), ("AA", Some(0)));
+    for (replaced, expected) in [("a third cluster", "C"), ("another cluster", "D")] {
+        let mut spec = fixture.spec(batch(vec![member(&theirs[0])]));
+        spec.replaced_clusters = vec![replaced.to_owned()];
+        assert_eq!(fixture.run_spec(&spec).result_codes(), expected);
+    }
 }
 
 #[test]

@@ -102,6 +102,7 @@ impl Fixture {
         MoverJobSpec {
             version: holdfast_protocol::VERSION,
             cluster: CLUSTER.to_owned(),
+            replaced_clusters: Vec::new(),
             repository: RepositoryAccess {
                 engine: self.engine,
                 path: self.path("repository").to_str().unwrap().to_owned(),

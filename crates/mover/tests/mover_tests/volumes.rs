@@ -62,6 +62,7 @@ fn inaccessible_lost_and_found_is_tolerated(fixture: &Fixture, taken: &TakenSnap
     let ownership = Ownership {
         owner: "ours".to_owned(),
         take_over: false,
+        predecessors: Vec::new(),
     };
     let effort = Effort::Full;
     for operation in [

@@ -129,6 +129,7 @@ impl Mover {
             document: MoverJobSpec {
                 version: holdfast_protocol::VERSION,
                 cluster: String::new(),
+                replaced_clusters: repository.replaced_clusters(),
                 repository: backend::access(repository),
                 operation,
                 results: None,

@@ -1,13 +1,13 @@
 //! Decides which namespaces may use a repository, and reads its connection timeout and health probe settings.
 
 use crate::cache::Cache;
-use crate::cache::keys::RepositoryKey;
+use crate::cache::keys::{self, ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 pub use crate::cache::views::allows;
 use crate::context::{Context, Error};
 use crate::runtime::write::{WriteError, ignore_gone};
 use holdfast_api::repository::{OnProbeFailure, RepositoryPhase};
-use holdfast_api::{ClusterRepository, Repository, names};
+use holdfast_api::{ClusterRepository, Maintenance, Repository, names};
 use holdfast_core::health::{self, Probe};
 use jiff::{SignedDuration, Timestamp};
 use kube::Api;
@@ -27,6 +27,32 @@ pub fn check_namespace(cache: &Cache, view: &RepositoryView, namespace: &str) ->
         "Namespace {namespace} may not use {}: {cause}.",
         view.key
     ))
+}
+
+/// Whether a Maintenance in `namespace` may maintain the repository.
+#[must_use]
+pub fn may_maintain(ctx: &Context, view: &RepositoryView, namespace: &str) -> bool {
+    let operator = &ctx.settings.namespace;
+    namespace == view.maintenance_namespace(operator)
+        && (namespace == operator || check_namespace(&ctx.cache, view, namespace).is_ok())
+}
+
+/// The Maintenance objects that may maintain the same physical repository, excluding terminating ones.
+#[must_use]
+pub fn maintenances(ctx: &Context, repository: &RepositoryKey) -> Vec<Arc<Maintenance>> {
+    let mut views = ctx.cache.repositories_of(&ctx.cache.queue_of(repository));
+    views.extend(ctx.cache.repository(repository));
+    let mut all = ctx
+        .cache
+        .maintenances(|_, m| m.metadata.deletion_timestamp.is_none());
+    all.retain(|maintenance| {
+        let namespace = ObjectKey::of(&**maintenance).namespace;
+        let target = keys::resolve(&maintenance.spec.repository, &namespace);
+        views
+            .iter()
+            .any(|view| target.as_ref() == Some(&view.key) && may_maintain(ctx, view, &namespace))
+    });
+    all
 }
 
 /// Whether the repository has connected before, has a valid spec and has not failed. It may be degraded.

@@ -155,7 +155,7 @@ pub async fn running(ctx: &Context, unique_id: &str, operation: Operation) -> Re
                 return Ok(Some(job));
             }
             for view in ctx.cache.repositories_of(&queue(unique_id)) {
-                let namespace = view.job_namespace(&ctx.settings.namespace);
+                let namespace = view.maintenance_namespace(&ctx.settings.namespace);
                 if let Some(job) = find(unfinished_jobs(ctx, Some(namespace), operation).await?) {
                     return Ok(Some(job));
                 }
@@ -234,7 +234,11 @@ pub async fn unfinished_pod(
     operation: Operation,
     label: &str,
 ) -> Result<Option<Pod>, Error> {
-    let api = ctx.api::<Pod>(repository.job_namespace(&ctx.settings.namespace));
+    let api = ctx.api::<Pod>(if operation == Operation::Maintenance {
+        repository.maintenance_namespace(&ctx.settings.namespace)
+    } else {
+        repository.job_namespace(&ctx.settings.namespace)
+    });
     let value = repository_label(&repository.key);
     let selector = format!("{}={},{label}={value}", names::OP_LABEL, markers(operation).0);
     let pods = list_pods(&api, &selector).await?;

@@ -336,3 +336,24 @@ async fn crash_or_error_at_any_write_leaks_nothing() {
         }
     }
 }
+
+#[test]
+fn policy_with_defaults_stored_by_kopiur_is_valid() {
+    let source = |name: &str| json!({ "pvc": { "name": name }, "sourcePathStrategy": "PvcName" });
+    let policy = |sources: Vec<serde_json::Value>| {
+        let spec =
+            json!({ "repository": { "name": "nas" }, "groupBy": "VolumeGroupSnapshot", "sources": sources });
+        holdfast_api::SnapshotPolicy::new("p", serde_json::from_value(spec).unwrap())
+    };
+    let single = policy(vec![source("data")]);
+    assert_eq!(holdfast_api::validate::policy(&single.spec), []);
+    assert_eq!(
+        holdfast_operator::cache::identity::path(&single).unwrap(),
+        "/pvc/data"
+    );
+    let errors = holdfast_api::validate::policy(&policy(vec![source("a"), source("b")]).spec);
+    assert!(
+        errors.iter().any(|e| e.0.starts_with("spec.groupBy")),
+        "{errors:?}"
+    );
+}

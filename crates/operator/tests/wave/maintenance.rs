@@ -313,3 +313,33 @@ async fn rejected_pod_is_reported_with_the_admission_error() {
     assert_eq!(reason, "JobRefused");
     assert!(message.contains("exceeded quota"), "{message}");
 }
+
+#[tokio::test]
+async fn maintenance_succeeds_kopiur_and_replaced_clusters() {
+    let fixture = Fixture::new(10);
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["engine"] = json!("Kopia");
+        r["spec"]["identityDefaults"] = json!({ "cluster": "east" });
+        r["metadata"]["annotations"][holdfast_api::names::REPLACES_CLUSTERS] = json!("old");
+    });
+    request_run(&fixture, |m| {
+        m["spec"]["ownership"] = json!({ "ownerAliases": ["team/nas"] })
+    });
+    reconcile(&fixture).await;
+    let (_, job) = run(&fixture.server).expect("a Job");
+    let document = &job["spec"]["template"]["metadata"]["annotations"][holdfast_protocol::WORK_ANNOTATION];
+    let expected = json!([
+        "kopiur@kopiur.east.backup.nas",
+        "kopiur/east/backup/nas",
+        "kopiur@team-nas",
+        "team/nas",
+        "holdfast@old"
+    ]);
+    assert!(
+        document
+            .as_str()
+            .unwrap()
+            .contains(&format!(r#""takeOver":false,"predecessors":{expected}"#)),
+        "{document}"
+    );
+}

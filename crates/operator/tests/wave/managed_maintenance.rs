@@ -210,6 +210,7 @@ async fn managed_maintenance_is_created_only_in_mover_namespace() {
         fixture.server.edit(SHARED, |r| {
             r["spec"]["engine"] = json!("Kopia");
             r["spec"]["maintenance"] = json!({ "namespace": namespace });
+            r["spec"]["allowedNamespaces"] = json!({ "list": [] });
         });
         reconcile(&fixture, &key).await;
         assert!(maintenances(&fixture).is_empty());
@@ -296,4 +297,42 @@ async fn rejected_maintenance_is_reported_in_condition() {
     });
     reconcile(&fixture, &nas()).await;
     assert_configured(&fixture, "False", "MaintenanceApplyFailed");
+}
+
+#[tokio::test]
+async fn maintenance_generated_by_kopiur_follows_the_repository_spec() {
+    let (fixture, key) = (
+        shared(10),
+        RepositoryKey::ClusterRepository {
+            name: "shared".into(),
+        },
+    );
+    fixture.server.edit(SHARED, |r| {
+        r["spec"]["engine"] = json!("Kopia");
+        r["spec"]["maintenance"] = json!({ "namespace": "backup", "schedule": { "timezone": "Asia/Tokyo" } });
+    });
+    let version = "kopiur.home-operations.com/v1alpha1";
+    let uid = fixture.server.get(SHARED).unwrap()["metadata"]["uid"].clone();
+    let owner = json!({ "apiVersion": version, "kind": "ClusterRepository", "name": "shared", "uid": uid, "controller": true });
+    fixture.server.put(
+        &format!("{IN_BACKUP}/shared"),
+        json!({
+            "apiVersion": version, "kind": "Maintenance",
+            "metadata": { "name": "shared", "namespace": "backup", "uid": "m", "ownerReferences": [owner] },
+            "spec": { "repository": { "kind": "ClusterRepository", "name": "shared" } },
+        }),
+    );
+    reconcile(&fixture, &key).await;
+    let all = maintenances(&fixture);
+    assert_eq!(all.len(), 1);
+    assert_eq!(all[0]["metadata"]["uid"], "m");
+    assert_eq!(all[0]["spec"]["schedule"]["timezone"], "Asia/Tokyo");
+    assert!(fixture.server.under(IN_OPERATOR_NAMESPACE).is_empty());
+
+    fixture
+        .server
+        .edit(SHARED, |r| r["spec"]["maintenance"] = json!({}));
+    reconcile(&fixture, &key).await;
+    assert!(maintenances(&fixture).is_empty());
+    assert_eq!(fixture.server.under(IN_OPERATOR_NAMESPACE).len(), 1);
 }

@@ -111,14 +111,19 @@ async fn forged_job_in_other_namespace_does_not_block_deletion() {
 
 #[tokio::test]
 async fn waiting_restore_drops_projected_secret() {
-    // Waiting for approval of another cluster's snapshot; the finished resolve Job remains.
+    // Waiting for the target PVC; the finished resolve Job remains.
     let fixture = projection_fixture();
-    restoring(&fixture);
+    fixture.server.edit(&restoring(&fixture), |r| {
+        r["spec"]["target"] = json!({ "pvcRef": { "name": "absent" } });
+    });
     restores(&fixture).await;
     assert_eq!(fixture.projected_secrets().len(), 1);
     fixture.finish_restore_job(found(json!("another")));
     restores(&fixture).await;
-    assert_eq!(fixture.condition(&fixture.restored(), "Ready").1, "OtherCluster");
+    assert_eq!(
+        fixture.condition(&fixture.restored(), "Ready").1,
+        "TargetNotFound"
+    );
     assert_eq!(fixture.server.under(JOBS).len(), 1);
     assert!(fixture.projected_secrets().is_empty());
 

@@ -116,7 +116,7 @@ async fn missing_repository_does_not_fail_restore_permanently() {
 }
 
 #[tokio::test]
-async fn repository_annotation_allows_a_snapshot_from_another_cluster() {
+async fn own_identity_is_restored_from_another_cluster_without_annotation() {
     use holdfast_protocol::outcome::{OperationResult, Outcome};
     use holdfast_protocol::restore::{ResolvedSnapshot, RestoreResult};
     let fixture = lab();
@@ -145,9 +145,27 @@ async fn repository_annotation_allows_a_snapshot_from_another_cluster() {
         }),
     };
     fixture.end(&format!("{JOBS}/back-restore-find"), &outcome.encode(), true);
-    assert_eq!(fixture.resolve_restore().await.0, "OtherCluster");
-    fixture.server.edit(SHARED, |r| {
-        r["metadata"]["annotations"][holdfast_api::names::RESTORE_FROM_CLUSTERS] = json!("other");
-    });
     assert_eq!(fixture.resolve_restore().await.0, "Restoring");
+}
+
+#[tokio::test]
+async fn username_determines_the_namespace_under_a_constant_hostname() {
+    let of = |user: &str| json!({ "identity": { "username": user, "hostname": "main" } });
+    for (source, allowed) in [
+        (json!({ "fromPolicy": { "name": "p" } }), true),
+        (of("backup-db"), true),
+        (of("bank-db"), false),
+    ] {
+        let fixture = lab();
+        fixture.server.edit(SHARED, |r| {
+            r["spec"]["identityDefaults"] =
+                json!({ "hostnameExpr": "'main'", "usernameExpr": "namespace + '-' + policyName" });
+        });
+        fixture
+            .server
+            .edit(&policy_path(), |p| p["spec"]["repository"] = vault());
+        fixture.add_restore(vault(), source);
+        let (reason, message, has_job) = fixture.resolve_restore().await;
+        assert_eq!(has_job, allowed, "{reason}: {message}");
+    }
 }

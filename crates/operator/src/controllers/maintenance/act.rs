@@ -10,6 +10,7 @@ use crate::runtime::queue::Next;
 use holdfast_api::maintenance::{ManualRun, TakeoverPolicy};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::deletion::names::repository_label;
+use holdfast_core::maintenance::lease::{cluster_owner, kopiur_owner};
 use holdfast_core::maintenance::{Choice, Effort, Plan, Reason};
 use holdfast_protocol::work::{self, Operation, Ownership};
 use jiff::{SignedDuration, Timestamp};
@@ -111,7 +112,8 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
     let (spec, ownership) = (&maintenance.spec, maintenance.spec.ownership.as_ref());
     let owner = ownership.and_then(|o| o.owner.clone());
     let ownership = Ownership {
-        owner: owner.unwrap_or_else(|| format!("holdfast@{}", ctx.cluster)),
+        owner: owner.unwrap_or_else(|| cluster_owner(&ctx.cluster)),
+        predecessors: predecessors(maintenance, repository),
         take_over: ownership.is_some_and(|o| o.takeover_policy == TakeoverPolicy::Force),
     };
     let operation = Operation::Maintain { effort, ownership };
@@ -127,4 +129,24 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
         mover.annotate(names::MAINTENANCE_REQUEST, value);
     }
     mover
+}
+
+/// The owners that need no forced takeover: replaced clusters, aliases, and the names under which Kopiur maintained
+/// this repository object. Holdfast starts no maintenance while Kopiur is running in this cluster.
+fn predecessors(maintenance: &Maintenance, repository: &RepositoryView) -> Vec<String> {
+    let defaults = repository.spec.identity_defaults.as_ref();
+    let mut generated = vec!["kopiur"];
+    generated.extend(defaults.and_then(|defaults| defaults.cluster.as_deref()));
+    generated.extend([
+        repository.key.namespace().unwrap_or("clusterrepository"),
+        repository.key.name(),
+    ]);
+    let ownership = maintenance.spec.ownership.clone().unwrap_or_default();
+    let known = [generated.join("/")]
+        .into_iter()
+        .chain(ownership.owner)
+        .chain(ownership.owner_aliases);
+    let mut owners: Vec<String> = known.flat_map(|name| [kopiur_owner(&name), name]).collect();
+    owners.extend(repository.replaced_clusters().iter().map(|id| cluster_owner(id)));
+    owners
 }

@@ -93,22 +93,10 @@ fn has_older_duplicate(
     view: &Maintenance,
     repository_key: &RepositoryKey,
 ) -> bool {
-    let queue = ctx.cache.queue_of(repository_key);
-    let order = |key: &ObjectKey, view: &Maintenance| (created(view), key.clone());
-    let own = order(key, view);
-    let before = ctx.cache.maintenances(|other, candidate| {
-        let Some(repository) = keys::resolve(&candidate.spec.repository, &other.namespace) else {
-            return false;
-        };
-        let in_job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace) == other.namespace;
-        let same = repository == *repository_key || ctx.cache.queue_of(&repository) == queue;
-        other != key
-            && same
-            && in_job_namespace
-            && candidate.metadata.deletion_timestamp.is_none()
-            && order(other, candidate) < own
-    });
-    !before.is_empty()
+    let own = (created(view), key.clone());
+    access::maintenances(ctx, repository_key)
+        .iter()
+        .any(|other| (created(other), ObjectKey::of(&**other)) < own)
 }
 
 /// Checks whether a Job can run on the repository. The message adds detail to the reason.
@@ -121,10 +109,11 @@ async fn state(
     let Some(view) = repository else {
         return unusable(Reason::RepositoryNotFound, None);
     };
-    let namespace = view.job_namespace(&ctx.settings.namespace);
-    if namespace != key.namespace {
+    let namespace = view.maintenance_namespace(&ctx.settings.namespace);
+    if !access::may_maintain(ctx, view, &key.namespace) {
         let message = format!(
-            "Jobs for {} run in namespace {namespace}. Create the Maintenance in that namespace.",
+            "Maintenance of {} runs in namespace {namespace}, which must be allowed to use the repository. \
+             Create the Maintenance in that namespace.",
             view.key
         );
         return unusable(Reason::NamespaceNotAllowed, Some(message));

@@ -290,7 +290,16 @@ fn decide_list(facts: &Facts, now: Timestamp) -> Step {
         };
     }
     let catalog = view.status.catalog.clone().unwrap_or_default();
-    let every = view.spec.catalog.as_ref().and_then(Catalog::interval);
+    // Only a scan adopts the snapshots of a cluster that has just been declared replaced.
+    let every = if view
+        .replaced_clusters()
+        .iter()
+        .any(|id| catalog.other_clusters.contains(id))
+    {
+        Some(SignedDuration::ZERO)
+    } else {
+        view.spec.catalog.as_ref().and_then(Catalog::interval)
+    };
     match next_scan(&catalog, view.annotation(names::SCAN_REQUESTED_AT), every, now) {
         NextScan::None => settled(None),
         NextScan::At(at) => settled(Some(at.duration_since(now))),

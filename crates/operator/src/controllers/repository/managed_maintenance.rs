@@ -1,12 +1,13 @@
 //! Creates, updates and deletes the Maintenance object that a repository's `spec.maintenance` describes.
 //!
 //! The managed Maintenance has the `managed-by` label and is controlled by the repository. Maintenance
-//! objects created by users are never modified.
+//! objects created by users are never modified. The Maintenance that Kopiur generated for the repository is taken over.
 
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{Owner, job_name, managed_metadata};
+use crate::repository::access;
 use crate::runtime::diff;
 use crate::runtime::write::WriteError;
 use holdfast_api::maintenance::{
@@ -39,7 +40,7 @@ pub async fn reconcile(
     view: &RepositoryView,
     overlaps: bool,
 ) -> Result<MaintenanceCondition, Error> {
-    let key = ObjectKey::new(view.job_namespace(&ctx.settings.namespace), name(view));
+    let key = select(ctx, view).await?;
     let existing = ctx.cache.maintenance(&key);
     let own = existing.as_deref().filter(|m| is_managed_for(m, view));
     let other = other(ctx, view, own);
@@ -55,7 +56,7 @@ pub async fn reconcile(
             && !view.spec.suspend
             && view.spec_errors.is_empty()
             && view.metadata.deletion_timestamp.is_none(),
-        in_place: namespace.is_none_or(|namespace| namespace == key.namespace),
+        in_place: namespace.is_none_or(|namespace| access::may_maintain(ctx, view, namespace)),
         overlaps,
         other: other.is_some(),
         own: match own {
@@ -86,6 +87,31 @@ pub async fn reconcile(
         reason.meaning().to_owned()
     };
     Ok(MaintenanceCondition { reason, message })
+}
+
+/// Returns the key of the managed Maintenance. Deletes any other that was generated for this repository object, such
+/// as one in a previous `spec.maintenance.namespace`.
+async fn select(ctx: &Context, view: &RepositoryView) -> Result<ObjectKey, Error> {
+    let namespace = view.maintenance_namespace(&ctx.settings.namespace);
+    let managed = ctx
+        .cache
+        .maintenances(|_, m| is_managed_for(m, view) && m.metadata.deletion_timestamp.is_none());
+    let existing = managed
+        .iter()
+        .map(|m| ObjectKey::of(&**m))
+        .filter(|key| key.namespace == namespace)
+        .min();
+    let selected = existing.unwrap_or_else(|| ObjectKey::new(namespace, name(view)));
+    for maintenance in &managed {
+        let key = ObjectKey::of(&**maintenance);
+        if key != selected
+            && let Err(error) = apply(ctx, view, &key, ManagedAction::Remove, Some(maintenance)).await
+            && !error.is_rejection()
+        {
+            return Err(error);
+        }
+    }
+    Ok(selected)
 }
 
 fn configured_message(ctx: &Context, key: &ObjectKey) -> String {
@@ -120,7 +146,10 @@ async fn apply(
         }
         (ManagedAction::Update, Some(own)) => {
             if let Some(spec) = diff::merge_patch(&own.spec, &desired_spec(view)) {
-                ctx.writer.update(own, json!({ "spec": spec })).await?;
+                let metadata = json!({ "labels": { names::MANAGED_BY_LABEL: names::MANAGED_BY } });
+                ctx.writer
+                    .update(own, json!({ "metadata": metadata, "spec": spec }))
+                    .await?;
             }
         }
         (ManagedAction::Remove, Some(own)) => {
@@ -151,7 +180,8 @@ fn is_managed_for(maintenance: &Maintenance, view: &RepositoryView) -> bool {
         .owner_references
         .as_deref()
         .unwrap_or_default();
-    is_managed(maintenance)
+    // Kopiur names its Maintenance after the repository.
+    (is_managed(maintenance) || maintenance.metadata.name == view.metadata.name)
         && owners
             .iter()
             .any(|o| o.controller == Some(true) && o.uid == view.uid())
@@ -171,16 +201,9 @@ fn other(ctx: &Context, view: &RepositoryView, own: Option<&Maintenance>) -> Opt
         let created = maintenance.metadata.creation_timestamp.as_ref().map(|t| t.0);
         (created, ObjectKey::of(maintenance))
     };
-    let queue = ctx.cache.queue_of(&view.key);
-    let candidates = ctx.cache.maintenances(|key, candidate| {
-        let Some(repository) = keys::resolve(&candidate.spec.repository, &key.namespace) else {
-            return false;
-        };
-        let in_job_namespace = repository.namespace().unwrap_or(&ctx.settings.namespace) == key.namespace;
-        in_job_namespace
-            && candidate.metadata.deletion_timestamp.is_none()
-            && !is_managed_for(candidate, view)
-            && (repository == view.key || ctx.cache.queue_of(&repository) == queue)
+    let mut candidates = access::maintenances(ctx, &view.key);
+    candidates.retain(|candidate| {
+        !is_managed_for(candidate, view)
             && own.is_none_or(|own| !is_managed(candidate) || age(candidate) < age(own))
     });
     candidates.iter().map(|m| ObjectKey::of(m.as_ref())).min()
@@ -219,6 +242,7 @@ fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
             .and_then(|s| s.takeover_policy)
             .map(|takeover_policy| Ownership {
                 owner: None,
+                owner_aliases: Vec::new(),
                 takeover_policy,
             }),
         failure_policy: spec.and_then(|s| s.failure_policy.clone()),

@@ -3,17 +3,16 @@
 use super::job;
 use super::observe::{Facts, Populate, Target, wait_start};
 use super::pvcs::Pvc;
-use super::source::{self, Query, Source};
+use super::source::{Query, Source};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
-use holdfast_api::names;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
-use holdfast_core::restore::{Missing, OnMissing, Reason, may_restore, may_restore_from_cluster, missing};
+use holdfast_core::restore::{Missing, OnMissing, Reason, may_restore, missing};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
-use holdfast_protocol::restore::{Rejection, ResolvedSnapshot, RestoreResult, Unrestored};
+use holdfast_protocol::restore::{Rejection, RestoreResult, Unrestored};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
@@ -231,10 +230,7 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
         return job_failure(job);
     };
     if let Some(found) = found {
-        return match other_cluster(facts, query, &found) {
-            Some(message) => Step::Wait(Reason::OtherCluster, message, POLL_INTERVAL),
-            None => Step::Select(job::resolved(&found, query.repository.as_ref(), job, now).into()),
-        };
+        return Step::Select(job::resolved(&found, query.repository.as_ref(), job, now).into());
     }
     if !paths.is_empty() {
         let paths = paths.join(", ");
@@ -249,43 +245,6 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     let problem =
         format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches");
     no_snapshot(facts, &problem, &others, now)
-}
-
-/// Returns a message if the snapshot comes from another cluster and no annotation allows restoring it.
-fn other_cluster(facts: &Facts, query: &Query, found: &ResolvedSnapshot) -> Option<String> {
-    let cluster_scoped = matches!(query.repository, Some(RepositoryKey::ClusterRepository { .. }));
-    let meta = &facts.view.metadata;
-    let own = meta
-        .annotations
-        .as_ref()
-        .and_then(|a| a.get(names::RESTORE_FROM_CLUSTERS));
-    let repository = facts.repository.as_ref().and_then(|r| r.as_ref().ok());
-    let granted = repository.and_then(|r| r.annotation(names::RESTORE_FROM_CLUSTERS));
-    let allowed_clusters: Vec<&str> = own
-        .map(String::as_str)
-        .into_iter()
-        .chain(granted)
-        .flat_map(|list| list.split(','))
-        .map(str::trim)
-        .collect();
-    let other = found.other_cluster.as_deref();
-    let by_id = query.wanted.snapshot_id.is_some();
-    if may_restore_from_cluster(cluster_scoped, other, by_id, &allowed_clusters) {
-        return None;
-    }
-    let (other, key) = (other.unwrap_or_default(), names::RESTORE_FROM_CLUSTERS);
-    Some(format!(
-        "The matching snapshot {} from {} was taken by another cluster ({other}), and this cluster has no \
-         snapshots of {}@{}. The namespace may belong to someone else in that cluster. If the data is \
-         yours, run: kubectl -n {} annotate restore/{} {key}={other}. To allow this for all Restores, \
-         annotate the ClusterRepository instead.",
-        found.snapshot_id,
-        found.start_time,
-        query.wanted.username,
-        query.wanted.hostname,
-        meta.namespace.as_deref().unwrap_or_default(),
-        meta.name.as_deref().unwrap_or_default(),
-    ))
 }
 
 /// Applies `spec.policy` when no snapshot matches. `others` are identities with snapshots of the same path.
@@ -402,7 +361,7 @@ fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<Repository
         );
         return Step::Fail(Reason::RepositoryReplaced, message);
     }
-    if !is_allowed(facts, resolved, &view) {
+    if !is_allowed(facts, &view) {
         let message = "The snapshot in status.resolved belongs to another namespace. Nothing was written. \
          Create a new Restore.";
         return Step::Fail(Reason::IdentityNotAllowed, message.into());
@@ -428,12 +387,10 @@ fn rejected(cause: Rejection, message: String, resolved: &ResolvedRestore) -> St
 }
 
 /// Checks again that the snapshot belongs to this namespace, because the status is not trusted.
-fn is_allowed(facts: &Facts, resolved: &ResolvedRestore, view: &RepositoryView) -> bool {
+fn is_allowed(facts: &Facts, view: &RepositoryView) -> bool {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let hostname = resolved.identity.as_ref().map(|i| i.hostname.as_str());
     let namespace = ObjectKey::of(facts.view.as_ref()).namespace;
-    let owning_namespace =
-        source::owning_namespace(view, hostname.unwrap_or_default(), facts.identity_recorded);
+    let owning_namespace = facts.owning_namespace.as_deref().unwrap_or_default();
     may_restore(cluster_scoped, owning_namespace, &namespace)
 }
 

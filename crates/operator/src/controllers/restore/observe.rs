@@ -25,8 +25,8 @@ pub struct Facts {
     pub source: Option<Source>,
     /// The usable repository. Set only when the next step can need it.
     pub repository: Option<Result<Arc<RepositoryView>, Blocked<Reason>>>,
-    /// Whether the snapshot's identity was recorded by the operator rather than supplied by a user.
-    pub identity_recorded: bool,
+    /// The namespace that owns the selected snapshot.
+    pub owning_namespace: Option<String>,
     /// The Job of the current stage.
     pub job: Option<MoverJob>,
     /// Unfinished Jobs from an earlier generation or of a finished Restore.
@@ -138,7 +138,7 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
         target: Target::Unread,
         source: None,
         repository: None,
-        identity_recorded: false,
+        owning_namespace: None,
         job: None,
         leftovers: Vec::new(),
         stored_repository: None,
@@ -176,8 +176,7 @@ pub async fn facts(ctx: &Context, view: Arc<Restore>) -> Result<Facts, Error> {
 async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Error> {
     let needed = match (facts.resolved(), &facts.source) {
         (Some(resolved), _) => resolved.kopia_snapshot_id.is_some() && facts.job.is_none(),
-        // After the search, a repository annotation can allow a snapshot from another cluster.
-        (None, Some(Source::Query(_))) => facts.job.as_ref().is_none_or(MoverJob::is_finished),
+        (None, Some(Source::Query(_))) => facts.job.is_none(),
         _ => false,
     };
     if !needed || facts.is_written() {
@@ -189,7 +188,8 @@ async fn observe_repository(ctx: &Context, facts: &mut Facts) -> Result<(), Erro
             username: identity.username,
             hostname: identity.hostname,
         };
-        facts.identity_recorded = source::is_recorded(&ctx.cache, &facts.view, view, &named);
+        let recorded = source::is_recorded(&ctx.cache, &facts.view, view, &named);
+        facts.owning_namespace = Some(source::owning_namespace(&ctx.cache, view, &named, recorded));
     }
     facts.repository = Some(repository);
     Ok(())

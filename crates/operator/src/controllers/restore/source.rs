@@ -120,7 +120,7 @@ fn authorize(ctx: &Context, restore: &Restore, namespace: &str, query: Query) ->
             hostname: query.wanted.hostname.clone(),
         };
         let recorded = is_recorded(&ctx.cache, restore, &view, &named);
-        if let Some(rejected) = ownership_error(&view, &named.hostname, namespace, recorded) {
+        if let Some(rejected) = ownership_error(&ctx.cache, &view, &named, namespace, recorded) {
             return rejected;
         }
     } else if let Some(key @ RepositoryKey::ClusterRepository { .. }) = &query.repository {
@@ -157,19 +157,31 @@ fn others(ctx: &Context, repository: Option<&RepositoryKey>, namespace: &str) ->
     }
 }
 
-/// The namespace that owns the snapshots with this hostname.
+/// The namespace that owns the snapshots with this identity.
 #[must_use]
-pub fn owning_namespace<'a>(view: &'a RepositoryView, hostname: &'a str, recorded: bool) -> &'a str {
-    if recorded {
-        identity::recorded_namespace_of(view, hostname)
+pub fn owning_namespace(
+    cache: &Cache,
+    view: &RepositoryView,
+    named: &SourceIdentity,
+    recorded: bool,
+) -> String {
+    let by_hostname = if recorded {
+        identity::recorded_namespace_of(view, &named.hostname)
     } else {
-        identity::namespace_of(view, hostname)
-    }
+        identity::namespace_of(view, &named.hostname)
+    };
+    identity::assigned_namespace(cache, view, named).unwrap_or_else(|| by_hostname.to_owned())
 }
 
-fn ownership_error(view: &RepositoryView, hostname: &str, namespace: &str, recorded: bool) -> Option<Source> {
+fn ownership_error(
+    cache: &Cache,
+    view: &RepositoryView,
+    named: &SourceIdentity,
+    namespace: &str,
+    recorded: bool,
+) -> Option<Source> {
     let cluster_scoped = matches!(view.key, RepositoryKey::ClusterRepository { .. });
-    let owning_namespace = owning_namespace(view, hostname, recorded);
+    let (hostname, owning_namespace) = (&named.hostname, &owning_namespace(cache, view, named, recorded));
     (!may_restore(cluster_scoped, owning_namespace, namespace)).then(|| {
         // Namespace names cannot contain a dot.
         let message = if owning_namespace.contains('.') {
@@ -208,8 +220,13 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
     };
     let identity = identity(&view);
     let repository_view = ctx.cache.repository(&repository);
-    if let (Some(identity), Some(repository_view)) = (&identity, &repository_view)
-        && let Some(rejected) = ownership_error(repository_view, &identity.hostname, &key.namespace, true)
+    let named = identity.clone().map(
+        |Identity {
+             username, hostname, ..
+         }| SourceIdentity { username, hostname },
+    );
+    if let (Some(named), Some(repository_view)) = (&named, &repository_view)
+        && let Some(rejected) = ownership_error(&ctx.cache, repository_view, named, &key.namespace, true)
     {
         return Ok(rejected);
     }

@@ -89,7 +89,7 @@ fn facts(spec: Value, status: Value) -> Facts {
         target: Target::Existing(Some(pvc("c", "cu", Some("pv")))),
         source: Some(query()),
         repository: Some(Ok(repository("id"))),
-        identity_recorded: true,
+        owning_namespace: None,
         job: None,
         leftovers: Vec::new(),
         stored_repository: None,
@@ -194,82 +194,6 @@ fn snapshot_is_recorded_before_data_is_written() {
         job::name(&resolved_status.view),
         "a Job for each stage"
     );
-}
-
-#[test]
-fn snapshot_from_another_cluster_requires_an_opt_in() {
-    let answer = |other: Option<&str>| {
-        ended(
-            OperationResult::Restore(RestoreResult::Resolved {
-                found: Some(ResolvedSnapshot {
-                    snapshot_id: "s".into(),
-                    source: SourceIdentity {
-                        username: "p".into(),
-                        hostname: "a".into(),
-                        path: "/pvc/c".into(),
-                    },
-                    start_time: at(0),
-                    size_bytes: None,
-                    other_cluster: other.map(str::to_owned),
-                }),
-                of_identity: 1,
-                paths: Vec::new(),
-                others: Vec::new(),
-            }),
-            None,
-        )
-    };
-    let shared = || RepositoryKey::ClusterRepository { name: "lake".into() };
-    let requesting = |key: RepositoryKey, id: Option<&str>, other: Option<&str>| {
-        let mut facts = facts(json!({}), json!(null));
-        let Some(Source::Query(query)) = &mut facts.source else {
-            panic!("asks");
-        };
-        query.repository = Some(key);
-        query.wanted.snapshot_id = id.map(str::to_owned);
-        facts.job = Some(answer(other));
-        facts
-    };
-    let Step::Wait(Reason::OtherCluster, message, _) =
-        decide(&requesting(shared(), None, Some("theirs")), at(2))
-    else {
-        panic!("expected the Restore to wait");
-    };
-    assert!(
-        message.contains("kopiur.home-operations.com/restore-from-clusters=theirs"),
-        "{message}"
-    );
-    let resolves = |facts: &Facts| matches!(decide(facts, at(2)), Step::Select(_));
-    assert!(
-        resolves(&requesting(shared(), None, None)),
-        "taken by this cluster or by no cluster"
-    );
-    assert!(
-        resolves(&requesting(shared(), Some("s"), Some("theirs"))),
-        "requested by ID"
-    );
-    let own = RepositoryKey::Repository {
-        namespace: "a".into(),
-        name: "r".into(),
-    };
-    assert!(
-        resolves(&requesting(own, None, Some("theirs"))),
-        "a Repository belongs to one namespace"
-    );
-    for (value, allowed) in [("theirs", true), ("x, theirs", true), ("x", false)] {
-        let annotations = || {
-            let key = "kopiur.home-operations.com/restore-from-clusters".to_owned();
-            Some(std::collections::BTreeMap::from([(key, value.to_owned())]))
-        };
-        let mut on_restore = requesting(shared(), None, Some("theirs"));
-        Arc::make_mut(&mut on_restore.view).metadata.annotations = annotations();
-        assert_eq!(resolves(&on_restore), allowed, "{value}");
-        let mut on_repository = requesting(shared(), None, Some("theirs"));
-        let mut view = repository("id");
-        Arc::make_mut(&mut view).metadata.annotations = annotations();
-        on_repository.repository = Some(Ok(view));
-        assert_eq!(resolves(&on_repository), allowed, "{value}");
-    }
 }
 
 #[test]
@@ -737,6 +661,7 @@ fn snapshot_ownership_is_checked_again_before_writing() {
         let mut view = RepositoryView::clone(&repository("id"));
         view.key = RepositoryKey::ClusterRepository { name: "r".into() };
         facts.repository = Some(Ok(Arc::new(view)));
+        facts.owning_namespace = Some(hostname.to_owned());
         let step = decide(&facts, at(3));
         if allowed {
             assert!(matches!(step, Step::StartRestore(..)), "{step:?}");

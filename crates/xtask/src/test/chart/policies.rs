@@ -33,6 +33,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             vec![
                 quoted(names::ALLOW_MASS_DELETION),
                 quoted(names::ACCEPT_INCOMPLETE_MEMORY),
+                quoted(names::REPLACES_CLUSTERS),
                 format!("? {} :", names::DEFAULT_THRESHOLD),
                 "check('acknowledge')".to_owned(),
             ],
@@ -110,6 +111,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
                 quoted(names::ALLOW_MASS_DELETION),
                 quoted(names::ALLOW_MASS_PRUNE),
                 quoted(names::ACCEPT_INCOMPLETE_MEMORY),
+                quoted(names::REPLACES_CLUSTERS),
             ],
         ),
     ]

@@ -3,7 +3,8 @@
 //!
 //! The rule is `holdfast_core::retention::adopt`, applied to the policies with the same user, host and path
 //! as the snapshot. A snapshot that retention would prune immediately is not adopted: adoption must neither
-//! cause a deletion nor loop between adopting and pruning.
+//! cause a deletion nor loop between adopting and pruning. The exception is a snapshot of a cluster that a user has
+//! declared replaced.
 
 use super::adopted;
 use super::index::{Ambiguities, Protection};
@@ -191,6 +192,7 @@ fn evaluate(
     let tagged = match listed.cluster.as_deref() {
         None => Tagged::Untagged,
         Some(cluster) if cluster == inputs.cluster => Tagged::ThisCluster,
+        Some(_) if is_of_replaced_cluster(inputs, listed) => Tagged::ReplacedCluster,
         Some(_) => Tagged::OtherCluster,
     };
     let entry = inputs.journal.get(listed);
@@ -227,8 +229,8 @@ fn evaluate(
         namespace: &key.namespace,
         identity: identity(&adopter.source),
         shared: inputs.repository.key.namespace().is_none(),
-        // The API cannot grant another hostname.
-        grants_hostname: false,
+        // Resolving the policy's identity has checked that the pattern assigns it to this namespace.
+        grants_hostname: inputs.repository.identity_pattern.is_some(),
         policy: to_core_policy(adopter.policy.spec.default_deletion_policy),
         contested,
     };
@@ -271,8 +273,20 @@ fn pruned_immediately(
         ));
     }
     let pruned: BTreeSet<String> = retain(&all, keep.as_ref()).prune.into_iter().collect();
-    let ids = selected.iter().map(|entry| entry.listed.snapshot_id.clone());
+    // The acknowledgement asks for these prunes. A prune that keeps the data would only be adopted again.
+    let may_prune = |entry: &Adoptee<'_>| {
+        entry.deletion_policy == DeletionPolicy::Delete && is_of_replaced_cluster(inputs, entry.listed)
+    };
+    let ids = selected
+        .iter()
+        .filter(|entry| !may_prune(entry))
+        .map(|entry| entry.listed.snapshot_id.clone());
     ids.filter(|id| pruned.contains(&adopted::uid(id))).collect()
+}
+
+fn is_of_replaced_cluster(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> bool {
+    let other = listed.cluster.as_ref().filter(|id| *id != inputs.cluster);
+    other.is_some_and(|id| inputs.repository.replaced_clusters().contains(id))
 }
 
 fn identity(source: &Source) -> Identity<'_> {

@@ -603,3 +603,29 @@ fn catalog_limits_do_not_apply_to_adoption() {
     let plan = planned(&listing, &given, &repository);
     assert_eq!((ids(&plan), plan.not_shown), (vec!["x".to_owned()], 1));
 }
+
+#[test]
+fn only_replaced_clusters_are_adopted_for_pruning() {
+    let listing = [("live", 2), ("old", 3), ("old", 4)].map(|(cluster, days)| ListedSnapshot {
+        cluster: Some(cluster.into()),
+        ..listed(&format!("{cluster}-{days}"), days)
+    });
+    for (annotation, deletion_policy, expected) in [
+        ("", "Delete", vec![]),
+        ("older, old", "Delete", vec!["old-3", "old-4"]),
+        ("old", "Retain", vec!["old-3"]),
+    ] {
+        let mut repository = repository();
+        let key = holdfast_api::names::REPLACES_CLUSTERS;
+        repository.metadata.annotations = Some([(key.to_owned(), annotation.to_owned())].into());
+        let policy = adopter(|p| {
+            p["spec"]["retention"] = json!({ "keepLatest": 1 });
+            p["spec"]["defaultDeletionPolicy"] = json!(deletion_policy);
+        });
+        let given = Given {
+            adopters: vec![policy],
+            ..Given::default()
+        };
+        assert_eq!(ids(&planned(&listing, &given, &repository)), expected);
+    }
+}

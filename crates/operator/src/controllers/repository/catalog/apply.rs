@@ -5,7 +5,7 @@
 
 use super::plan::{Plan, Scan, is_discovered};
 use super::write::{self, Change};
-use super::{MAX_FAILURES, pin_sync, policy_status, vanished};
+use super::{MAX_FAILURES, migrated, pin_sync, policy_status, vanished};
 use crate::cache::keys::ObjectKey;
 use crate::cache::retention::is_adopting;
 use crate::cache::views::RepositoryView;
@@ -104,6 +104,9 @@ impl Progress {
         plan: &Plan<'_>,
     ) -> Result<(), Error> {
         let mut results = Vec::new();
+        for view in migrated::listed(scan) {
+            results.push(migrated::record(ctx, view, scan.unique_id).await);
+        }
         for view in &plan.relisted {
             results.push(pin_sync::clear_vanished(ctx, view).await);
         }

@@ -12,6 +12,8 @@ mod adopted;
 mod apply;
 mod discovered;
 mod index;
+mod migrated;
+mod other_clusters;
 mod pin_sync;
 mod plan;
 mod policy_status;
@@ -29,6 +31,7 @@ use crate::repository::journal::Journal;
 use crate::repository::scan::{self, ScanRequest, ScanSummary};
 use crate::repository::{status, verification};
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
+use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
 use plan::{Limits, Scan};
@@ -90,11 +93,17 @@ pub async fn apply_listing(
     let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
     let summary = apply::apply(ctx, &scan, &plan, &journal).await?;
     warn_unplaced(ctx, view, plan.unplaced).await;
+    let other_clusters = other_clusters::report(ctx, view, listing).await;
     let all_recorded_at = summary.is_all_recorded().then_some(started);
     status::update_latest(ctx, view, |status| {
         let now = ctx.clock.now();
         status.storage_stats = Some(storage_stats(listing, now));
         record_scan(status, request, Ok(summary.clone()), now);
+        status
+            .catalog
+            .get_or_insert_default()
+            .other_clusters
+            .clone_from(&other_clusters);
         verification.report(status, now);
         journal.report(status, all_recorded_at, now);
     })
@@ -150,7 +159,14 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
 /// The namespace for a discovered Snapshot: the Repository's own or, for a ClusterRepository, the one in the hostname,
 /// or else `fallbackNamespace`.
 fn namespace_for(ctx: &Context, view: &RepositoryView, listed: &ListedSnapshot) -> Option<String> {
-    let name = if listed.cluster.as_ref() == Some(&ctx.cluster) {
+    let named = SourceIdentity {
+        username: listed.source.username.clone(),
+        hostname: listed.source.hostname.clone(),
+    };
+    let assigned = identity::assigned_namespace(&ctx.cache, view, &named);
+    let name = if let Some(assigned) = assigned.as_deref() {
+        assigned
+    } else if listed.cluster.as_ref() == Some(&ctx.cluster) {
         identity::recorded_namespace_of(view, &listed.source.hostname)
     } else {
         identity::namespace_of(view, &listed.source.hostname)

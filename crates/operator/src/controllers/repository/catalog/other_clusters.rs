@@ -1,0 +1,45 @@
+//! Reports the other clusters that have snapshots in a repository.
+//!
+//! A rebuilt cluster and a second live cluster look the same in the repository. Their snapshots are therefore kept
+//! until a user lists the old cluster in the `replaces-clusters` annotation (ADR 18).
+
+use crate::cache::views::RepositoryView;
+use crate::context::Context;
+use holdfast_api::names;
+use holdfast_protocol::chunks::ListedSnapshot;
+use std::collections::BTreeSet;
+
+const MAX_REPORTED: usize = 16;
+
+/// Returns the value of `status.catalog.otherClusters`, and emits an event if it has changed.
+pub async fn report(ctx: &Context, view: &RepositoryView, listing: &[ListedSnapshot]) -> Vec<String> {
+    let replaced = view.replaced_clusters();
+    let mut ids: BTreeSet<&String> = listing
+        .iter()
+        .filter_map(|listed| listed.cluster.as_ref())
+        .collect();
+    ids.retain(|id| is_id(id) && **id != ctx.cluster && !replaced.contains(id));
+    let ids: Vec<String> = ids.into_iter().take(MAX_REPORTED).cloned().collect();
+    let known = view
+        .status
+        .catalog
+        .as_ref()
+        .map(|catalog| &catalog.other_clusters);
+    if !ids.is_empty() && known != Some(&ids) {
+        let note = format!(
+            "Other clusters have snapshots in this repository: {}. These snapshots can be restored but are never \
+             pruned. If a cluster is permanently gone, add its ID to the annotation {}.",
+            ids.join(", "),
+            names::REPLACES_CLUSTERS
+        );
+        ctx.events
+            .warn(view, "OtherClustersFound", &note, "ReviewClusters")
+            .await;
+    }
+    ids
+}
+
+/// Any client with the repository's keys can write the tag, and users paste the ID into a command.
+fn is_id(tag: &str) -> bool {
+    (1..=36).contains(&tag.len()) && tag.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+}
