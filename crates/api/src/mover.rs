@@ -3,7 +3,7 @@
 //! A resource's `spec.mover` overrides the repository's `moverDefaults` field by field; lists and maps are
 //! replaced whole. Only backups and restores can run with elevated privileges, and only if the namespace allows it.
 
-use crate::shared::UnsupportedValue;
+use crate::shared::{LabelSelector, UnsupportedValue};
 use k8s_openapi::api::core::v1::{Affinity, PodSecurityContext, SecurityContext, Toleration};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -171,25 +171,45 @@ pub struct MoverSpec {
     pub inherit_security_context_from: Option<InheritSecurityContext>,
 }
 
-/// The workload whose user and groups a backup runs with.
+/// The origin of the user and groups that a backup or restore runs with. Set exactly one field.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct InheritSecurityContext {
-    /// Inherit from a pod that mounts the source PVC. The backup waits if there is none.
+    /// Inherit from a pod that mounts the source PVC. Backups only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pvc_consumer: Option<PvcConsumer>,
-    /// Not supported yet.
+    /// Inherit from a pod in the same namespace, selected by label.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub workload_selector: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub workload_selector: Option<WorkloadSelector>,
+    /// Inherit from the backup that took the snapshot. Restores only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub snapshot: Option<UnsupportedValue>,
+    pub snapshot: Option<SnapshotUser>,
 }
 
 /// Selects the pod that mounts the source PVC.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-pub struct PvcConsumer {}
+pub struct PvcConsumer {
+    /// Name of the container. Defaults to the first container that mounts the PVC.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<String>,
+}
+
+/// Selects a container by the labels of its pod. Running pods are preferred.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct WorkloadSelector {
+    /// Labels of the pod.
+    pub pod_selector: LabelSelector,
+    /// Name of the container. Defaults to the first container.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<String>,
+}
+
+/// Selects the user and groups recorded with the snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct SnapshotUser {}
 
 /// Compute resources of a mover container.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]

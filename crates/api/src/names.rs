@@ -143,6 +143,8 @@ pub const REPLACES_CLUSTERS: &str = "kopiur.home-operations.com/replaces-cluster
 /// Annotation on a Namespace: `"true"` allows backups and restores there to run as root. Ignored on other
 /// kinds.
 pub const PRIVILEGED_MOVERS: &str = "kopiur.home-operations.com/privileged-movers";
+/// Restore annotation. `"true"` lets `onMissingSnapshot: Continue` apply although the repository may have data for the volume.
+pub const ALLOW_EMPTY_VOLUME: &str = "kopiur.home-operations.com/allow-empty-volume";
 /// Name prefix of the volume populator's temporary (prime) PVCs, followed by the target PVC's UID.
 pub const PRIME_PREFIX: &str = "holdfast-prime-";
 /// Name prefix of the VolumeSnapshot and temporary PVC that a backup reads.

@@ -367,9 +367,27 @@ pub struct ResolvedRestore {
     /// Logical size of the snapshot in bytes, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<i64>,
+    /// The user and groups that the backup ran with, if the repository was queried and records them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_user: Option<RecordedUser>,
     /// Time the snapshot was selected.
     #[serde(default)]
     pub pinned_at: Timestamp,
+}
+
+/// The user and groups that a backup ran with.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RecordedUser {
+    /// User ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uid: Option<i64>,
+    /// Group ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gid: Option<i64>,
+    /// The pod's `fsGroup`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fs_group: Option<i64>,
 }
 
 /// Whether there is a snapshot.

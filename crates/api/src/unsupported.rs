@@ -229,13 +229,8 @@ pub const POLICY: &[Unsupported] = with_mover!(
     ),
     object(
         "spec.mover.inheritSecurityContextFrom",
-        "workloadSelector",
-        "use pvcConsumer"
-    ),
-    object(
-        "spec.mover.inheritSecurityContextFrom",
         "snapshot",
-        "use pvcConsumer"
+        "use pvcConsumer or workloadSelector"
     ),
 );
 
@@ -286,9 +281,9 @@ pub const RESTORE: &[Unsupported] = with_mover!(
     object("spec.mover", "scratch", SCRATCH),
     object("spec.mover", "sourceColocation", BACKUPS_ONLY),
     object(
-        "spec.mover",
-        "inheritSecurityContextFrom",
-        "set spec.mover.securityContext"
+        "spec.mover.inheritSecurityContextFrom",
+        "pvcConsumer",
+        "use snapshot or workloadSelector"
     ),
     object(
         "spec.target",

@@ -151,7 +151,7 @@ reasons! {
         Running: "The backup Job is running. If its container is slow to start, the condition message gives \
          the cause.",
         SnapshotCreated: "The snapshot is in the repository.",
-        SnapshotFailed: "The backup failed without creating a snapshot. `status.failure.class` has one of the reasons \
+        SnapshotFailed: "The backup failed without creating a snapshot. `status.failure.kopiaErrorClass` has one of the reasons \
          below, and the condition message has details. The next scheduled backup is not affected.",
         InvalidSpec: "The Snapshot's spec is invalid; the condition message names the field. Recreate the Snapshot.",
         NoPolicy: "`spec.policyRef` is not set. Recreate the Snapshot with a reference to a SnapshotPolicy.",
@@ -201,7 +201,7 @@ reasons! {
          finishes, before the next delete Job.",
         ConcurrencyLimitReached: "The repository's or the operator's `maxConcurrentJobs` is reached. The backup starts \
          when another backup or restore finishes.",
-        SourcePodNotFound: "`inheritSecurityContextFrom.pvcConsumer` is set, but no pod mounts the source PVC.",
+        SourcePodNotFound: "`inheritSecurityContextFrom` matches no pod, and `spec.mover` sets no `runAsUser`.",
         JobNameTaken: "A Job with the same name exists and does not belong to this Snapshot. The backup starts once \
          that Job is deleted.",
         NoPlaceToRun: "Cannot create the backup Job: the namespace is terminating.",

@@ -100,6 +100,7 @@ impl Selection {
         };
         for (path, entry) in selected {
             let parent = to.join(path.parent().unwrap_or(path));
+            let _writable = Writable::nearest(&parent);
             fs::create_dir_all(&parent).map_err(|cause| EngineError::target(&parent, cause))?;
             total.merge(restore(path, entry)?);
         }
@@ -107,6 +108,26 @@ impl Selection {
             set_access(&directory, entry, options);
         }
         Ok(total)
+    }
+}
+
+/// Keeps a read-only directory writable until dropped. Parents of selected paths are not restored, so they keep their mode.
+struct Writable<'a>(&'a Path, fs::Permissions);
+
+impl<'a> Writable<'a> {
+    /// Applies to `directory`, or to its nearest existing ancestor. `None` if that is already writable.
+    fn nearest(directory: &'a Path) -> Option<Self> {
+        let (path, found) = directory
+            .ancestors()
+            .find_map(|path| Some((path, path.symlink_metadata().ok()?)))?;
+        make_writable(path);
+        (found.mode() & 0o200 == 0).then(|| Self(path, found.permissions()))
+    }
+}
+
+impl Drop for Writable<'_> {
+    fn drop(&mut self) {
+        let _ = fs::set_permissions(self.0, self.1.clone());
     }
 }
 

@@ -205,13 +205,11 @@ fn report(
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use holdfast_engine::{
-        Depth, Effort, EngineError, Maintainer, ProgressCounter, Reclaimed, RestoreOptions, Restored,
-    };
+    use crate::test_support::{snapshot, unexpected_calls};
+    use holdfast_engine::EngineError;
     use holdfast_protocol::work::Source;
     use jiff::Timestamp;
     use std::cell::RefCell;
-    use std::path::Path;
 
     /// A repository that expires its oldest snapshot on every backup.
     struct Expiring(RefCell<Vec<SnapshotInfo>>);
@@ -221,26 +219,6 @@ mod tests {
             username: "policy".to_owned(),
             hostname: "ns".to_owned(),
             path: path.to_owned(),
-        }
-    }
-
-    fn snapshot(id: &str, path: &str) -> SnapshotInfo {
-        SnapshotInfo {
-            id: id.to_owned(),
-            source: SourceIdentity {
-                username: "policy".to_owned(),
-                hostname: "ns".to_owned(),
-                path: path.to_owned(),
-            },
-            start: Timestamp::UNIX_EPOCH,
-            end: None,
-            cluster: None,
-            snapshot_uid: None,
-            pinned: false,
-            pin_is_ours: false,
-            root: Some("files".to_owned()),
-            tags: BTreeMap::new(),
-            sizes: None,
         }
     }
 
@@ -282,33 +260,7 @@ mod tests {
             panic!("asked to pin {id}: {on}");
         }
 
-        fn restore(
-            &self,
-            id: &str,
-            _to: &Path,
-            _options: &RestoreOptions,
-            _meter: &ProgressCounter,
-        ) -> Result<Restored, EngineError> {
-            panic!("asked to restore {id}");
-        }
-
-        fn check(&self, depth: Depth) -> Result<(), EngineError> {
-            panic!("asked to check {depth:?}");
-        }
-
-        fn reclaim(&mut self, _: Effort, _: Option<&str>) -> Result<Reclaimed, EngineError> {
-            panic!("asked to reclaim");
-        }
-        fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
-            panic!("unexpected call to maintainer");
-        }
-        fn set_maintainer(&mut self, _: &str) -> Result<(), EngineError> {
-            panic!("unexpected call to set_maintainer");
-        }
-
-        fn stored_bytes(&self) -> Result<u64, EngineError> {
-            panic!("asked for the size");
-        }
+        unexpected_calls!();
     }
 
     #[test]

@@ -18,6 +18,8 @@ mod resolve;
 mod restore;
 mod run;
 mod settings;
+#[cfg(test)]
+mod test_support;
 mod verify;
 
 use holdfast_engine::Repository;

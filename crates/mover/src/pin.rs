@@ -139,15 +139,11 @@ fn failed(message: String) -> Failed {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use holdfast_engine::{
-        BackupRequest, Depth, Effort, EngineError, Maintainer, ProgressCounter, Reclaimed, RestoreOptions,
-        Restored, SourceIdentity,
-    };
+    use crate::test_support::{self, unexpected_calls};
+    use holdfast_engine::{BackupRequest, EngineError};
     use holdfast_protocol::work::Source;
     use jiff::Timestamp;
     use std::cell::{Cell, RefCell};
-    use std::collections::BTreeMap;
-    use std::path::Path;
 
     /// A repository in which pinning changes the id.
     struct Fake {
@@ -162,21 +158,12 @@ mod tests {
 
     fn snapshot(id: &str, (pinned, ours): (bool, bool)) -> SnapshotInfo {
         SnapshotInfo {
-            id: id.to_owned(),
-            source: SourceIdentity {
-                username: "policy".to_owned(),
-                hostname: "ns".to_owned(),
-                path: "/data".to_owned(),
-            },
             start: start(),
-            end: None,
             cluster: Some("here".to_owned()),
             snapshot_uid: Some("uid".to_owned()),
             pinned,
             pin_is_ours: ours,
-            root: Some("files".to_owned()),
-            tags: BTreeMap::new(),
-            sizes: None,
+            ..test_support::snapshot(id, "/data")
         }
     }
 
@@ -235,30 +222,7 @@ mod tests {
             }
             Ok(())
         }
-        fn restore(
-            &self,
-            id: &str,
-            _: &Path,
-            _: &RestoreOptions,
-            _: &ProgressCounter,
-        ) -> Result<Restored, EngineError> {
-            panic!("asked to restore {id}");
-        }
-        fn check(&self, depth: Depth) -> Result<(), EngineError> {
-            panic!("asked to check {depth:?}");
-        }
-        fn reclaim(&mut self, _: Effort, _: Option<&str>) -> Result<Reclaimed, EngineError> {
-            panic!("asked to reclaim");
-        }
-        fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
-            panic!("unexpected call to maintainer");
-        }
-        fn set_maintainer(&mut self, _: &str) -> Result<(), EngineError> {
-            panic!("unexpected call to set_maintainer");
-        }
-        fn stored_bytes(&self) -> Result<u64, EngineError> {
-            panic!("asked for the size");
-        }
+        unexpected_calls!();
     }
 
     fn run_pin(fake: &Fake, item: &PinItem) -> Result<(String, bool, bool), String> {

@@ -3,6 +3,7 @@
 use crate::run::{Failed, failure, log};
 use holdfast_core::restore::{Candidate, Choice, SearchScope, choose, other_names};
 use holdfast_engine::{Listing, Repository, SnapshotInfo};
+use holdfast_protocol::metadata::BackupMetadata;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::{
     EXAMPLE_LENGTH, NAMES_LIMIT, ResolvedSnapshot, RestoreResult, SnapshotQuery,
@@ -31,6 +32,7 @@ pub(crate) fn resolve_in(
                 snapshot_id: info.id.clone(),
                 source: source_of(info),
                 start_time: info.start,
+                backup_user: BackupMetadata::from_tags(&info.tags).map(|metadata| metadata.user),
                 size_bytes: info.sizes.map(|s| s.size_bytes),
                 other_cluster: info.cluster.clone().filter(|c| c != cluster),
             });
@@ -63,6 +65,7 @@ pub(crate) fn resolve_in(
     let scope = wanted.others.as_ref().map(|others| SearchScope {
         namespace: others.namespace.clone(),
         cluster: others.cluster.clone(),
+        pvc: others.pvc.clone(),
     });
     let wanted = holdfast_core::restore::Wanted {
         username: wanted.username.clone(),
@@ -114,6 +117,7 @@ fn candidate(info: &SnapshotInfo) -> Candidate {
         hostname: info.source.hostname.clone(),
         path: info.source.path.clone(),
         start: info.start,
+        pvc: BackupMetadata::from_tags(&info.tags).and_then(|metadata| metadata.pvc),
         cluster: info.cluster.clone(),
     }
 }

@@ -451,6 +451,7 @@ mod tests {
         };
         let scope = |namespace: Option<&str>| {
             Some(IdentityScope {
+                pvc: None,
                 namespace: namespace.map(str::to_owned),
                 cluster: None,
             })

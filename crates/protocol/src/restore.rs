@@ -52,6 +52,9 @@ pub struct IdentityScope {
     /// `spec.identityDefaults.cluster` of the repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
+    /// Name of the PVC that the policy backs up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pvc: Option<String>,
 }
 
 /// One snapshot to restore.
@@ -180,6 +183,9 @@ pub struct ResolvedSnapshot {
     /// Logical size in bytes, when the repository records it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<u64>,
+    /// The user and groups that the backup ran with, if recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_user: Option<crate::metadata::BackupUser>,
     /// The cluster that took the snapshot, if it is not this cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_cluster: Option<String>,

@@ -30,6 +30,7 @@ const ROOT_ONLY_IF_PRIVILEGED: &str = "[has(self.securityContext) && has(self.se
 const ROOT_GROUP_MESSAGE: &str =
     "spec.mover.podSecurityContext: fsGroup and supplementalGroups must be greater than 0";
 
+const ONE_INHERITANCE_SOURCE: &str = "(has(self.pvcConsumer) ? 1 : 0) + (has(self.workloadSelector) ? 1 : 0) + (has(self.snapshot) ? 1 : 0) == 1";
 const NOT_ROOT: &str =
     "(!has(self.runAsUser) || self.runAsUser > 0) && (!has(self.runAsGroup) || self.runAsGroup > 0)";
 const NO_ROOT_GROUP: &str = "(!has(self.fsGroup) || self.fsGroup > 0) && (!has(self.supplementalGroups) || self.supplementalGroups.all(g, g > 0))";
@@ -380,8 +381,8 @@ pub const POLICY: &[Rule] = with_mover!(
     ),
     rule(
         "spec.mover.inheritSecurityContextFrom",
-        "has(self.pvcConsumer) || has(self.workloadSelector) || has(self.snapshot)",
-        "spec.mover.inheritSecurityContextFrom needs pvcConsumer"
+        ONE_INHERITANCE_SOURCE,
+        "spec.mover.inheritSecurityContextFrom needs pvcConsumer or workloadSelector, but not both"
     ),
     rule(
         "spec.sources[]",
@@ -511,6 +512,11 @@ pub const BACKUP_JOB: &[Rule] = &[rule(
 /// Rules for Restore.
 pub const RESTORE: &[Rule] = with_mover!(
     "spec.mover",
+    rule(
+        "spec.mover.inheritSecurityContextFrom",
+        ONE_INHERITANCE_SOURCE,
+        "spec.mover.inheritSecurityContextFrom needs snapshot or workloadSelector, but not both"
+    ),
     rule(
         "spec.mover",
         ROOT_ONLY_IF_PRIVILEGED,

@@ -14,6 +14,8 @@ pub struct Candidate {
     pub hostname: String,
     /// Source path.
     pub path: String,
+    /// Name of the source PVC, if recorded.
+    pub pvc: Option<String>,
     /// Start time.
     pub start: Timestamp,
     /// UID of the cluster that took it, if recorded.

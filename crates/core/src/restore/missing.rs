@@ -20,19 +20,19 @@ pub enum Missing {
     Fail,
     /// Leave the target empty.
     Continue,
-    /// Wait: the path has snapshots under another identity, so an empty volume is probably a mistake.
-    OtherIdentity,
+    /// The repository may have data for the volume, so an empty volume is probably a mistake.
+    HasData,
 }
 
 /// Chooses the action. `wait` counts from `since`, the creation of the Restore or of the PVC that it
-/// populates. `others` means that the path has snapshots only under other identities.
+/// populates. `has_data` means that snapshots which do not match may be of this volume.
 #[must_use]
 pub fn missing(
     on: OnMissing,
     since: Timestamp,
     wait: SignedDuration,
     now: Timestamp,
-    others: bool,
+    has_data: bool,
 ) -> Missing {
     let until = since.checked_add(wait).unwrap_or(Timestamp::MAX);
     if now < until {
@@ -40,7 +40,7 @@ pub fn missing(
     }
     match on {
         OnMissing::Fail => Missing::Fail,
-        OnMissing::Continue if others => Missing::OtherIdentity,
+        OnMissing::Continue if has_data => Missing::HasData,
         OnMissing::Continue => Missing::Continue,
     }
 }

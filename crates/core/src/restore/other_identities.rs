@@ -3,7 +3,10 @@
 
 use super::{Candidate, Wanted};
 use crate::identity::{namespace_of, recorded_namespace};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The hostname of VolSync's restic snapshots. VolSync uses one repository per PVC and records no other identity.
+const VOLSYNC_HOST: &str = "volsync";
 
 /// Limits the search to the snapshots of one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -12,38 +15,54 @@ pub struct SearchScope {
     pub namespace: Option<String>,
     /// `spec.identityDefaults.cluster` of the repository.
     pub cluster: Option<String>,
+    /// Name of the PVC that the policy backs up.
+    pub pvc: Option<String>,
 }
 
-/// Returns other identities with snapshots of the requested path (`user@host`), and non-PVC paths of the
-/// requested identity (`user@host:path`). Empty if no path is requested or the requested source has
-/// snapshots.
+/// Returns the sources that may hold the requested volume's data, as `user@host`, followed by `:path` if the path differs.
+/// Empty if no path is requested or the requested source has snapshots.
 #[must_use]
 pub fn other_names(candidates: &[Candidate], wanted: &Wanted, scope: &SearchScope) -> BTreeSet<String> {
-    let same_path = || {
-        let path = wanted.path.as_ref();
-        candidates.iter().filter(move |c| path == Some(&c.path))
+    let Some(wanted_path) = wanted.path.as_deref() else {
+        return BTreeSet::new();
     };
-    let is_requested = |c: &Candidate| c.username == wanted.username && c.hostname == wanted.hostname;
-    if wanted.path.is_none() || same_path().any(is_requested) {
+    let mut sources: BTreeMap<(&str, &str, &str), BTreeSet<&str>> = BTreeMap::new();
+    for c in candidates.iter().filter(|c| in_scope(c, wanted, scope)) {
+        let pvcs = sources.entry((&c.username, &c.hostname, &c.path)).or_default();
+        pvcs.extend(c.pvc.as_deref().into_iter().chain(pvc_of_path(&c.path)));
+    }
+    if sources.contains_key(&(wanted.username.as_str(), wanted.hostname.as_str(), wanted_path)) {
         return BTreeSet::new();
     }
-    // Unrelated policies often share an overridden path such as `/data`, so the path alone identifies nothing.
-    let overridden = wanted.path.as_deref().is_some_and(|path| !is_pvc_path(path));
-    let other_paths = candidates
-        .iter()
-        .filter(|c| is_requested(c) && (overridden || !is_pvc_path(&c.path)))
-        .map(|c| format!("{}@{}:{}", c.username, c.hostname, c.path));
-    same_path()
-        .filter(|c| !overridden || c.username == wanted.username)
-        .filter(|c| in_scope(c, wanted, scope))
-        .map(|c| format!("{}@{}", c.username, c.hostname))
-        .chain(other_paths)
-        .collect()
+    let wanted_pvcs: BTreeSet<&str> = scope
+        .pvc
+        .as_deref()
+        .into_iter()
+        .chain(pvc_of_path(wanted_path))
+        .collect();
+    sources.retain(|&(username, hostname, path), pvcs| {
+        // Unrelated policies often share a path such as `/data`, so a known PVC takes precedence.
+        if !pvcs.is_empty() {
+            return !pvcs.is_disjoint(&wanted_pvcs);
+        }
+        let names_pvc = wanted_pvcs
+            .iter()
+            .any(|&pvc| username == pvc || path.rsplit('/').next() == Some(pvc));
+        names_pvc || path == wanted_path || username == wanted.username || hostname == VOLSYNC_HOST
+    });
+    let name = |(username, hostname, path): (&str, &str, &str)| {
+        if path == wanted_path {
+            format!("{username}@{hostname}")
+        } else {
+            format!("{username}@{hostname}:{path}")
+        }
+    };
+    sources.into_keys().map(name).collect()
 }
 
-/// Whether this is a default PVC source path. Policies may share an identity, so other PVCs are unrelated.
-fn is_pvc_path(path: &str) -> bool {
-    path.strip_prefix("/pvc/").is_some_and(|pvc| !pvc.contains('/'))
+/// The PVC that a default source path names.
+fn pvc_of_path(path: &str) -> Option<&str> {
+    path.strip_prefix("/pvc/").filter(|pvc| !pvc.contains('/'))
 }
 
 /// Hostnames recorded by this cluster keep their namespace when the repository's cluster suffix changes.
@@ -52,7 +71,9 @@ fn in_scope(candidate: &Candidate, wanted: &Wanted, scope: &SearchScope) -> bool
         return true;
     };
     // The requested hostname belongs to this namespace, whatever the username.
-    if candidate.hostname == wanted.hostname {
+    if candidate.hostname == wanted.hostname
+        || (candidate.hostname == VOLSYNC_HOST && candidate.cluster.is_none())
+    {
         return true;
     }
     let local = candidate.cluster.as_deref() == Some(wanted.cluster.as_str());

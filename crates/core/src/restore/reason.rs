@@ -32,6 +32,8 @@ pub enum Reason {
     NamespaceNotAllowed,
     /// The path has snapshots only under another identity.
     OtherIdentity,
+    /// The user and groups to inherit are unknown.
+    SecurityContextNotInherited,
     /// The namespace has not opted in to privileged movers.
     PrivilegedMoverNotPermitted,
     /// A credentials Secret is missing from the Job namespace.
@@ -98,7 +100,7 @@ pub enum Reason {
 
 impl Reason {
     /// Every reason, in the order of the docs.
-    pub const ALL: [Self; 39] = [
+    pub const ALL: [Self; 40] = [
         Self::SnapshotNotFound,
         Self::SnapshotNotReady,
         Self::PolicyNotFound,
@@ -107,6 +109,7 @@ impl Reason {
         Self::RepositoryNotReady,
         Self::NamespaceNotAllowed,
         Self::OtherIdentity,
+        Self::SecurityContextNotInherited,
         Self::PrivilegedMoverNotPermitted,
         Self::MissingCredentialsSecret,
         Self::CredentialProjectionNotAllowed,
@@ -208,7 +211,14 @@ impl Reason {
                 "The policy's identity has no snapshots of its PVC, but similar snapshots exist under \
                  the identities or paths in the condition message. The identity may have changed, so \
                  the restore waits instead of leaving the target empty. Change the policy back to that \
-                 identity, or create a Restore with `source.identity`.",
+                 identity, create a Restore with `source.identity`, or allow an empty volume with the \
+                 annotation in the message.",
+            ),
+            Self::SecurityContextNotInherited => (
+                "SecurityContextNotInherited",
+                Waiting,
+                "`inheritSecurityContextFrom` matches no pod, or the snapshot records no user. Start the \
+                 workload, or set `spec.mover.securityContext.runAsUser`.",
             ),
             Self::PrivilegedMoverNotPermitted => (
                 "PrivilegedMoverNotPermitted",
@@ -331,7 +341,8 @@ impl Reason {
             Self::SnapshotMissing => (
                 "SnapshotMissing",
                 Failed,
-                "No snapshot matches and `onMissingSnapshot` is Fail, or the selected snapshot is no \
+                "No snapshot matches and `onMissingSnapshot` is Fail, the source has snapshots but none \
+                 matches `offset`, `asOf` or `snapshotID`, or the selected snapshot is no \
                  longer in the repository.",
             ),
             Self::AmbiguousIdentity => (

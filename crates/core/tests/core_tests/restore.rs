@@ -16,6 +16,7 @@ fn at(second: i64) -> Timestamp {
 
 fn candidate(id: &str, path: &str, start: i64, cluster: Option<&str>) -> Candidate {
     Candidate {
+        pvc: None,
         id: id.into(),
         username: "p".into(),
         hostname: "n".into(),
@@ -112,7 +113,7 @@ prop_compose! {
         id in "[a-c]{1,2}", user in "[pq]", host in "[nm]", path in "/pvc/[ab]", start in 0i64..6,
         cluster in option::of("here|there"),
     ) -> Candidate {
-        Candidate { id, username: user, hostname: host, path, start: at(start), cluster }
+        Candidate { id, username: user, hostname: host, path, pvc: None, start: at(start), cluster }
     }
 }
 
@@ -134,10 +135,12 @@ fn other_identities_are_scoped_to_namespace() {
         ..candidate("i", path, 1, cluster)
     };
     let own = SearchScope {
+        pvc: None,
         namespace: None,
         cluster: None,
     };
     let shared = |cluster: Option<&str>| SearchScope {
+        pvc: None,
         namespace: Some("n".into()),
         cluster: cluster.map(str::to_owned),
     };
@@ -160,6 +163,7 @@ fn other_identities_are_scoped_to_namespace() {
         ["p@n.lab", "q@n", "r@n.lab"]
     );
     let elsewhere = SearchScope {
+        pvc: None,
         namespace: Some("x".into()),
         cluster: None,
     };
@@ -179,25 +183,46 @@ fn other_identities_are_scoped_to_namespace() {
 }
 
 #[test]
-fn overridden_path_is_matched_by_username() {
+fn renamed_policies_and_other_tools_prevent_an_empty_volume() {
     let scope = SearchScope {
-        namespace: None,
+        namespace: Some("n".into()),
         cluster: None,
+        pvc: Some("a".into()),
     };
-    let mut query = wanted(0, None);
-    query.path = Some("/data".into());
-    let mut all = ["/data", "/data", "/pvc/a"].map(|path| candidate("i", path, 1, None));
-    all[0].username = "unrelated".into();
-    all[1].hostname = "n.old".into();
-    assert_eq!(
-        Vec::from_iter(other_names(&all, &query, &scope)),
-        ["p@n.old", "p@n:/pvc/a"]
-    );
+    for (requested, (username, hostname, path), pvc, expected) in [
+        ("/data", ("renamed", "n", "/data"), Some("a"), Some("renamed@n")),
+        ("/data", ("unrelated", "n", "/data"), Some("b"), None),
+        ("/data", ("unknown", "n", "/data"), None, Some("unknown@n")),
+        ("/data", ("p", "other", "/data"), Some("a"), None),
+        ("/data", ("p", "n", "/pvc/a"), None, Some("p@n:/pvc/a")),
+        ("/pvc/a", ("", "volsync", "/data"), None, Some("@volsync:/data")),
+        ("/pvc/a", ("a", "n", "/data"), None, Some("a@n:/data")),
+        ("/pvc/a", ("k8up", "n", "/data/a"), None, Some("k8up@n:/data/a")),
+        ("/pvc/a", ("k8up", "n", "/data/b"), None, None),
+    ] {
+        let query = Wanted {
+            path: Some(requested.into()),
+            ..wanted(0, None)
+        };
+        // The older snapshot predates the recording of PVC names.
+        let all = [None, pvc].map(|pvc| Candidate {
+            username: username.into(),
+            hostname: hostname.into(),
+            pvc: pvc.map(str::to_owned),
+            ..candidate("i", path, 1, None)
+        });
+        assert_eq!(
+            Vec::from_iter(other_names(&all, &query, &scope)),
+            Vec::from_iter(expected),
+            "{all:?}"
+        );
+    }
 }
 
 #[test]
 fn other_paths_are_reported_except_other_pvcs() {
     let scope = SearchScope {
+        pvc: None,
         namespace: Some("n".into()),
         cluster: None,
     };
@@ -272,7 +297,7 @@ proptest! {
             (OnMissing::Fail, false, Missing::Fail),
             (OnMissing::Fail, true, Missing::Fail),
             (OnMissing::Continue, false, Missing::Continue),
-            (OnMissing::Continue, true, Missing::OtherIdentity),
+            (OnMissing::Continue, true, Missing::HasData),
         ] {
             let decided = missing(on, at(since), SignedDuration::from_secs(wait), at(now), others);
             if now < since + wait {

@@ -17,7 +17,7 @@ const DIGITS: usize = 32;
 
 /// Whether maintenance would treat `name` as its own. With more parallel listings than prefixes, kopia only
 /// lists packs whose second character is a hex digit.
-fn at_risk(name: &str, parallelism: u32) -> bool {
+pub(super) fn at_risk(name: &str, parallelism: u32) -> bool {
     let pack = name.strip_prefix(['p', 'q']);
     let deleted = name.starts_with('_')
         || pack.is_some_and(|rest| (1..=KINDS).contains(&parallelism) || rest.get(..1).is_some_and(is_hex));
@@ -35,7 +35,7 @@ fn is_kopia_blob(name: &str) -> bool {
 }
 
 /// The JSON object on a line of `blob list --json`; `None` for the array brackets.
-fn row(line: &[u8]) -> Option<&[u8]> {
+pub(super) fn row(line: &[u8]) -> Option<&[u8]> {
     let line = line.trim_ascii();
     let line = line.strip_suffix(b",").unwrap_or(line);
     (!matches!(line, b"" | b"[" | b"]")).then_some(line)

@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::classify::{self, Phase};
-use super::{output, progress, restore};
+use super::{foreign_objects, maintenance, metadata_diff, output, progress, restore};
 use crate::ErrorClass;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -51,6 +51,37 @@ proptest! {
                 prop_assert!(listing.contains(row["id"].as_str().unwrap()));
             }
         }
+    }
+
+    #[test]
+    fn other_stdout_parsers_never_panic(stdout in mutated("stdout")) {
+        if let Ok(manifest) = output::parse::<output::Manifest>("", stdout.as_bytes()) {
+            manifest.read_errors();
+            manifest.info();
+        }
+        if let Ok(info) = output::parse("", stdout.as_bytes()) {
+            maintenance::marked(&info);
+        }
+        let _ = output::parse::<output::Status>("", stdout.as_bytes());
+        maintenance::total(&stdout);
+        for line in stdout.lines() {
+            foreign_objects::row(line.as_bytes());
+        }
+    }
+
+    #[test]
+    fn object_names_never_panic(name in "(_log_|[pqsxIZk])?([0-9a-f]{0,33}.?){0,3}", parallelism in 0..300_u32) {
+        foreign_objects::at_risk(&name, parallelism);
+        output::is_directory_id(&name);
+        prop_assert!(!output::is_manifest_id(&name) || name.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    }
+
+    #[test]
+    fn directory_entries_never_panic(mode in "[0-9]{0,12}|.{0,4}", year in 0..10_000, uid: u32) {
+        let mtime = format!("{year:04}-01-01T00:00:00.5Z");
+        let entry = json!({ "name": "a", "type": "f", "obj": "", "mode": mode, "mtime": mtime, "uid": uid });
+        let entry: metadata_diff::Entry = serde_json::from_value(entry).unwrap();
+        entry.differences(&std::fs::metadata("/").unwrap(), &crate::RestoreOptions::default());
     }
 
     #[test]

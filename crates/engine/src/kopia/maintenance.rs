@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 /// `maintenance info --json`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Info {
+pub(super) struct Info {
     #[serde(default)]
     owner: String,
     /// Number of parallel blob listings during maintenance; 0 is kopia's default.
@@ -48,7 +48,7 @@ struct Extra {
 
 /// Unreferenced bytes found by the latest garbage collection: contents too recent to delete, plus contents
 /// removed from the index whose packs still exist.
-fn marked(info: &Info) -> Option<u64> {
+pub(super) fn marked(info: &Info) -> Option<u64> {
     let latest = info
         .schedule
         .runs
@@ -65,7 +65,7 @@ fn marked(info: &Info) -> Option<u64> {
 }
 
 /// The line `Total: 273638` of `blob stats --raw`.
-fn total(stdout: &str) -> Option<u64> {
+pub(super) fn total(stdout: &str) -> Option<u64> {
     let line = stdout.lines().find_map(|line| line.strip_prefix("Total: "))?;
     line.trim().parse().ok()
 }

@@ -196,7 +196,8 @@ impl Connection {
 
         let mut to = std::path::absolute(to).map_err(|cause| EngineError::target(to, cause))?;
         let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
-        options.check_deletion(root.is_some())?;
+        let is_stream = options.delete_extra && root.is_some() && self.is_stream(root)?;
+        options.check_deletion(root.is_some() && !is_stream)?;
         if !options.paths.is_empty() {
             return self.restore_selected(id, root, &to, options, progress);
         }
@@ -210,6 +211,20 @@ impl Connection {
             to.extend(Path::new(&snapshot.source.path).file_name());
         }
         self.restore_entry(id, root, bytes, &to, options, progress)
+    }
+
+    /// Whether the snapshot looks like the result of `--stdin-file`: a directory with one root-owned file of mode 0777.
+    fn is_stream(&self, root: Option<&str>) -> Result<bool, EngineError> {
+        let mut entries = Vec::new();
+        let walked = self.walk(root, |_, entry| {
+            entries.push(!entry.is_directory() && entry.access() == (0, 0, 0o777));
+            Ok(false)
+        });
+        if let Err(why) = walked {
+            self.check_reachable()?;
+            return Err(EngineError::not_restored(why));
+        }
+        Ok(entries == [true])
     }
 
     fn restore_selected(

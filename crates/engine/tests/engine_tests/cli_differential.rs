@@ -2,17 +2,22 @@
 //! compares the results with the source. `HOLDFAST_DIFFERENTIAL_CASES` sets the number of trees (default 2).
 
 use crate::conformance::tree;
-use crate::fidelity::{Setup, noise, on_both_engines};
+use crate::fidelity::{Setup, noise, on_both_engines, while_changing};
+use holdfast_engine::BackupOptions;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
+use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
+
+/// A directory whose files grow and vanish during each backup. Generated names are shorter.
+const LIVE: &str = "changing files";
 
 type Directory = BTreeMap<Vec<u8>, Entry>;
 
@@ -106,6 +111,9 @@ fn create(root: &Path, directory: &Directory) {
 fn assert_same(source: &Path, restored: &Path, direction: &str) {
     let (expected, actual) = (tree(source), tree(restored));
     for path in expected.keys().chain(actual.keys()).collect::<BTreeSet<_>>() {
+        if path.starts_with(LIVE) {
+            continue;
+        }
         let (expected, actual) = (expected.get(path), actual.get(path));
         assert_eq!(
             actual.map(|e| e.0),
@@ -121,6 +129,42 @@ fn assert_same(source: &Path, restored: &Path, direction: &str) {
     }
 }
 
+/// Takes a snapshot while the files in [`LIVE`] change.
+fn with_live_files(source: &Path, snapshot: impl FnOnce() -> String) -> String {
+    let live = source.join(LIVE);
+    fs::create_dir_all(&live).unwrap();
+    let mut log = fs::File::create(live.join("log")).unwrap();
+    log.write_all(&noise(1, 1 << 20)).unwrap();
+    let mut count = 0;
+    let change = || {
+        count += 1;
+        writeln!(log, "{count}").unwrap();
+        fs::write(live.join(count.to_string()), "").unwrap();
+        let _ = fs::remove_file(live.join((count - 20).to_string()));
+    };
+    while_changing(change, snapshot)
+}
+
+fn assert_both_restore(setup: &Setup, id: &str, writer: &str) {
+    let (source, ours, theirs) = (
+        setup.fixture.source(),
+        setup.restore_fresh(id),
+        setup.cli_restore(id),
+    );
+    assert_same(&source, &ours, &format!("{writer} to Holdfast"));
+    assert_same(&source, &theirs, &format!("{writer} to CLI"));
+    assert_same(
+        &theirs.join(LIVE),
+        &ours.join(LIVE),
+        &format!("live files from {writer}"),
+    );
+    let [written, restored] = [source, ours].map(|root| fs::read(root.join(LIVE).join("log")).unwrap());
+    assert!(
+        restored.len() >= 1 << 20 && written.starts_with(&restored),
+        "{writer}"
+    );
+}
+
 on_both_engines!(holdfast_and_cli_agree);
 
 fn holdfast_and_cli_agree(setup: Setup) {
@@ -134,16 +178,23 @@ fn holdfast_and_cli_agree(setup: Setup) {
     };
     let strategy = directories(setup.kopia.is_some());
     let source = setup.fixture.source();
+    // kopia treats a file that vanishes between `lstat` and `open` as unreadable.
+    let options = BackupOptions {
+        ignore_file_errors: setup.kopia.is_some(),
+        ..BackupOptions::default()
+    };
+    if setup.kopia.is_some() {
+        setup.cli(&["policy", "set", "--global", "--ignore-file-errors=true"]);
+    }
     let setup = RefCell::new(setup);
     let result = TestRunner::new(config).run(&strategy, |directory| {
         let mut setup = setup.borrow_mut();
         fs::remove_dir_all(&source).unwrap();
         create(&source, &directory);
-        let id = setup.snapshot();
-        assert_same(&source, &setup.restore_fresh(&id), "Holdfast to Holdfast");
-        assert_same(&source, &setup.cli_restore(&id), "Holdfast to CLI");
-        let id = setup.cli_snapshot(&[source.to_str().unwrap()]);
-        assert_same(&source, &setup.restore_fresh(&id), "CLI to Holdfast");
+        let id = with_live_files(&source, || setup.back_up(options.clone()).unwrap().id);
+        assert_both_restore(&setup, &id, "Holdfast");
+        let id = with_live_files(&source, || setup.cli_snapshot(&[source.to_str().unwrap()]));
+        assert_both_restore(&setup, &id, "CLI");
         Ok(())
     });
     result.unwrap();

@@ -93,7 +93,7 @@ impl Setup {
     }
 
     /// Runs the engine's CLI. restic runs in the source directory, with the file `a` as standard input.
-    fn cli(&self, arguments: &[&str]) {
+    pub fn cli(&self, arguments: &[&str]) {
         if let Some(kopia) = &self.kopia {
             KopiaCli::at(kopia, &self.fixture.repository()).ok(arguments);
             return;
@@ -110,7 +110,8 @@ impl Setup {
             .args(arguments)
             .output()
             .unwrap();
-        assert!(output.status.success(), "{output:?}");
+        // `restic backup` exits with 3 if a file vanished.
+        assert!(matches!(output.status.code(), Some(0 | 3)), "{output:?}");
     }
 
     pub fn cli_snapshot(&self, arguments: &[&str]) -> String {
@@ -124,7 +125,7 @@ impl Setup {
         snapshots.into_iter().max_by_key(|s| s.start).unwrap().id
     }
 
-    /// Restores one of Holdfast's snapshots with the CLI and returns the directory with the files.
+    /// Restores a snapshot of an absolute path with the CLI and returns the directory with the files.
     pub fn cli_restore(&self, id: &str) -> PathBuf {
         let to = self.target().with_file_name(id);
         if self.kopia.is_some() {
@@ -132,7 +133,8 @@ impl Setup {
             return to;
         }
         self.cli(&["restore", id, "--target", to.to_str().unwrap()]);
-        to.join("pvc/data")
+        let listing = self.repository.list().unwrap();
+        to.join(listing.find(id).unwrap().source.path.trim_start_matches('/'))
     }
 
     fn assert_deletion_is_rejected(&self, id: &str) {
@@ -195,7 +197,7 @@ pub fn noise(mut state: u32, length: usize) -> Vec<u8> {
 }
 
 /// Calls `change` repeatedly on another thread until `work` returns.
-fn while_changing<T>(mut change: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
+pub fn while_changing<T>(mut change: impl FnMut() + Send, work: impl FnOnce() -> T) -> T {
     std::thread::scope(|scope| {
         let (_running, finished) = channel::<()>();
         scope.spawn(move || {
@@ -341,6 +343,14 @@ fn restic_stdin_and_multi_path_snapshots_restore_as_stored() {
         assert_eq!(fs::read(setup.restore_fresh(&id).join(file)).unwrap().len(), size);
         setup.assert_deletion_is_rejected(&id);
     }
+}
+
+#[test]
+fn kopia_stdin_snapshot_restores_as_one_file() {
+    let Some(setup) = Setup::kopia() else { return };
+    let id = setup.cli_snapshot(&["/dump", "--stdin-file=db.sql"]);
+    assert!(setup.restore_fresh(&id).join("db.sql").is_file());
+    setup.assert_deletion_is_rejected(&id);
 }
 
 fn non_utf8_names_are_preserved_or_fail_backup(mut setup: Setup) {

@@ -7,39 +7,14 @@ use holdfast_engine::{Effort, Engine, EngineError, ErrorClass, Repository, Snaps
 use std::fs;
 use std::path::{Path, PathBuf};
 
-macro_rules! conforms {
-    ($($name:ident),* $(,)?) => {
-        $(#[test]
-        fn $name() {
-            if binary().is_some() {
-                conformance::$name(&Kopia::default());
-            }
-        })*
-    };
-}
+conformance::suite!(binary().map(Kopia::with_binary));
 
-conforms!(
-    unique_id_is_stable,
-    wrong_password_is_classified,
-    absent_repository_is_not_initialized,
-    unreadable_location_is_not_absent,
-    create_never_overwrites,
-    listing_matches_backup_result,
-    changes_are_deduplicated,
-    unreadable_source_saves_no_snapshot,
-    partly_unreadable_source_saves_no_snapshot,
-    excluded_files_are_omitted,
-    reserved_tags_and_invalid_paths_are_rejected,
-    delete_accepts_absent_and_duplicate_ids,
-    pin_round_trips_and_does_not_block_delete,
-    partial_id_deletes_nothing,
-    listing_is_not_cached,
-    replaced_repository_is_detected,
-    restore_matches_source,
-    restore_applies_existing_file_options,
-    maintenance_marks_only_unreferenced_data,
-    only_owner_runs_maintenance,
-);
+/// Creates a repository with the default format.
+fn create() -> (Fixture, Box<dyn Repository>) {
+    let fixture = Fixture::new();
+    let created = Kopia::default().create(&fixture.repository(), &password());
+    (fixture, created.unwrap())
+}
 
 #[test]
 fn missing_directory_fails_listing() {
@@ -73,10 +48,7 @@ fn deletes_need_exclusive_access_and_ids_may_change() {
 #[test]
 fn kopia_retention_never_expires_holdfast_snapshots() {
     let Some(binary) = binary() else { return };
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     let uids: Vec<String> = (0..13).map(|n| format!("uid-{n}")).collect();
     back_up(
         &fixture,
@@ -132,10 +104,7 @@ fn ignored_read_errors_are_counted() {
     if binary().is_none() {
         return;
     }
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     let remove = partly_unreadable(&fixture);
     let mut back_up = |uid: &str, allowed: bool| {
         let mut request = fixture.request(uid);
@@ -160,10 +129,7 @@ fn socket_fails_backup_only_if_configured() {
     if binary().is_none() {
         return;
     }
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     let _socket = std::os::unix::net::UnixListener::bind(fixture.source().join("socket")).unwrap();
     for (uid, ignore, taken) in [
         ("a", None, true),
@@ -183,10 +149,7 @@ fn socket_fails_backup_only_if_configured() {
 #[test]
 fn applies_compression_options() {
     let Some(binary) = binary() else { return };
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     let cli = KopiaCli::at(&binary, &fixture.repository());
     let displayed = || {
         let displayed = cli.ok(&["policy", "show", "policy@namespace:/pvc/data", "--json"]);
@@ -284,10 +247,7 @@ fn maintenance_never_deletes_unrelated_files() {
     if binary().is_none() {
         return;
     }
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     back_up(&fixture, repository.as_mut(), &["one"]);
     for name in ["passwords.tgz", "_config.yml"] {
         // kopia stores a blob as `<id>.f`.
@@ -367,10 +327,7 @@ fn applies_format_and_parameters() {
 #[test]
 fn foreign_pin_is_listed_and_does_not_block_deletion() {
     let Some(binary) = binary() else { return };
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     let taken = back_up(&fixture, repository.as_mut(), &["one", "two"]);
     assert!(taken.iter().all(|info| !info.pinned));
     let cli = KopiaCli::at(&binary, &fixture.repository());
@@ -415,10 +372,7 @@ fn foreign_pin_is_listed_and_does_not_block_deletion() {
 #[test]
 fn reading_does_not_modify_repository() {
     let Some(binary) = binary() else { return };
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     let cli = KopiaCli::at(&binary, &fixture.repository());
     // A writable connection compacts manifests once there are enough of them.
     let rewritten = (0..20).any(|number| {
@@ -464,10 +418,7 @@ fn damaged_manifest_pack_fails_listing() {
     if binary().is_none() {
         return;
     }
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     back_up(&fixture, repository.as_mut(), &["one"]);
     for pack in files(&fixture.repository().join("q")) {
         fs::write(pack, "damaged").unwrap();
@@ -528,10 +479,7 @@ fn ambiguous_identity_is_rejected() {
     if binary().is_none() {
         return;
     }
-    let fixture = Fixture::new();
-    let mut repository = Kopia::default()
-        .create(&fixture.repository(), &password())
-        .unwrap();
+    let (fixture, mut repository) = create();
     for (username, hostname) in [
         ("a@b", "host"),
         ("a:b", "host"),

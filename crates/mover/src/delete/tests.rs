@@ -1,17 +1,13 @@
 //! Tests batch deletion against a fake repository with injected failures.
 #![allow(clippy::unwrap_used)]
 use super::*;
-use holdfast_engine::{
-    BackupRequest, Depth, Effort, Listing, Maintainer, ProgressCounter, Reclaimed, RestoreOptions, Restored,
-    SnapshotInfo, SourceIdentity,
-};
+use crate::test_support::{snapshot, unexpected_calls};
+use holdfast_engine::{BackupRequest, Listing, SnapshotInfo};
 use holdfast_protocol::result_codes::ResultCode;
 use holdfast_protocol::work::Source;
-use jiff::Timestamp;
 use proptest::prelude::*;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::path::Path;
 
 /// How the fake's `delete` fails.
 #[derive(Debug, Clone, Copy)]
@@ -84,23 +80,7 @@ impl Repository for Fake {
             return Err(broken("the listing failed"));
         }
         let stored = self.stored.borrow();
-        let snapshots = stored.iter().map(|id| SnapshotInfo {
-            id: id.clone(),
-            source: SourceIdentity {
-                username: "policy".to_owned(),
-                hostname: "ns".to_owned(),
-                path: "/pvc/data".to_owned(),
-            },
-            start: Timestamp::UNIX_EPOCH,
-            end: None,
-            cluster: None,
-            snapshot_uid: None,
-            pinned: false,
-            pin_is_ours: false,
-            root: Some("files".to_owned()),
-            tags: std::collections::BTreeMap::new(),
-            sizes: None,
-        });
+        let snapshots = stored.iter().map(|id| snapshot(id, "/pvc/data"));
         Ok(Listing {
             snapshots: snapshots.collect(),
             unreadable: Vec::new(),
@@ -119,33 +99,7 @@ impl Repository for Fake {
         panic!("asked to pin {id}: {on}");
     }
 
-    fn restore(
-        &self,
-        id: &str,
-        _to: &Path,
-        _options: &RestoreOptions,
-        _meter: &ProgressCounter,
-    ) -> Result<Restored, EngineError> {
-        panic!("asked to restore {id}");
-    }
-
-    fn check(&self, depth: Depth) -> Result<(), EngineError> {
-        panic!("asked to check {depth:?}");
-    }
-
-    fn reclaim(&mut self, _: Effort, _: Option<&str>) -> Result<Reclaimed, EngineError> {
-        panic!("asked to reclaim");
-    }
-    fn maintainer(&self) -> Result<Option<Maintainer>, EngineError> {
-        panic!("asked who maintains");
-    }
-    fn set_maintainer(&mut self, _: &str) -> Result<(), EngineError> {
-        panic!("told who maintains");
-    }
-
-    fn stored_bytes(&self) -> Result<u64, EngineError> {
-        panic!("asked for the size");
-    }
+    unexpected_calls!();
 
     fn delete(&self, ids: &[String]) -> Result<(), EngineError> {
         self.calls.borrow_mut().push(ids.to_vec());

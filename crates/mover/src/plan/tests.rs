@@ -1,11 +1,9 @@
 //! Tests which snapshots a delete Job may delete and which deletions it confirms.
 #![allow(clippy::unwrap_used)]
 use super::*;
-use holdfast_engine::SourceIdentity;
 use holdfast_protocol::work::Source;
 use jiff::Timestamp;
 use proptest::prelude::*;
-use std::collections::BTreeMap;
 
 mod rewritten_ids;
 
@@ -28,22 +26,10 @@ fn member(id: &str) -> BatchMember {
 
 fn listed(id: &str) -> SnapshotInfo {
     SnapshotInfo {
-        id: id.to_owned(),
-        source: SourceIdentity {
-            username: "policy".to_owned(),
-            hostname: "ns".to_owned(),
-            path: "/pvc/data".to_owned(),
-        },
         // Kubernetes timestamps drop this fraction.
         start: Timestamp::new(0, 999_000_000).unwrap(),
-        end: None,
         cluster: Some(CLUSTER[0].to_owned()),
-        snapshot_uid: None,
-        pinned: false,
-        pin_is_ours: false,
-        root: Some("files".to_owned()),
-        tags: BTreeMap::new(),
-        sizes: None,
+        ..crate::test_support::snapshot(id, "/pvc/data")
     }
 }
 

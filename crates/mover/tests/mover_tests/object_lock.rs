@@ -1,35 +1,27 @@
 //! Tests that S3 Object Lock keeps backups restorable after an attack with the mover's own credentials. Requires
 //! `KOPIA_BIN`, `weed` and `curl`.
 
+mod client;
 #[path = "../../../engine/tests/engine_tests/s3/weed.rs"]
 mod weed;
 
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run};
+use client::{Client, SECRET};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BucketAccess, EngineKind, KopiaFormat, Operation};
 use jiff::{SignedDuration, Timestamp};
 use std::fs;
-use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 use weed::Seaweed;
 
-const SECRET: &str = "stolen-secret";
-
 struct LockedBucket {
     server: Seaweed,
+    client: Client,
     fixture: Fixture,
     point_in_time: Option<Timestamp>,
-}
-
-fn elements<'a>(xml: &'a str, name: &str) -> Vec<&'a str> {
-    let (start, end) = (format!("<{name}>"), format!("</{name}>"));
-    xml.split(&start)
-        .skip(1)
-        .map(|rest| rest.split(&end).next().unwrap())
-        .collect()
 }
 
 impl LockedBucket {
@@ -39,38 +31,14 @@ impl LockedBucket {
         fixture.engine = EngineKind::Kopia;
         fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), "key-id").unwrap();
         fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
-        let bucket = Self {
+        let client = Client(server.bucket_at.to_string());
+        client.create_bucket().unwrap();
+        Some(Self {
             server,
+            client,
             fixture,
             point_in_time: None,
-        };
-        bucket
-            .s3("PUT", "", &["-H", "x-amz-bucket-object-lock-enabled: true"])
-            .unwrap();
-        Some(bucket)
-    }
-
-    /// Sends a signed request. Older curl versions need the query sorted, with `=` after every name.
-    fn s3(&self, method: &str, path: &str, arguments: &[&str]) -> Result<String, String> {
-        let output = Command::new("curl")
-            .args(["-s", "--fail-with-body", "--noproxy", "*", "-X", method])
-            .args([
-                "--aws-sigv4",
-                "aws:amz:us-east-1:s3",
-                "-u",
-                &format!("key-id:{SECRET}"),
-            ])
-            .args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"])
-            .args(arguments)
-            .arg(format!("http://{}/locked{path}", self.server.bucket_at))
-            .output()
-            .unwrap();
-        let body = String::from_utf8_lossy(&output.stdout).into_owned();
-        if output.status.success() {
-            Ok(body)
-        } else {
-            Err(body)
-        }
+        })
     }
 
     fn run(&self, operation: Operation, kopia: Option<KopiaFormat>) -> Run {
@@ -125,50 +93,6 @@ impl LockedBucket {
             _ => panic!("{}", run.message),
         }
     }
-
-    fn assert_data_is_locked(&self, mode: &str, until: Timestamp) {
-        let listing = self.s3("GET", "", &[]).unwrap();
-        let mut keys = elements(&listing, "Key");
-        keys.retain(|key| {
-            !key.starts_with("a/_log") && !key.starts_with("a/s") && *key != "a/kopia.maintenance"
-        });
-        assert!(keys.len() >= 4, "{listing}");
-        for key in keys {
-            let lock = self.s3("GET", &format!("/{key}?retention="), &[]).expect(key);
-            let expires: Timestamp = elements(&lock, "RetainUntilDate")[0].parse().unwrap();
-            assert!(lock.contains(mode) && expires >= until, "{key}: {lock}");
-        }
-    }
-
-    /// Tries to shorten the lock of every version and to delete it, then overwrites and deletes every key.
-    fn attack(&self) {
-        let listing = self.s3("GET", "?versions=", &[]).unwrap();
-        let bypass = "x-amz-bypass-governance-retention: true";
-        let soon = Timestamp::now() + SignedDuration::from_mins(10);
-        let shorter = format!(
-            "<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>{soon:.0}</RetainUntilDate></Retention>"
-        );
-        let (mut deleted, mut denied) = (0, 0);
-        for version in elements(&listing, "Version") {
-            let (key, id) = (elements(version, "Key")[0], elements(version, "VersionId")[0]);
-            let shortened = self.s3(
-                "PUT",
-                &format!("/{key}?retention=&versionId={id}"),
-                &["-H", bypass, "-d", &shorter],
-            );
-            match self.s3("DELETE", &format!("/{key}?versionId={id}"), &["-H", bypass]) {
-                Ok(_) => deleted += 1,
-                Err(_) => {
-                    assert!(shortened.unwrap_err().contains("AccessDenied"), "{key}");
-                    denied += 1;
-                }
-            }
-            let _ = self.s3("PUT", &format!("/{key}"), &["-d", "ransom"]);
-            self.s3("DELETE", &format!("/{key}"), &[]).unwrap();
-        }
-        // Logs are not locked, which shows that the credentials can delete versions.
-        assert!(deleted > 0 && denied > 0, "{deleted} deleted, {denied} denied");
-    }
 }
 
 #[test]
@@ -184,13 +108,13 @@ fn kopia_backup_survives_stolen_credentials() {
     fs::write(bucket.fixture.path("source/new"), "written with locks").unwrap();
     let taken = bucket.back_up("with-locks").taken().remove(0);
     // A shorter period is accepted and shortens no lock.
-    bucket.assert_data_is_locked("COMPLIANCE", extended);
+    bucket.client.assert_data_is_locked("COMPLIANCE", extended);
     assert!(bucket.set_retention("COMPLIANCE", 48).unwrap() < extended);
 
     // S3 records modification times in whole seconds.
     let before_attack = Timestamp::now() + SignedDuration::from_secs(1);
     sleep(Duration::from_secs(3));
-    bucket.attack();
+    bucket.client.attack();
     let probe = bucket.run(Operation::Bootstrap { create: false }, None);
     assert_eq!(
         probe.class(),
@@ -221,8 +145,8 @@ fn kopia_governance_locks_can_be_disabled() {
     };
     bucket.connect(true);
     let until = bucket.set_retention("GOVERNANCE", 24).unwrap();
-    bucket.assert_data_is_locked("GOVERNANCE", until);
+    bucket.client.assert_data_is_locked("GOVERNANCE", until);
     assert_eq!(bucket.set_retention("none", 0), None);
-    let lock = bucket.s3("GET", "/a/kopia.blobcfg?retention=", &[]);
+    let lock = bucket.client.s3("GET", "/a/kopia.blobcfg?retention=", &[]);
     assert!(lock.is_err(), "{lock:?}");
 }

@@ -105,12 +105,8 @@ async fn holder(client: &Client, namespace: &str, pvc: &str) -> Result<Option<Ho
     }))
 }
 
-/// Returns the non-mover pods that reference `pvc`, running pods first.
-pub(super) async fn consumers(
-    client: &Client,
-    namespace: &str,
-    pvc: &str,
-) -> Result<Vec<PodSpec>, kube::Error> {
+/// Returns the running and then the pending pods of a namespace, except movers.
+pub(super) async fn workloads(client: &Client, namespace: &str) -> Result<Vec<Pod>, kube::Error> {
     let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
     let no_movers = ListParams::default().labels(&format!("!{}", names::OP_LABEL));
     let mut pods = read::list(&api, &no_movers).await?;
@@ -119,6 +115,16 @@ pub(super) async fn consumers(
     });
     // A pending pod may itself be waiting for the volume on another node.
     pods.sort_by_key(|pod| phase(pod) != "Running");
+    Ok(pods)
+}
+
+/// Returns the [`workloads`] that reference `pvc`.
+pub(super) async fn consumers(
+    client: &Client,
+    namespace: &str,
+    pvc: &str,
+) -> Result<Vec<PodSpec>, kube::Error> {
+    let pods = workloads(client, namespace).await?;
     let uses = |spec: &PodSpec| {
         let mut pvcs = spec
             .volumes

@@ -169,7 +169,7 @@ impl Mover {
         (self.backoff_limit, self.run_once) = (0, true);
     }
 
-    /// Applies the result of [`super::security::backup_settings`], which is not part of the settings hash.
+    /// Applies settings resolved by [`super::security`], which are not part of the settings hash.
     pub fn apply_inherited(&mut self, resolved: &MoverSpec) {
         self.settings = resolved.over(&self.settings);
         self.privileged = resolved.requests_privileges();

@@ -18,6 +18,9 @@ use std::sync::Arc;
 pub const UNEXPECTED_RESULT: &str = "The Job returned a result for a different operation. Check that the \
     operator and mover images have the same version.";
 
+/// A pod that takes longer to start is reported.
+const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(20);
+
 /// The output of a Job's pods.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
@@ -93,7 +96,7 @@ impl MoverJob {
     #[must_use]
     pub fn is_past_startup(&self, now: Timestamp) -> bool {
         let created = self.job.metadata.creation_timestamp.as_ref();
-        created.is_some_and(|t| now.duration_since(t.0) > SignedDuration::from_secs(20))
+        created.is_some_and(|t| now.duration_since(t.0) > USUAL_STARTUP)
     }
 
     /// Describes an unfinished Job for a condition.
@@ -139,15 +142,36 @@ pub async fn observe(ctx: &Context, job: Arc<JobView>) -> Result<MoverJob, Error
 pub async fn diagnose(ctx: &Context, job: Arc<JobView>, pods: Vec<Pod>) -> Result<MoverJob, Error> {
     let (state, output) = (job.state(), newest_output(pods.clone()));
     let mut observed = MoverJob { job, state, output };
-    if observed.output == Output::Missing(NoResult::NoPod)
-        && !observed.is_finished()
+    if !observed.is_finished()
         && observed.is_past_startup(ctx.clock.now())
-        && let Some(cause) = rejection_cause(ctx, &observed.job).await?
+        && let Some(cause) = next_attempt_obstacle(ctx, &observed.job, &pods).await?
     {
-        observed.output = Output::Missing(NoResult::PodRejected(cause));
+        observed.output = Output::Missing(cause);
     }
     super::stuck::detect(&mut observed, &pods, ctx.clock.now());
     Ok(observed)
+}
+
+/// Why the Job's first or next pod does not start. The result of a failed attempt must not hide this.
+async fn next_attempt_obstacle(
+    ctx: &Context,
+    job: &JobView,
+    pods: &[Pod],
+) -> Result<Option<NoResult>, Error> {
+    let created = pods
+        .iter()
+        .filter_map(|pod| Some(pod.metadata.creation_timestamp.as_ref()?.0))
+        .max();
+    let has_failed = |pod: &Pod| pod.status.iter().any(|s| s.phase.as_deref() == Some("Failed"));
+    let others = pods.iter().filter(|pod| !has_failed(pod)).cloned().collect();
+    let is_slow = created.is_some_and(|at| ctx.clock.now().duration_since(at) > USUAL_STARTUP);
+    Ok(match newest_output(others) {
+        Output::Missing(NoResult::NoPod) => rejection_cause(ctx, job, created)
+            .await?
+            .map(NoResult::PodRejected),
+        Output::Missing(cause @ (NoResult::Creating | NoResult::Pending(_))) if is_slow => Some(cause),
+        Output::Missing(_) | Output::Reported { .. } => None,
+    })
 }
 
 async fn events(ctx: &Context, job: &JobView, uid: &str, reason: &str) -> Result<Vec<Event>, Error> {
@@ -155,12 +179,26 @@ async fn events(ctx: &Context, job: &JobView, uid: &str, reason: &str) -> Result
     Ok(list(&ctx.api(&job.key().namespace), &params).await?)
 }
 
-async fn rejection_cause(ctx: &Context, job: &JobView) -> Result<Option<String>, Error> {
+/// The newest rejection of a pod, unless a pod was created since.
+async fn rejection_cause(
+    ctx: &Context,
+    job: &JobView,
+    last_pod: Option<Timestamp>,
+) -> Result<Option<String>, Error> {
     let events = events(ctx, job, job.uid(), "FailedCreate").await?;
-    let newest = events.into_iter().max_by_key(|event| {
-        let time = event.last_timestamp.as_ref().or(event.first_timestamp.as_ref());
-        time.map(|time| time.0)
-    });
+    let time = |event: &Event| {
+        Some(
+            event
+                .last_timestamp
+                .as_ref()
+                .or(event.first_timestamp.as_ref())?
+                .0,
+        )
+    };
+    let newest = events
+        .into_iter()
+        .max_by_key(time)
+        .filter(|event| last_pod.is_none() || time(event) > last_pod);
     Ok(newest.and_then(|event| event.message).map(|text| {
         let cause = text.trim_start_matches("Error creating: ").trim_end_matches('.');
         // Events have no structured cause. The text only selects a hint.
@@ -170,7 +208,7 @@ async fn rejection_cause(ctx: &Context, job: &JobView) -> Result<Option<String>,
         format!(
             "{cause}. spec.mover.privilegedMode and NFS repositories need a less strict Pod Security \
              level. Run `kubectl label namespace {} --overwrite \
-             pod-security.kubernetes.io/enforce=baseline`, or change the spec and delete the Job",
+             pod-security.kubernetes.io/enforce=baseline`, or change the spec",
             job.key().namespace
         )
     }))

@@ -1,12 +1,17 @@
 //! Determines the security contexts of a Job that accesses a repository. Later layers win: hardened defaults, the
 //! repository's `moverDefaults`, the user and groups inherited from a workload, and the object's own `spec.mover`.
 
+use super::mover::MOVER_UID;
 use super::{StartError, blocked, colocation};
-use crate::context::Context;
-use holdfast_api::SnapshotPolicy;
-use holdfast_api::mover::{MoverDefaults, MoverSpec};
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use holdfast_api::mover::{InheritSecurityContext, MoverDefaults, MoverSpec};
+use holdfast_api::{Restore, SnapshotPolicy};
 use holdfast_core::reasons::BackupReason;
-use k8s_openapi::api::core::v1::{Container, PodSpec};
+use holdfast_core::restore::Reason as RestoreReason;
+use holdfast_protocol::metadata::{BackupMetadata, BackupUser};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, PodSpec};
+use kube::ResourceExt;
 use serde_json::{Value, json};
 
 /// Merges the configured security contexts into a hardened pod spec.
@@ -32,31 +37,114 @@ fn overlay(context: &mut Value, configured: &Value) {
     }
 }
 
-/// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no pod mounts the PVC.
+const NO_POD: &str = "spec.mover.inheritSecurityContextFrom matches no container of a running or pending pod. \
+    Start the workload, or set spec.mover.securityContext.runAsUser.";
+const NOT_RECORDED: &str = "spec.mover.inheritSecurityContextFrom.snapshot is set, but the snapshot does not record \
+    a user. Use a Restore that sets spec.mover.securityContext.runAsUser.";
+
+/// Returns the policy's `spec.mover` with `inheritSecurityContextFrom` resolved. Blocks if no pod matches and no user is set.
 pub async fn backup_settings(
     ctx: &Context,
     policy: &SnapshotPolicy,
 ) -> Result<MoverSpec, StartError<BackupReason>> {
-    let mut spec = policy.spec.mover.clone().unwrap_or_default();
-    let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
-    let Some(pvc) = pvc.filter(|_| spec.inherit_security_context_from.is_some()) else {
+    let spec = policy.spec.mover.clone().unwrap_or_default();
+    let Some(from) = &spec.inherit_security_context_from else {
         return Ok(spec);
     };
-    let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
-    let pods = colocation::consumers(&ctx.client, namespace, &pvc.name).await?;
-    let Some((pod, container)) = pods
-        .iter()
-        .find_map(|pod| Some((pod, mounting_container(pod, &pvc.name)?)))
-    else {
-        let message = format!(
-            "Cannot inherit a security context: no pod mounts PVC {}. Start the workload, or replace \
-             spec.mover.inheritSecurityContextFrom with spec.mover.securityContext in the SnapshotPolicy.",
-            pvc.name
-        );
-        return Err(blocked(BackupReason::SourcePodNotFound, message));
+    let pvc = policy.spec.sources.first().and_then(|source| source.pvc.as_ref());
+    let namespace = policy.namespace().unwrap_or_default();
+    let found = find_workload(ctx, &namespace, from, pvc.map(|pvc| pvc.name.as_str())).await?;
+    inherit(spec, found).ok_or_else(|| {
+        blocked(
+            BackupReason::SourcePodNotFound,
+            format!("SnapshotPolicy {}: {NO_POD}", policy.name_any()),
+        )
+    })
+}
+
+/// Like [`backup_settings`], for a Restore whose snapshot has been selected.
+pub async fn restore_settings(
+    ctx: &Context,
+    restore: &Restore,
+) -> Result<MoverSpec, StartError<RestoreReason>> {
+    let spec = restore.spec.mover.clone().unwrap_or_default();
+    let Some(from) = &spec.inherit_security_context_from else {
+        return Ok(spec);
     };
-    inherit(&mut spec.own, pod, container);
-    Ok(spec)
+    let (found, message) = if from.snapshot.is_some() {
+        (recorded_user(restore), NOT_RECORDED)
+    } else {
+        let namespace = restore.namespace().unwrap_or_default();
+        (find_workload(ctx, &namespace, from, None).await?, NO_POD)
+    };
+    inherit(spec, found).ok_or_else(|| blocked(RestoreReason::SecurityContextNotInherited, message))
+}
+
+/// The snapshot tag that records the PVC and the user of a backup. `spec` is the result of [`backup_settings`].
+#[must_use]
+pub fn metadata_tag(pvc: &str, spec: &MoverSpec, repository: &RepositoryView) -> (String, String) {
+    let settings = spec.over(&repository.mover_defaults());
+    let uid = if spec.requests_privileges() {
+        Some(0)
+    } else {
+        settings.user()
+    };
+    let user = BackupUser {
+        uid: uid.unwrap_or(MOVER_UID).try_into().ok(),
+        gid: settings.group().unwrap_or(MOVER_UID).try_into().ok(),
+        fs_group: settings
+            .pod_security_context
+            .and_then(|pod| pod.fs_group?.try_into().ok()),
+    };
+    BackupMetadata::tag(pvc, user, spec.inherit_security_context_from.is_some())
+}
+
+fn recorded_user(restore: &Restore) -> Option<PodSecurityContext> {
+    let user = restore.status.as_ref()?.resolved.as_ref()?.backup_user.as_ref()?;
+    Some(PodSecurityContext {
+        run_as_user: user.uid,
+        run_as_group: user.gid,
+        fs_group: user.fs_group,
+        ..PodSecurityContext::default()
+    })
+}
+
+async fn find_workload(
+    ctx: &Context,
+    namespace: &str,
+    from: &InheritSecurityContext,
+    pvc: Option<&str>,
+) -> Result<Option<PodSecurityContext>, Error> {
+    let pods = colocation::workloads(&ctx.client, namespace).await?;
+    Ok(pods.iter().find_map(|pod| selected_context(pod, from, pvc)))
+}
+
+/// If `from` selects a container of the pod, returns the pod's security context with that container's user and group.
+fn selected_context(
+    pod: &Pod,
+    from: &InheritSecurityContext,
+    pvc: Option<&str>,
+) -> Option<PodSecurityContext> {
+    let spec = pod.spec.as_ref()?;
+    let (name, default) = match &from.workload_selector {
+        Some(workload) if workload.pod_selector.selects(pod.labels()) => {
+            (&workload.container, spec.containers.first()?)
+        }
+        Some(_) => return None,
+        None => (
+            &from.pvc_consumer.as_ref()?.container,
+            mounting_container(spec, pvc?)?,
+        ),
+    };
+    let container = match name {
+        Some(name) => spec.containers.iter().find(|c| c.name == *name)?,
+        None => default,
+    };
+    let container = container.security_context.clone().unwrap_or_default();
+    let mut context = spec.security_context.clone().unwrap_or_default();
+    context.run_as_user = container.run_as_user.or(context.run_as_user);
+    context.run_as_group = container.run_as_group.or(context.run_as_group);
+    Some(context)
 }
 
 fn mounting_container<'a>(pod: &'a PodSpec, pvc: &str) -> Option<&'a Container> {
@@ -76,14 +164,19 @@ fn mounting_container<'a>(pod: &'a PodSpec, pvc: &str) -> Option<&'a Container> 
 }
 
 /// Copies only the user and groups. A workload's other privileges are not needed to read its files.
-fn inherit(settings: &mut MoverDefaults, pod: &PodSpec, container: &Container) {
-    let pod = pod.security_context.clone().unwrap_or_default();
-    let container = container.security_context.clone().unwrap_or_default();
-    let user = settings.user().or(container.run_as_user).or(pod.run_as_user);
-    let group = settings.group().or(container.run_as_group).or(pod.run_as_group);
-    let own = settings.security_context.get_or_insert_default();
+/// Returns `None` if there is neither a context to inherit nor an explicit user.
+fn inherit(mut spec: MoverSpec, from: Option<PodSecurityContext>) -> Option<MoverSpec> {
+    let Some(from) = from else {
+        return spec.own.user().is_some().then_some(spec);
+    };
+    let (user, group) = (
+        spec.own.user().or(from.run_as_user),
+        spec.own.group().or(from.run_as_group),
+    );
+    let own = spec.own.security_context.get_or_insert_default();
     (own.run_as_user, own.run_as_group) = (user, group);
-    let own = settings.pod_security_context.get_or_insert_default();
-    own.fs_group = own.fs_group.or(pod.fs_group);
-    own.supplemental_groups = own.supplemental_groups.take().or(pod.supplemental_groups);
+    let own = spec.own.pod_security_context.get_or_insert_default();
+    own.fs_group = own.fs_group.or(from.fs_group);
+    own.supplemental_groups = own.supplemental_groups.take().or(from.supplemental_groups);
+    Some(spec)
 }

@@ -8,7 +8,7 @@ use holdfast_api::mover::MoverSpec;
 use holdfast_api::names;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::JobCondition;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{ContainerStateTerminated, Pod};
 use kube::ResourceExt;
 use kube::api::PropagationPolicy;
 use std::sync::Arc;
@@ -51,11 +51,15 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     let configured = job
         .annotation(names::POD_STARTUP_SECONDS)
         .and_then(|s| s.parse().ok());
-    // Resuming the Job or replacing an evicted pod restarts the clock.
+    // Resuming the Job, a failed attempt or a new pod restarts the clock.
     let transitions = job.status.iter().flat_map(|status| &status.conditions);
     let since = transitions
         .filter_map(|c| c.last_transition_time.clone())
         .chain(pods.iter().filter_map(|pod| pod.creation_timestamp()))
+        .chain(
+            pods.iter()
+                .filter_map(|pod| termination(pod)?.finished_at.clone()),
+        )
         .chain(job.metadata.creation_timestamp.clone())
         .map(|time| time.0)
         .max();
@@ -68,12 +72,17 @@ pub fn detect(observed: &mut MoverJob, pods: &[Pod], now: Timestamp) {
     }
 }
 
+fn termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    let mover = containers.iter().find(|c| c.name == "mover")?;
+    mover.state.as_ref()?.terminated.as_ref()
+}
+
 /// The mover's exit code, if another container keeps its pod from finishing.
 fn exit_code_behind_sidecar(pod: &Pod) -> Option<i32> {
     let status = pod.status.as_ref()?;
     let containers = status.container_statuses.as_ref()?;
-    let mover = containers.iter().find(|c| c.name == "mover")?;
-    let code = mover.state.as_ref()?.terminated.as_ref()?.exit_code;
+    let code = termination(pod)?.exit_code;
     let active = matches!(status.phase.as_deref(), Some("Running" | "Pending"));
     (containers.len() > 1 && active && pod.metadata.deletion_timestamp.is_none()).then_some(code)
 }
@@ -107,7 +116,11 @@ pub async fn replace_if_outdated(
         .job
         .annotation(names::SETTINGS_HASH)
         .is_some_and(|hash| hash != current);
-    if !changed || startup_obstacle(job).is_none() || !job.is_past_startup(ctx.clock.now()) {
+    if !changed
+        || job.is_finished()
+        || startup_obstacle(job).is_none()
+        || !job.is_past_startup(ctx.clock.now())
+    {
         return Ok(false);
     }
     tracing::info!(job = %job.job.key(), "replacing a Job that has not started because its settings changed");

@@ -136,6 +136,88 @@ async fn user_and_groups_are_inherited_from_the_pvc_consumer() {
     assert!(contexts(&job)["securityContext"]["privileged"].is_null());
 }
 
+fn fixture_with_workloads() -> Fixture {
+    let fixture = Fixture::new(10);
+    for (name, app, tier, user) in [
+        ("a", "web", "main", 1),
+        ("b", "db", "test", 2),
+        ("c", "db", "main", 3),
+    ] {
+        let pod = json!({
+            "metadata": { "name": name, "namespace": "backup", "labels": { "app": app, "tier": tier } },
+            "spec": {
+                "containers": [
+                    { "name": "sidecar", "volumeMounts": [{ "name": "v", "mountPath": "/v" }] },
+                    { "name": app, "securityContext": { "runAsUser": user } },
+                ],
+                "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "data" } }],
+            },
+        });
+        fixture.server.put(&format!("{NAMESPACE}/pods/{name}"), pod);
+    }
+    fixture
+}
+
+#[tokio::test]
+async fn user_is_inherited_from_the_selected_container() {
+    let spec = |from: Value| json!({ "mover": { "inheritSecurityContextFrom": from } });
+    let user = |job: Value| contexts(&job)["securityContext"]["runAsUser"].take();
+    for selector in [
+        json!({ "matchLabels": { "tier": "main" } }),
+        json!({ "matchExpressions": [{ "key": "tier", "operator": "NotIn", "values": ["test"] }] }),
+    ] {
+        let spec = spec(json!({ "workloadSelector": { "podSelector": selector, "container": "db" } }));
+        assert_eq!(
+            user(fixture_with_workloads().backup_job(spec.clone(), json!({})).await),
+            3
+        );
+        let fixture = fixture_with_workloads();
+        fixture.restore_of(spec);
+        assert_eq!(user(fixture.writing_job().await), 3);
+    }
+    let mut spec = spec(json!({ "pvcConsumer": { "container": "web" } }));
+    assert_eq!(
+        user(fixture_with_workloads().backup_job(spec.clone(), json!({})).await),
+        1
+    );
+    // An explicit user needs no pod.
+    spec["mover"]["securityContext"] = json!({ "runAsUser": 4 });
+    assert_eq!(user(Fixture::new(10).backup_job(spec, json!({})).await), 4);
+}
+
+#[tokio::test]
+async fn restore_inherits_the_user_recorded_with_the_snapshot() {
+    for (user, expected) in [
+        (Value::Null, "SecurityContextNotInherited"),
+        (json!({ "uid": 0 }), "PrivilegedMoverNotPermitted"),
+        (json!({ "uid": 5, "fsGroup": 0 }), "PrivilegedMoverNotPermitted"),
+        (json!({ "uid": 5, "gid": 6, "fsGroup": 7 }), "Restoring"),
+    ] {
+        let fixture = Fixture::new(10);
+        fixture.restore_of(json!({ "mover": { "inheritSecurityContextFrom": { "snapshot": {} } } }));
+        fixture.reconcile_restore().await;
+        let result = json!({ "version": 1, "result": { "restore": { "resolved": { "of_identity": 1, "found": {
+            "snapshotId": "s", "startTime": "2026-01-01T00:00:00Z", "backupUser": user,
+            "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+        } } } } });
+        fixture.end(&fixture.only_job().0, &result.to_string(), true);
+        fixture.reconcile_restore().await;
+        let restore = fixture
+            .server
+            .get(&snapshot_path("back").replace("/snapshots/", "/restores/"));
+        assert_eq!(fixture.condition(&restore.unwrap(), "Ready").1, expected);
+        let job = fixture.server.get(&format!("{JOBS}/back-restore"));
+        assert_eq!(job.is_some(), expected == "Restoring");
+        if let Some(job) = job {
+            let container = json!({ "runAsUser": 5, "runAsGroup": 6 });
+            assert_applied(
+                &job,
+                &json!({ "securityContext": container, "podSecurityContext": { "fsGroup": 7 } }),
+            );
+        }
+    }
+}
+
 fn cache_pvc(fixture: &Fixture, job: &Value) -> Option<Value> {
     let volumes = job["spec"]["template"]["spec"]["volumes"].as_array().unwrap();
     let cache = volumes.iter().find(|volume| volume["name"] == "cache").unwrap();

@@ -127,6 +127,7 @@ async fn own_identity_is_restored_from_another_cluster_without_annotation() {
     fixture.resolve_restore().await;
     let source = json!({ "username": "p", "hostname": "backup.lab", "path": "/pvc/data" });
     let found = ResolvedSnapshot {
+        backup_user: None,
         snapshot_id: "s".into(),
         source: serde_json::from_value(source).unwrap(),
         start_time: jiff::Timestamp::UNIX_EPOCH,

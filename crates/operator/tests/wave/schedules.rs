@@ -573,6 +573,17 @@ async fn schedule_without_successful_backups_is_not_ready() {
         }
         expect(ready, "BackupsOverdue").await;
     }
+    // A manual backup that succeeded after the stuck run was due does not hide the stall.
+    let ago = |minutes| json!(Timestamp::now() - SignedDuration::from_mins(minutes));
+    fixture
+        .server
+        .edit(&schedule_path(), |s| s["status"]["lastSchedule"]["at"] = ago(39));
+    fixture
+        .server
+        .edit(&format!("{GROUP}/snapshotpolicies/web"), |p| {
+            p["status"]["lastSuccessfulSnapshot"] = ago(38)
+        });
+    expect("False", "BackupsOverdue").await;
     fixture
         .server
         .edit(&child, |s| s["status"]["phase"] = json!("Failed"));

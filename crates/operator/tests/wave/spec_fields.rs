@@ -141,7 +141,12 @@ async fn identity_source_and_tags_are_passed_to_mover() {
         actual["source"],
         json!({ "username": "who", "hostname": "where", "path": "/pvc/photos" })
     );
-    assert_eq!(actual["tags"], json!({ "why": "upgrade" }));
+    assert_eq!(actual["tags"]["why"], "upgrade");
+    let metadata: Value = serde_json::from_str(actual["tags"]["kopiur-meta"].as_str().unwrap()).unwrap();
+    assert_eq!(
+        metadata,
+        json!({ "schema": 1, "src": "explicit", "uid": 65532, "gid": 65532, "pvc": "photos" })
+    );
     assert_eq!(actual["description"], "before 3.0");
     assert!(volumes(&job).contains(r#""claimName":"photos""#), "{job}");
 

@@ -1,8 +1,8 @@
 //! Tests Jobs whose pod cannot start or is kept alive by a sidecar, and restores that must not be repeated.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
-use holdfast_operator::cache::keys::ObjectKey;
-use holdfast_operator::controllers::{maintenance, reconcile_snapshot, restore};
+use holdfast_operator::cache::keys::{ObjectKey, RepositoryKey};
+use holdfast_operator::controllers::{maintenance, reconcile_snapshot, repository, restore};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
@@ -58,7 +58,7 @@ fn reject_pods(fixture: &Fixture, job: &str, seconds: i64) {
     fixture.server.set_created(job, ago(seconds));
     let event = json!({
         "metadata": { "name": "e" }, "involvedObject": { "uid": uid(fixture, job) },
-        "reason": "FailedCreate", "message": "failed quota: must specify limits.cpu",
+        "lastTimestamp": ago(0), "reason": "FailedCreate", "message": "failed quota: must specify limits.cpu",
     });
     fixture.server.put("/api/v1/namespaces/backup/events/e", event);
 }
@@ -201,5 +201,82 @@ async fn destructive_restore_gets_one_pod_unless_retries_are_requested() {
         let spec = fixture.server.get(&job).unwrap()["spec"].take();
         assert_eq!(spec["backoffLimit"], retries);
         assert_eq!(spec["podFailurePolicy"]["rules"][0]["action"], on_eviction);
+    }
+}
+
+#[tokio::test]
+async fn stuck_retry_is_diagnosed_bounded_and_replaced() {
+    for (rejected, age) in [(true, 30), (false, 30), (true, 301), (false, 301)] {
+        let (fixture, job) = start(KINDS[0], json!({})).await;
+        let first = uid(&fixture, &job);
+        with_sidecar(
+            &fixture,
+            &job,
+            exited(""),
+            json!({ "terminated": { "exitCode": 137 } }),
+        );
+        let failed = "/api/v1/namespaces/backup/pods/a-x";
+        fixture
+            .server
+            .edit(failed, |pod| pod["status"]["phase"] = json!("Failed"));
+        if rejected {
+            reject_pods(&fixture, &job, age);
+        } else {
+            let (mut pod, path) = (fixture.server.get(failed).unwrap(), format!("{failed}2"));
+            pod["metadata"]["name"] = json!("a-x2");
+            let condition =
+                json!({ "type": "PodScheduled", "status": "False", "message": "Insufficient cpu" });
+            pod["status"] = json!({ "phase": "Pending", "conditions": [condition] });
+            fixture.server.put(&path, pod);
+            fixture.server.set_created(&path, ago(age));
+        }
+        let status = reconcile(&fixture, KINDS[0]).await;
+        assert!(status.to_string().contains("cpu"), "{status}");
+        assert_eq!(status["phase"] == "Failed", age > 300, "{status}");
+        set_limits(&fixture);
+        for _ in 0..3 {
+            reconcile(&fixture, KINDS[0]).await;
+        }
+        assert_eq!(uid(&fixture, &job) == first, age > 300);
+    }
+}
+
+#[tokio::test]
+async fn rejected_connection_job_is_replaced_and_not_reported_as_slow() {
+    let fixture = Fixture::new(10);
+    let key = RepositoryKey::Repository {
+        namespace: "backup".into(),
+        name: "nas".into(),
+    };
+    let reconcile = async || repository::reconcile(&fixture.ctx, &key).await.unwrap();
+    reconcile().await;
+    let (job, first) = fixture.only_job();
+    reject_pods(&fixture, &job, 30);
+    set_limits(&fixture);
+    reconcile().await;
+    reconcile().await;
+    assert_ne!(uid(&fixture, &job), first["metadata"]["uid"]);
+    reject_pods(&fixture, &job, 110);
+    reconcile().await;
+    let (_, reason, message) = fixture.condition(&fixture.server.get(&repository_path()).unwrap(), "Ready");
+    assert_eq!(reason, "BootstrapJobFailed");
+    assert!(message.contains("limits.cpu"), "{message}");
+}
+
+#[tokio::test]
+async fn deleted_job_of_a_destructive_restore_is_not_recreated() {
+    for overwrite in [false, true] {
+        let (fixture, job) = start(KINDS[1], json!({ "options": { "overwriteFiles": overwrite } })).await;
+        // A Job that never had a pod is still replaced.
+        reject_pods(&fixture, &job, 30);
+        set_limits(&fixture);
+        fixture.reconcile_restore().await;
+        assert_eq!(reconcile(&fixture, KINDS[1]).await["phase"], "Restoring");
+        fixture.server.remove(&job);
+        assert_eq!(
+            reconcile(&fixture, KINDS[1]).await["phase"] == "Failed",
+            overwrite
+        );
+        assert_eq!(fixture.server.get(&job).is_none(), overwrite);
     }
 }

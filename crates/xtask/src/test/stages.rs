@@ -316,6 +316,10 @@ fn scenarios(context: &Context, profile: &str, engine: EngineName) -> Result<Out
         None => paths::ClusterPaths::new(&context.workspace, CLUSTER)?.kubeconfig(),
     };
     env.push(("HOLDFAST_E2E_KUBECONFIG", kubeconfig.into()));
+    if context.args.full && cluster::preflight::is_root() {
+        let tools = Vec::from_iter(cluster::weed()?.into_iter().chain([cluster::restic()?]));
+        env.push(("PATH", cluster::path_with(&tools)?));
+    }
     env.extend(context.args.full.then(|| (tier::FULL, "1".into())));
     context.runner()?.nextest(context, profile, env)
 }

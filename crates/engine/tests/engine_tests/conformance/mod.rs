@@ -665,3 +665,41 @@ pub fn only_owner_runs_maintenance(engine: &dyn Engine) {
         again.reclaim(effort, Some("cluster-a/vault")).unwrap();
     }
 }
+
+/// Defines a test for each case that needs only an engine. The tests are skipped if `$engine` is `None`.
+macro_rules! suite {
+    ($engine:expr) => {
+        conformance::suite!($engine;
+            unique_id_is_stable,
+            wrong_password_is_classified,
+            absent_repository_is_not_initialized,
+            unreadable_location_is_not_absent,
+            create_never_overwrites,
+            listing_matches_backup_result,
+            changes_are_deduplicated,
+            unreadable_source_saves_no_snapshot,
+            partly_unreadable_source_saves_no_snapshot,
+            excluded_files_are_omitted,
+            reserved_tags_and_invalid_paths_are_rejected,
+            delete_accepts_absent_and_duplicate_ids,
+            pin_round_trips_and_does_not_block_delete,
+            partial_id_deletes_nothing,
+            listing_is_not_cached,
+            replaced_repository_is_detected,
+            restore_matches_source,
+            restore_applies_existing_file_options,
+            maintenance_marks_only_unreferenced_data,
+            only_owner_runs_maintenance,
+        );
+    };
+    ($engine:expr; $($name:ident,)*) => {$(
+        #[test]
+        fn $name() {
+            if let Some(engine) = $engine {
+                conformance::$name(&engine);
+            }
+        }
+    )*};
+}
+
+pub(crate) use suite;

@@ -3,7 +3,7 @@
 use super::object_lock;
 use super::observe::Facts;
 use crate::cache::views::{JobState, RepositoryView};
-use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
+use crate::jobs::{MoverJob, NoResult, UNEXPECTED_RESULT};
 use crate::repository::access::{deadline, probe};
 use crate::repository::scan::{NextScan, ScanRequest, next_scan};
 use holdfast_api::names;
@@ -188,8 +188,8 @@ fn decide_bootstrap(facts: &Facts, job: &MoverJob, failures: u32, now: Timestamp
     if job.is_finished() {
         return bootstrap_result(facts, job, retry_at);
     }
-    if let Some(message) = never_started(facts, job, now) {
-        return Step::Failed(Reason::BackendUnreachable, message, retry_at);
+    if let Some((reason, message)) = never_started(facts, job, now) {
+        return Step::Failed(reason, message, retry_at);
     }
     let delay = SignedDuration::from_secs(5);
     if facts.is_probe() {
@@ -244,18 +244,29 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
 /// How long before its deadline a Job is diagnosed. Afterwards the pod and its status are gone.
 const DIAGNOSIS_MARGIN: SignedDuration = SignedDuration::from_secs(20);
 
-/// Detects a volume that cannot be mounted, which would otherwise look like a slow repository.
-fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<String> {
+/// Detects a pod that cannot start, which would otherwise look like a slow repository.
+fn never_started(facts: &Facts, job: &MoverJob, now: Timestamp) -> Option<(Reason, String)> {
     let created = job.job.metadata.creation_timestamp.as_ref()?.0;
     let timeout = SignedDuration::from_secs(deadline(&facts.view)) - DIAGNOSIS_MARGIN;
-    (facts.mounting && now.duration_since(created) >= timeout).then(|| {
-        format!(
+    if now.duration_since(created) < timeout || !job.is_past_startup(now) {
+        return None;
+    }
+    if let Err(cause @ (NoResult::PodRejected(_) | NoResult::Pending(_))) = job.output.outcome() {
+        let message = format!(
+            "Job {} could not start and will be retried: {cause}.",
+            job.job.key()
+        );
+        return Some((Reason::BootstrapJobFailed, message));
+    }
+    facts.mounting.then(|| {
+        let message = format!(
             "The pod of Job {} could not mount the repository volume within {} s and will be retried. \
              Check `kubectl -n {} get events`; for NFS, check the server and its exports.",
             job.job.key(),
             timeout.as_secs(),
             job.job.key().namespace
-        )
+        );
+        (Reason::BackendUnreachable, message)
     })
 }
 

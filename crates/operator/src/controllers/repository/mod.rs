@@ -39,6 +39,11 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     ctx.metrics.maintenance_configured(key, configured);
     let rejected = maintenance.reason == managed::Reason::MaintenanceApplyFailed;
     let facts = observe::facts(ctx, view, overlaps, maintenance).await?;
+    for job in facts.bootstrap.iter().chain(&facts.list) {
+        if crate::jobs::replace_if_outdated(ctx, job, &facts.view, None).await? {
+            return Ok(Next::After(Duration::from_secs(2)));
+        }
+    }
     let now = ctx.clock.now();
     let step = decide::decide(&facts, now);
     let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;

@@ -7,7 +7,7 @@ use super::{credentials, finish, job, report};
 use crate::cache::keys::ObjectKey;
 use crate::cache::views::{JobView, RepositoryView};
 use crate::context::{Context, Error};
-use crate::jobs::{self, MoverJob, Owner, colocation};
+use crate::jobs::{self, Mover, MoverJob, Owner, StartError, colocation, privileged};
 use crate::runtime::queue::Next;
 use crate::runtime::write::WriteError;
 use holdfast_api::restore::{PvcIdentity, ResolvedRestore, RestoreProgress, RestoreStatus, TargetStatus};
@@ -214,6 +214,11 @@ async fn start(
     now: Timestamp,
 ) -> Result<Next, Error> {
     let mut mover = job::mover(ctx, &facts.view, repository, operation, target.clone());
+    if target.is_some()
+        && let Err(blocked) = StartError::split(inherit_user(ctx, facts, &mut mover).await)?
+    {
+        return report_blocked(ctx, facts, blocked.reason, &blocked.message, now).await;
+    }
     let (key, status) = (mover.key(), facts.view.status.clone().unwrap_or_default());
     if status.job.is_none_or(|job| job.name != key.name) {
         report::write(ctx, facts, |s| set_started(s, facts, &key, target, now)).await?;
@@ -231,6 +236,16 @@ async fn start(
     }
 }
 
+async fn inherit_user(ctx: &Context, facts: &Facts, mover: &mut Mover) -> Result<(), StartError<Reason>> {
+    let settings = jobs::security::restore_settings(ctx, &facts.view).await?;
+    if settings.needs_consent() {
+        let key = ObjectKey::of(&*facts.view);
+        privileged::check(ctx, "Restore", &key, Reason::PrivilegedMoverNotPermitted).await?;
+    }
+    mover.apply_inherited(&settings);
+    Ok(())
+}
+
 fn set_started(
     status: &mut RestoreStatus,
     facts: &Facts,
@@ -240,6 +255,7 @@ fn set_started(
 ) {
     let name = key.name.clone();
     status.job = Some(JobStatus { name });
+    status.next_attempt_at = None;
     let Some(pvc) = target else {
         let message = format!("Job {key} is searching the repository for the snapshot.");
         return report::set_phase(status, facts, Reason::Resolving, &message, now);
@@ -253,8 +269,11 @@ fn set_started(
 }
 
 async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -> Result<Next, Error> {
-    if let Some(repository) = facts.repository_key().and_then(|key| ctx.cache.repository(&key)) {
-        jobs::replace_if_outdated(ctx, job, &repository, facts.view.spec.mover.as_ref()).await?;
+    if let Some(repository) = facts.repository_key().and_then(|key| ctx.cache.repository(&key))
+        && jobs::replace_if_outdated(ctx, job, &repository, facts.view.spec.mover.as_ref()).await?
+    {
+        report::write(ctx, facts, |status| status.progress = None).await?;
+        return Ok(Next::After(PROGRESS_INTERVAL));
     }
     let revoked = credentials::sync(ctx, facts, &job.job).await?;
     let id = job::progress_id(&facts.view);
@@ -266,6 +285,12 @@ async fn monitor(ctx: &Context, facts: &Facts, job: &MoverJob, now: Timestamp) -
     };
     let slow = job.output.outcome().is_err() && job.is_past_startup(now);
     report::write(ctx, facts, |status| {
+        // Records that the Job existed, in case it is deleted before its result is read.
+        if job.job.label(names::OP_LABEL) == Some(names::OP_RESTORE)
+            && job.job.metadata.deletion_timestamp.is_none()
+        {
+            status.progress.get_or_insert_default();
+        }
         if let Some(progress) = ctx.results.progress().of(&id) {
             let signed = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
             status.progress = Some(RestoreProgress {
@@ -309,6 +334,7 @@ async fn retry(
     report::write(ctx, facts, |status| {
         status.attempts = Some(attempts);
         status.next_attempt_at = Some(next);
+        status.progress = None;
         status.job = None;
         if let Some(target) = &mut status.target {
             target.pvc_prime = None;

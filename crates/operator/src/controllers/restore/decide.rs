@@ -7,6 +7,7 @@ use super::source::{Query, Source};
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
+use holdfast_api::names;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
@@ -99,9 +100,14 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         );
     }
     let status = facts.view.status.clone().unwrap_or_default();
+    let released = allows_empty(facts)
+        && status
+            .conditions
+            .iter()
+            .any(|c| c.reason == Reason::OtherIdentity.as_str());
     if let Some(next) = status
         .next_attempt_at
-        .filter(|next| backoff::REPOSITORY.waits(*next, now))
+        .filter(|next| !released && backoff::REPOSITORY.waits(*next, now))
     {
         // The conditions already explain the wait.
         return Step::Idle(Some(next.duration_since(now).min(POLL_INTERVAL)));
@@ -169,7 +175,7 @@ fn resolve(facts: &Facts, now: Timestamp) -> Step {
         None => Step::Idle(Some(POLL_INTERVAL)),
         Some(Source::Pending(reason, message)) => Step::Wait(reason, message, POLL_INTERVAL),
         Some(Source::Rejected(reason, message)) => Step::Fail(reason, message),
-        Some(Source::Missing(problem)) => no_snapshot(facts, &problem, &[], now),
+        Some(Source::Missing(problem)) => no_snapshot(facts, &problem, 0, &[], now),
         Some(Source::Known(resolved)) => Step::Select(resolved),
         Some(Source::Query(query)) => match &facts.job {
             None => with_repository(facts, |view| Step::StartQuery(query, view)),
@@ -244,11 +250,19 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     let path = query.wanted.path.as_deref().unwrap_or("any path");
     let problem =
         format!("The repository has {of_identity} snapshots of {user}@{host} {path}, and none matches");
-    no_snapshot(facts, &problem, &others, now)
+    no_snapshot(facts, &problem, of_identity, &others, now)
 }
 
-/// Applies `spec.policy` when no snapshot matches. `others` are identities with snapshots of the same path.
-fn no_snapshot(facts: &Facts, problem: &str, others: &[String], now: Timestamp) -> Step {
+fn allows_empty(facts: &Facts) -> bool {
+    let annotations = facts.view.metadata.annotations.as_ref();
+    annotations
+        .and_then(|all| all.get(names::ALLOW_EMPTY_VOLUME))
+        .is_some_and(|value| value == "true")
+}
+
+/// Applies `spec.policy` when none of the source's `own` snapshots matches. `others` are sources that may be the same volume.
+fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: Timestamp) -> Step {
+    let has_data = (own > 0 || !others.is_empty()) && !allows_empty(facts);
     let suffix = match others {
         [] => String::new(),
         _ => format!("; snapshots exist for {}", others.join(", ")),
@@ -267,7 +281,7 @@ fn no_snapshot(facts: &Facts, problem: &str, others: &[String], now: Timestamp) 
         .as_deref()
         .and_then(duration)
         .unwrap_or_default();
-    match missing(on, wait_start(facts), wait, now, !others.is_empty()) {
+    match missing(on, wait_start(facts), wait, now, has_data) {
         Missing::RetryUntil(until) => {
             let message = format!("{problem}. Retrying until {until}.");
             let pause = POLL_INTERVAL.min(until.duration_since(now));
@@ -285,16 +299,7 @@ fn no_snapshot(facts: &Facts, problem: &str, others: &[String], now: Timestamp) 
              spec.policy.onMissingSnapshot: Continue to proceed without data."
             ),
         ),
-        Missing::OtherIdentity => Step::Retry(
-            Reason::OtherIdentity,
-            format!(
-                "{problem}. The policy's identity or path may have changed, so the Restore does not \
-             proceed with an empty volume. To restore one of these, create a new Restore with its \
-             username, hostname and sourcePath in spec.source.identity. To proceed without data, put the \
-             policy's identity there and set spec.policy.onMissingSnapshot: Continue."
-            ),
-            None,
-        ),
+        Missing::HasData => prevent_empty_volume(facts, &problem, own),
         Missing::Continue => Step::Select(Box::new(ResolvedRestore {
             resolution: Resolution::NoSnapshot,
             kopia_snapshot_id: None,
@@ -304,9 +309,28 @@ fn no_snapshot(facts: &Facts, problem: &str, others: &[String], now: Timestamp) 
             identity: None,
             start_time: None,
             size_bytes: None,
+            backup_user: None,
             pinned_at: now,
         })),
     }
+}
+
+fn prevent_empty_volume(facts: &Facts, problem: &str, own: u64) -> Step {
+    if own > 0 {
+        let message = format!(
+            "{problem}. The Restore does not proceed with an empty volume while the source has snapshots. \
+             Correct offset, asOf or snapshotID in spec.source."
+        );
+        return Step::Fail(Reason::SnapshotMissing, message);
+    }
+    let ObjectKey { namespace, name } = ObjectKey::of(&*facts.view);
+    let message = format!(
+        "{problem}. They may be backups of this volume, so the Restore does not proceed with an empty \
+         volume. To restore one of them, use a Restore with spec.source.identity or snapshotRef. To proceed without \
+         data, run `kubectl -n {namespace} annotate kopiarestore/{name} {}=true`.",
+        names::ALLOW_EMPTY_VOLUME
+    );
+    Step::Retry(Reason::OtherIdentity, message, None)
 }
 
 fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
@@ -317,6 +341,11 @@ fn write(facts: &Facts, resolved: &ResolvedRestore) -> Step {
         return step;
     }
     let Some(job) = &facts.job else {
+        if job::runs_once(&facts.view) && facts.view.status.iter().any(|s| s.progress.is_some()) {
+            let message = "The restore Job was deleted, and the target may be partly overwritten. The restore is \
+                not repeated, because that could overwrite newer data. Create a new Restore.";
+            return Step::Fail(Reason::RestoreFailed, message.into());
+        }
         return with_repository(facts, |view| start_restore(facts, resolved, view));
     };
     match job_result(job) {

@@ -6,7 +6,7 @@ use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::jobs::{Mover, MoverJob, Owner, job_name, short_hash};
 use holdfast_api::mover::MoverSpec;
-use holdfast_api::restore::{Resolution, ResolvedRestore, RestoreOptions};
+use holdfast_api::restore::{RecordedUser, Resolution, ResolvedRestore, RestoreOptions};
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
@@ -134,19 +134,29 @@ pub fn mover(
         mover.active_deadline_seconds = RESOLVE_DEADLINE_SECONDS;
     }
     mover.privileged = target.is_some() && restore.spec.mover.iter().any(MoverSpec::requests_privileges);
-    // A second pod could overwrite data that the application has written since the first one failed.
-    let options = restore.spec.options.as_ref();
-    let destructive = options.is_some_and(|o| o.overwrite_files == Some(true) || o.enable_file_deletion);
-    let retries = failure_policy
-        .and_then(|policy| policy.backoff_limit)
-        .unwrap_or(0);
-    if target.is_some() && restore.spec.target.pvc_ref.is_some() && destructive && retries == 0 {
+    if target.is_some() && runs_once(restore) {
         mover.run_once();
     }
     mover.target = target;
     mover.project_credentials = projects_credentials(restore);
     mover.report_to_operator(ctx, &progress_id(restore));
     mover
+}
+
+/// Whether the restore must not be repeated, because a second pod could overwrite data that the application has written since
+/// the first pod stopped.
+#[must_use]
+pub fn runs_once(restore: &Restore) -> bool {
+    let spec = &restore.spec;
+    let destructive = spec
+        .options
+        .iter()
+        .any(|o| o.overwrite_files == Some(true) || o.enable_file_deletion);
+    let retries = spec
+        .failure_policy
+        .as_ref()
+        .and_then(|policy| policy.backoff_limit);
+    spec.target.pvc_ref.is_some() && destructive && retries.unwrap_or(0) == 0
 }
 
 /// Whether the namespace must allow privileged movers.
@@ -239,6 +249,11 @@ pub fn resolved(
         }),
         start_time: Some(found.start_time),
         size_bytes: found.size_bytes.map(|n| i64::try_from(n).unwrap_or(i64::MAX)),
+        backup_user: found.backup_user.map(|user| RecordedUser {
+            uid: user.uid.map(i64::from),
+            gid: user.gid.map(i64::from),
+            fs_group: user.fs_group.map(i64::from),
+        }),
         pinned_at: now,
     }
 }

@@ -10,7 +10,7 @@ use crate::runtime::read::find;
 use holdfast_api::restore::{FromPolicy, Resolution, ResolvedRestore};
 use holdfast_api::shared::{Identity, LocalRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
-use holdfast_api::{Restore, names};
+use holdfast_api::{Restore, SnapshotPolicy, names};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_core::restore::{Reason, may_restore};
 use holdfast_protocol::restore::{IdentityScope, SnapshotQuery};
@@ -51,7 +51,8 @@ pub fn kind(restore: &Restore) -> &'static str {
 pub async fn source(ctx: &Context, restore: &Restore, now: Timestamp) -> Result<Source, Error> {
     let (namespace, source) = (ObjectKey::of(restore).namespace, &restore.spec.source);
     if let Some(reference) = &source.snapshot_ref {
-        return snapshot(ctx, &ObjectKey::new(&namespace, &reference.name), now).await;
+        let found = snapshot(ctx, &ObjectKey::new(&namespace, &reference.name), now).await?;
+        return Ok(query_for_user(restore, &namespace, &found).unwrap_or(found));
     }
     if let Some(spec) = &source.from_policy {
         return Ok(from_policy(ctx, restore, &namespace, spec));
@@ -103,9 +104,34 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         offset: spec.offset,
         as_of: spec.as_of,
         // If the policy was renamed, its old snapshots must prevent an empty volume.
-        others: Some(others(ctx, repository.as_ref(), namespace)),
+        others: Some(others(ctx, repository.as_ref(), &policy)),
     };
     authorize(ctx, restore, namespace, Query { repository, wanted })
+}
+
+/// Only the repository records the user of a backup, so inheriting that user needs a query even for a known snapshot.
+fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option<Source> {
+    let from = restore
+        .spec
+        .mover
+        .as_ref()?
+        .inherit_security_context_from
+        .as_ref()?;
+    let (Source::Known(known), Some(_)) = (source, &from.snapshot) else {
+        return None;
+    };
+    let identity = known.identity.clone()?;
+    let wanted = SnapshotQuery {
+        username: identity.username,
+        hostname: identity.hostname,
+        path: Some(identity.source_path),
+        snapshot_id: known.kopia_snapshot_id.clone(),
+        offset: 0,
+        as_of: None,
+        others: None,
+    };
+    let repository = keys::resolve(known.repository.as_ref()?, namespace);
+    Some(Source::Query(Box::new(Query { repository, wanted })))
 }
 
 /// Rejects a query for another namespace's snapshots.
@@ -146,13 +172,18 @@ pub fn is_recorded(cache: &Cache, restore: &Restore, view: &RepositoryView, name
 }
 
 /// Limits the search for a policy's former identities to its own namespace.
-fn others(ctx: &Context, repository: Option<&RepositoryKey>, namespace: &str) -> IdentityScope {
+fn others(ctx: &Context, repository: Option<&RepositoryKey>, policy: &SnapshotPolicy) -> IdentityScope {
     let view = repository.and_then(|key| ctx.cache.repository(key));
     let defaults = view
         .as_ref()
         .and_then(|view| view.spec.identity_defaults.as_ref());
     IdentityScope {
-        namespace: Some(namespace.to_owned()),
+        namespace: policy.metadata.namespace.clone(),
+        pvc: policy
+            .spec
+            .sources
+            .first()
+            .and_then(|source| Some(source.pvc.as_ref()?.name.clone())),
         cluster: defaults.and_then(|defaults| defaults.cluster.clone()),
     }
 }
@@ -250,6 +281,7 @@ async fn snapshot(ctx: &Context, key: &ObjectKey, now: Timestamp) -> Result<Sour
         size_bytes: full_object
             .and_then(|s| s.status?.stats)
             .map(|stats| stats.size_bytes),
+        backup_user: None,
         pinned_at: now,
     })))
 }

@@ -157,6 +157,7 @@ fn snapshot_is_recorded_before_data_is_written() {
     found.job = Some(ended(
         OperationResult::Restore(RestoreResult::Resolved {
             found: Some(ResolvedSnapshot {
+                backup_user: None,
                 snapshot_id: "s".into(),
                 source: SourceIdentity {
                     username: "p".into(),
@@ -207,7 +208,7 @@ fn replaced_repository_fails_the_restore() {
 fn missing_snapshot_policy_applies_after_the_wait_timeout() {
     let nothing = OperationResult::Restore(RestoreResult::Resolved {
         found: None,
-        of_identity: 3,
+        of_identity: 0,
         paths: Vec::new(),
         others: Vec::new(),
     });
@@ -240,6 +241,30 @@ fn missing_snapshot_policy_applies_after_the_wait_timeout() {
         Reason::SnapshotMissing,
         "snapshotRef fails by default"
     );
+}
+
+#[test]
+fn existing_data_allows_an_empty_volume_only_by_annotation() {
+    for (of_identity, others) in [(3, vec![]), (0, vec!["q@a".to_owned()])] {
+        let mut facts = facts(json!({}), json!({ "phase": "Resolving" }));
+        let nothing = RestoreResult::Resolved {
+            found: None,
+            of_identity,
+            paths: Vec::new(),
+            others,
+        };
+        facts.job = Some(ended(OperationResult::Restore(nothing), None));
+        assert!(matches!(
+            (of_identity, decide(&facts, at(0))),
+            (3, Step::Fail(Reason::SnapshotMissing, _)) | (0, Step::Retry(Reason::OtherIdentity, ..))
+        ));
+        let annotation = (
+            holdfast_api::names::ALLOW_EMPTY_VOLUME.to_owned(),
+            "true".to_owned(),
+        );
+        Arc::make_mut(&mut facts.view).metadata.annotations = Some([annotation].into());
+        assert!(matches!(decide(&facts, at(0)), Step::Select(_)));
+    }
 }
 
 #[test]

@@ -28,7 +28,17 @@ fn baseline(observed: &Observed, member: &ScheduledPolicy) -> Timestamp {
 
 fn deadline(observed: &Observed, member: &ScheduledPolicy) -> Option<Timestamp> {
     let timetable = observed.timetable.as_ref().ok()?;
-    overdue_at(timetable, baseline(observed, member), observed.facts.last)
+    let since = baseline(observed, member);
+    // An unfinished run blocks later runs, even if it was due before the last success, such as a manual backup.
+    let unfinished = member
+        .children
+        .iter()
+        .any(|c| matches!(c.phase(), Some(SnapshotPhase::Pending | SnapshotPhase::Running)));
+    overdue_at(
+        timetable,
+        since,
+        unfinished.then_some(since).or(observed.facts.last),
+    )
 }
 
 /// The next time at which a policy can become overdue without a watch event.

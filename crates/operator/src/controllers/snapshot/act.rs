@@ -211,11 +211,12 @@ async fn start(
         .await?;
         return Ok(());
     }
+    let metadata = jobs::security::metadata_tag(inputs.source.pvc(), &inputs.mover, repository);
     let items = vec![BackupItem {
         uid: view.uid().to_owned(),
         read_from: inputs.source.mount_path(),
         source,
-        tags: spec.tags.clone(),
+        tags: spec.tags.clone().into_iter().chain([metadata]).collect(),
         description: spec.description.clone(),
         options: backup_options(policy),
     }];
