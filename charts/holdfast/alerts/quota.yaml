@@ -45,6 +45,16 @@
       description: A backup quota is used up. If quota is enforced, new BackupJobs are rejected (ExceededQuota),
         including scheduled ones. Restores and deletions still work.
       runbook_url: docs/runbooks/storage-over-limit.md
+  - alert: SnapshotQuotaExceeded
+    expr: max by (namespace) (cozystack_backup_quota_waiting_snapshots) > 0
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: Backups in namespace {{ $labels.namespace }} are waiting for quota
+      description: Snapshots cannot start because the backup quota is used up (QuotaExceeded). Restores, deletions
+        and pruning still work.
+      runbook_url: docs/runbooks/storage-over-limit.md
   - alert: BackupLedgerRebuilt
     expr: sum(cozystack_backup_quota_ledger_rebuilt_total) > 0 or sum(cozystack_backup_quota_records_missing_total)
       > 0

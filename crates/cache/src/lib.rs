@@ -384,6 +384,16 @@ impl Cache {
         self.read().snapshots.values().cloned().collect()
     }
 
+    /// The Snapshots of one namespace.
+    #[must_use]
+    pub fn snapshots_in(&self, namespace: &str) -> Vec<Arc<SnapshotView>> {
+        let state = self.read();
+        let from = state.snapshots.range(ObjectKey::new(namespace, "")..);
+        from.take_while(|(key, _)| key.namespace == namespace)
+            .map(|(_, view)| Arc::clone(view))
+            .collect()
+    }
+
     /// How many Snapshots there are.
     #[must_use]
     pub fn snapshot_count(&self) -> usize {

@@ -118,7 +118,7 @@ pub struct State {
     pub(super) repositories: HashMap<RepositoryKey, Arc<RepositoryView>>,
     pub(super) policies: HashMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
-    pub(super) snapshots: HashMap<ObjectKey, Arc<SnapshotView>>,
+    pub(super) snapshots: BTreeMap<ObjectKey, Arc<SnapshotView>>,
     pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,

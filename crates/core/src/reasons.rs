@@ -138,6 +138,7 @@ reasons! {
         Scheduled: "The next run is shown in `status.nextSchedule`. Runs missed by more than \
          `startingDeadlineSeconds` are skipped.",
         BackupFailed: "The last backup of a policy failed. The schedule continues, and is ready again after a success.",
+        QuotaExceeded: "A backup is waiting because the namespace's backup quota is used up. Free quota or raise the limit.",
         BackupsOverdue: "A policy has had no successful backup for two scheduled runs and 15 minutes. Check its latest \
          Snapshot.",
         InvalidSchedule: "The cron expression, time zone, jitter or another field is invalid; the condition message \
@@ -199,6 +200,10 @@ reasons! {
         MissingCaBundle: "The CA bundle ConfigMap is missing from this namespace, or lacks the key. Create it.",
         DeletionsRunning: "A delete Job has exclusive access to the repository. The backup starts when that Job \
          finishes, before the next delete Job.",
+        QuotaExceeded: "The namespace's backup quota is used up, even without the snapshots that this backup would \
+         replace. The backup starts once you delete Snapshots, shorten retention or raise the limit.",
+        QuotaUnknown: "The operator cannot tell yet whether the backup fits the namespace's backup quota; the condition \
+         message says why. The operator checks every ten seconds.",
         ConcurrencyLimitReached: "The repository's or the operator's `maxConcurrentJobs` is reached. The backup starts \
          when another backup or restore finishes.",
         SourcePodNotFound: "`inheritSecurityContextFrom` matches no pod, and `spec.mover` sets no `runAsUser`.",

@@ -13,6 +13,7 @@ pub mod movers;
 pub mod objects;
 pub mod pods;
 pub mod progress;
+pub mod quota;
 pub mod restores;
 pub mod scenario;
 pub mod seed;

@@ -14,12 +14,13 @@ use crate::runtime::leader::{self, Leadership};
 use crate::runtime::queue::Queue;
 use crate::runtime::results::Results;
 use crate::runtime::review::{KubeReviewer, Reviews};
+use crate::runtime::snapshot_quota::SnapshotQuota;
 use crate::runtime::write::{Namespaced, Writer};
 use crate::settings::Settings;
 use k8s_openapi::api::core::v1::ObjectReference;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, RwLock};
+use std::sync::{Arc, OnceLock, RwLock};
 use std::time::Duration;
 
 /// Passed to every reconcile.
@@ -54,6 +55,8 @@ pub struct Context {
     pub queues: Queues,
     /// Prevents conflicting Jobs from starting on the same repository.
     pub locks: Locks,
+    /// Quota accounting, if it is enabled.
+    pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
 }
 
 impl Context {
@@ -78,6 +81,7 @@ impl Context {
             identity: leader::identity(&settings.pod_name),
             queues: Queues::default(),
             locks: Locks::default(),
+            quota: OnceLock::new(),
             client,
             settings,
             leadership,

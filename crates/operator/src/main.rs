@@ -80,7 +80,7 @@ async fn main() -> anyhow::Result<()> {
         .filter(|_| ctx.settings.quota.enforcement)
         .map(|quota_ctx| start_webhook(&ctx, quota_ctx, &end));
     serve(&ctx, admission.as_ref(), &end)?;
-    let (mut watches, mut workers) = start_backup(&ctx, &end);
+    let (mut watches, mut workers) = start_backup(&ctx, quota_ctx.clone(), &end);
     if let Some(quota_ctx) = &quota_ctx {
         let mut quota_workers = quota::start(quota_ctx, &end);
         workers.spawn(async move { while quota_workers.join_next().await.is_some() {} });
@@ -113,9 +113,16 @@ async fn main() -> anyhow::Result<()> {
 }
 
 /// Starts the backup controllers, if enabled. Returns their watches and workers.
-fn start_backup(ctx: &Arc<Context>, end: &CancellationToken) -> (JoinSet<()>, JoinSet<()>) {
+fn start_backup(
+    ctx: &Arc<Context>,
+    quota: Option<Arc<QuotaContext>>,
+    end: &CancellationToken,
+) -> (JoinSet<()>, JoinSet<()>) {
     if !ctx.settings.backup_enabled {
         return (JoinSet::new(), JoinSet::new());
+    }
+    if let Some(quota) = quota {
+        holdfast_operator::repository::usage::connect(ctx, quota);
     }
     tokio::spawn(foreign::run(
         ctx.client.clone(),

@@ -78,6 +78,7 @@ fn exported() -> Exported {
     };
     quota.usage("a", &published, limits);
     quota.stranded("gone", Some(1));
+    quota.waiting_snapshots("a", 1);
     quota.missing(1);
     quota.removed(holdfast_core::quota::RemoveReason::NeverTakenUp);
     quota.written(WriteReason::Changed);

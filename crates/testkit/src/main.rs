@@ -1,4 +1,4 @@
-//! Fake external systems for tests and the demo: an S3 server and a Cozystack backup driver. Not shipped.
+//! Fake external systems for tests: an S3 server and a Cozystack backup driver. Not shipped.
 
 mod bucket;
 mod driver;
@@ -10,7 +10,7 @@ use holdfast_testkit::s3;
 #[derive(Debug, Parser)]
 #[command(
     name = "holdfast-testkit",
-    about = "An S3 server and a backup driver, for tests and the demo"
+    about = "An S3 server and a backup driver, for tests"
 )]
 struct Cli {
     #[command(subcommand)]

@@ -46,6 +46,11 @@ pub struct ArtifactSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 2048))]
     pub key: Option<String>,
+    /// For a Holdfast snapshot in a bucket, the repository's `s3://BUCKET/PREFIX`. BackupStores do not charge the
+    /// repository's files again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 2048))]
+    pub storage: Option<String>,
     /// UID of the Backup or BackupJob, used if the driver reports no key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 128))]

@@ -57,6 +57,7 @@ pub fn artifact(record: &Record) -> Artifact {
                 ArtifactId::BackupUid(uid) => Some(uid.clone()),
                 ArtifactId::At(_) => None,
             }),
+            storage: record.storage.clone(),
             recorded_for: newest.map(recorded),
             job: record.job.as_ref().map(|job| ArtifactJob {
                 uid: job.uid.clone(),
@@ -225,6 +226,7 @@ pub fn record(artifact: &Artifact) -> Record {
             name: job.name.clone(),
             created_at: job.created_at,
         }),
+        storage: spec.storage.clone(),
         namespace_uid: status.namespace_uid,
         shared_across_namespaces: status.shared_across_namespaces,
         written_off_by: status.written_off_by,

@@ -69,6 +69,7 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             created_at: Some(t(0)),
         }),
         namespace_uid: Some("ns".into()),
+        storage: Some("s3://bucket/repository/".to_owned()),
         shared_across_namespaces: true,
         written_off_by: Some("jane".into()),
         times: Times {

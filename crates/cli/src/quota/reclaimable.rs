@@ -28,10 +28,14 @@ pub enum Remedy {
     DeleteBackupsAndWriteOff,
     /// A directory whose contents current backups may need.
     ShortenRetention,
+    /// Holdfast deletes the data when the Snapshot is deleted.
+    DeleteSnapshots,
+    /// The data is in a Holdfast repository, and no Snapshot manages it.
+    DeleteFromRepository,
 }
 
 impl Remedy {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 10] = [
         Self::ShortenRetention,
         Self::WaitForDriver,
         Self::LookAtDriver,
@@ -40,10 +44,20 @@ impl Remedy {
         Self::DeleteBackups,
         Self::DeleteBackupsAndBytes,
         Self::DeleteBackupsAndWriteOff,
+        Self::DeleteFromRepository,
+        Self::DeleteSnapshots,
     ];
 
     fn message(self) -> &'static str {
         match self {
+            Self::DeleteSnapshots => {
+                "shorten the SnapshotPolicy's retention, or delete Snapshots that have deletionPolicy: Delete; \
+                 held deletions free no quota until they are approved"
+            }
+            Self::DeleteFromRepository => {
+                "retained or orphaned snapshots: delete them with kopia or restic and request a catalog scan, \
+                 or write the artifacts off"
+            }
             Self::ShortenRetention => {
                 "bucket directories with backup data and WAL that restores may need: shorten the driver's \
                  retention or prune with its tools; later listings free the quota"
@@ -88,6 +102,8 @@ impl Remedy {
         let observable = listed || (is_velero && deletion == Deletion::Requested);
         let purge_failed = matches!(record.reason, Reason::PurgeFailed | Reason::PurgeUnproven);
         match record.state {
+            State::Attributed if record.is_snapshot() => Some(Self::DeleteSnapshots),
+            State::Retained if record.is_snapshot() => Some(Self::DeleteFromRepository),
             State::Retained if record.is_prefix() => Some(Self::ShortenRetention),
             State::PendingPurge if observable => Some(Self::WaitForDriver),
             State::Retained if purge_failed => Some(Self::LookAtDriver),

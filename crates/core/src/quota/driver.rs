@@ -148,6 +148,7 @@ mod tests {
             application: Application::default(),
             job: None,
             namespace_uid: None,
+            storage: None,
             shared_across_namespaces: false,
             written_off_by: None,
             times: Times::default(),

@@ -172,7 +172,7 @@ impl Ledger {
             Change::Write(record) => {
                 let name: Name = Arc::from(name);
                 let record = Arc::new((**record).clone());
-                for backup in record.backups.values() {
+                for backup in record.backups.values().filter(|_| !record.is_snapshot()) {
                     self.recent_backups.remember(record.namespace(), backup);
                 }
                 self.index(&name, &record, true);
@@ -184,7 +184,8 @@ impl Ledger {
 
     fn index(&mut self, name: &Name, record: &Record, add: bool) {
         let namespace = record.namespace().to_owned();
-        for (uid, backup) in &record.backups {
+        // A Snapshot must not pass as the Backup of a BackupJob with the same name.
+        for (uid, backup) in record.backups.iter().filter(|_| !record.is_snapshot()) {
             update_index(&mut self.by_backup, uid.clone(), name, add);
             update_index(
                 &mut self.by_backup_name,
@@ -389,7 +390,7 @@ impl Namespace {
             }
             return;
         }
-        if record.state == State::Attributed {
+        if record.state == State::Attributed && !record.is_snapshot() {
             for directory in record.application.directory_names() {
                 update_index(&mut self.attributed, directory, name, add);
             }

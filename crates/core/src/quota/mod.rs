@@ -24,6 +24,7 @@ pub mod publish;
 pub mod record;
 pub mod reservations;
 pub mod runs;
+pub mod snapshots;
 pub mod tenancy;
 pub mod transitions;
 pub mod unaccounted;

@@ -54,6 +54,12 @@ string_enum! {
         JobDeleted => "JobDeleted",
         /// Attributed: a Backup references the data.
         BackupSeen => "BackupSeen",
+        /// Attributed: a Holdfast Snapshot owns the data.
+        SnapshotSeen => "SnapshotSeen",
+        /// Retained: the snapshot is still in its repository, but no Snapshot object owns it.
+        SnapshotRetained => "SnapshotRetained",
+        /// Released: another record charges the same snapshot.
+        ChargedElsewhere => "ChargedElsewhere",
         /// PendingPurge: the driver was asked to delete the data.
         DeletionRequested => "DeletionRequested",
         /// PendingPurge: the deletion awaits verification.
@@ -103,6 +109,14 @@ impl Reason {
             Self::Admitted => "the BackupJob was admitted and has not produced a Backup yet",
             Self::JobDeleted => "the BackupJob was deleted, but the backup driver may still be writing data",
             Self::BackupSeen => "the data is referenced by a Backup and counts against the quota",
+            Self::SnapshotSeen => "the data belongs to a Snapshot and counts against the quota",
+            Self::SnapshotRetained => {
+                "no Snapshot manages the data, but it counts against the quota until a catalog scan shows \
+                 that it is no longer in the repository"
+            }
+            Self::ChargedElsewhere => {
+                "another Artifact counts this snapshot, usually because pinning changed its ID"
+            }
             Self::DeletionRequested => {
                 "the last Backup was deleted; the data counts against the quota until the backup \
                  driver confirms its deletion"
@@ -405,6 +419,8 @@ pub struct Record {
     pub job: Option<JobEntry>,
     /// UID of the namespace when it was last seen.
     pub namespace_uid: Option<String>,
+    /// For a Holdfast snapshot in a bucket, the repository's `s3://BUCKET/PREFIX`.
+    pub storage: Option<String>,
     /// Whether another namespace has a record for the same location.
     pub shared_across_namespaces: bool,
     /// The user who wrote the record off.
@@ -445,6 +461,7 @@ impl Record {
             },
             job: None,
             namespace_uid: None,
+            storage: None,
             shared_across_namespaces: false,
             written_off_by: None,
             times: Times {
@@ -467,6 +484,14 @@ impl Record {
     #[must_use]
     pub fn is_size_only(&self) -> bool {
         self.is_prefix() || (self.reason == Reason::FailedRun && self.size.source == SizeSource::Measured)
+    }
+
+    /// Whether the record charges one of Holdfast's own snapshots. Its `backups` are then Snapshot objects.
+    #[must_use]
+    pub fn is_snapshot(&self) -> bool {
+        self.subject.strategy().is_some_and(|strategy| {
+            (strategy.group.as_str(), strategy.kind.as_str()) == super::snapshots::STRATEGY
+        })
     }
 
     /// The storage location, if known.

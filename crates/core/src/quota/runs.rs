@@ -169,6 +169,7 @@ fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
         application: fact.application.clone(),
         job: Some(fact.job.clone()),
         namespace_uid: fact.namespace_uid.clone(),
+        storage: None,
         shared_across_namespaces: false,
         written_off_by: None,
         times: Times {

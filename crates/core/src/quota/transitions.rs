@@ -211,6 +211,7 @@ fn new_record(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp)
         application: fact.application.clone(),
         job: None,
         namespace_uid: fact.namespace_uid.clone(),
+        storage: None,
         shared_across_namespaces: false,
         written_off_by: None,
         times: Times {
@@ -443,6 +444,9 @@ pub fn write_off(ledger: &Ledger, name: &str, user: &str, now: Timestamp) -> Wri
             ..record.moved(State::WrittenOff, Reason::WrittenOff)
         }))),
         State::Released | State::WrittenOff => WriteOff::Already(record.state),
+        State::Attributed if record.is_snapshot() => WriteOff::Rejected(format!(
+            "Artifact {name} is still referenced by a Snapshot: delete the Snapshot first"
+        )),
         State::Attributed => WriteOff::Rejected(format!(
             "Artifact {name} is still referenced by a Backup: delete the Backup first"
         )),

@@ -27,7 +27,7 @@ impl Output {
 }
 
 /// The plugin binary, which cargo builds into the parent of the test binary's directory.
-fn plugin() -> Result<PathBuf> {
+pub fn plugin() -> Result<PathBuf> {
     let path = std::env::current_exe()?.with_file_name("../kubectl-holdfast");
     ensure!(
         path.exists(),

@@ -1,4 +1,4 @@
-//! Tests that deleting Backup objects does not free backup storage quota, and that the quota never blocks a
+//! Tests that deleting Backup or Snapshot objects does not free backup storage quota, and that the quota never blocks a
 //! restore.
 
 use std::time::Duration;
@@ -7,13 +7,33 @@ use anyhow::{Result, bail, ensure};
 use holdfast_api::ledger::ArtifactState;
 use holdfast_api::names;
 use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
-use holdfast_e2e::scenario::suffix;
+use holdfast_e2e::quota::LimitedTenant;
+use holdfast_e2e::scenario::{shell, suffix};
 use holdfast_e2e::testkit::{self, Fakes};
 use holdfast_e2e::{Lab, Poll, until};
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;
 const SOON: Duration = Duration::from_secs(60);
+
+#[tokio::test]
+async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let limited = LimitedTenant::fill(&lab, "limited").await?;
+    limited.rotate().await?;
+    let artifact = limited.orphan().await?;
+    let message = limited.exceed().await?;
+    ensure!(
+        message.contains("limited: backups.cozystack.io/size=2Mi"),
+        "{message}"
+    );
+    let write_off = format!("kubectl-holdfast quota write-off {artifact} --yes");
+    shell(&lab, &write_off, crate::cli::plugin()?.parent()).await?;
+    limited.resume().await?;
+    limited.tenant.end().await
+}
 
 #[tokio::test]
 async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<()> {

@@ -63,7 +63,7 @@ impl Feed {
         if kind == Kind::Job {
             config = config.labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY));
         }
-        let apply = |change| sink(&ctx, ctx.cache.apply(change, ctx.clock.now()));
+        let apply = |change| sink(&ctx, update_cache(&ctx, change));
         let mut events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
         while let Some(event) = events.next().await {
             match event {
@@ -91,6 +91,20 @@ impl Feed {
             }
         }
     }
+}
+
+/// Applies a change to the cache, then tells quota accounting if Snapshots were affected.
+fn update_cache(ctx: &Context, change: Change) -> BTreeSet<Dirty> {
+    let relisted = matches!(change, Change::ListEnds(Kind::Snapshot));
+    let mut namespace = None;
+    if let Change::Set(Observed::Snapshot(view)) | Change::Gone(Observed::Snapshot(view)) = &change {
+        namespace.clone_from(&view.metadata.namespace);
+    }
+    let dirty = ctx.cache.apply(change, ctx.clock.now());
+    if let Some(quota) = ctx.quota.get().filter(|_| relisted || namespace.is_some()) {
+        quota.changed(namespace.as_deref());
+    }
+    dirty
 }
 
 /// A 404 on the list is not enough, because a newly installed CRD is not served immediately.

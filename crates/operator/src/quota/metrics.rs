@@ -60,6 +60,7 @@ pub struct QuotaMetrics {
     limit_bytes: PerNamespace,
     limit_count: PerNamespace,
     stranded: PerNamespace,
+    waiting_snapshots: PerNamespace,
     writes: Family<ByReason, Counter>,
     denied: Family<ByQuota, Gauge>,
     misconfigured: Family<ByQuotaAndReason, Gauge>,
@@ -164,6 +165,11 @@ impl QuotaMetrics {
                 "stranded_bytes",
                 "Backup bytes of a deleted namespace that has no parent tenant to charge",
                 &self.stranded,
+            ),
+            (
+                "waiting_snapshots",
+                "Snapshots whose backup is waiting because the quota is used up",
+                &self.waiting_snapshots,
             ),
         ];
         for (name, help, family) in per_namespace {
@@ -334,6 +340,22 @@ impl QuotaMetrics {
         }
     }
 
+    /// Sets the number of Snapshots that are waiting for quota; zero removes the series.
+    pub fn waiting_snapshots(&self, namespace: &str, count: usize) {
+        let labels = ByNamespace {
+            namespace: namespace.to_owned(),
+        };
+        match count {
+            0 => _ = self.waiting_snapshots.remove(&labels),
+            _ => {
+                _ = self
+                    .waiting_snapshots
+                    .get_or_create(&labels)
+                    .set(gauge_value(count))
+            }
+        }
+    }
+
     /// Counts a ResourceQuota status update.
     pub fn written(&self, reason: WriteReason) {
         let reason = reason.as_str();
@@ -414,6 +436,7 @@ impl QuotaMetrics {
         for family in self.per_namespace() {
             family.clear();
         }
+        self.waiting_snapshots.clear();
         self.denied.clear();
         self.misconfigured.clear();
         self.complete.set(0);

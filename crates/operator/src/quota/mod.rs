@@ -7,6 +7,7 @@
 //! - [`ledger`] maintains the Artifacts, and [`inventory`] corrects them from bucket listings.
 //! - [`publisher`] writes usage into ResourceQuota status.
 //! - [`admission`] rejects BackupJobs that exceed a limit.
+//! - `snapshots` charges and admits Holdfast's own Snapshots.
 //!
 //! Only the leader writes. Usage is unknown, and is not published, until the initial sync completes.
 
@@ -20,6 +21,7 @@ mod marker;
 pub mod metrics;
 pub mod publisher;
 pub mod settings;
+mod snapshots;
 pub mod watch;
 pub mod watch_health;
 pub mod work;
@@ -81,6 +83,8 @@ pub struct QuotaContext {
     publish_state: Mutex<publisher::PublishState>,
     /// Stored bytes that match no record, from bucket listings.
     unaccounted: Mutex<Unaccounted>,
+    /// Access to Holdfast's own Snapshots.
+    snapshots: snapshots::Snapshots,
 }
 
 impl QuotaContext {
@@ -110,6 +114,7 @@ impl QuotaContext {
             namespaces: Queue::new(),
             publish_state: Mutex::default(),
             unaccounted: Mutex::default(),
+            snapshots: snapshots::Snapshots::default(),
         })
     }
 
@@ -142,7 +147,10 @@ impl QuotaContext {
                 self.queue_publish_with_ancestor(&name);
                 self.track(Item::Namespace(name));
             }
-            Dirty::Quotas(namespace) => self.queue_publish(namespace),
+            Dirty::Quotas(namespace) => {
+                snapshots::queue(self, &namespace);
+                self.queue_publish(namespace);
+            }
             Dirty::Location(at) => {
                 let names = self.ledger.read(|ledger| ledger::at_location(ledger, &at));
                 if names.is_empty() {
@@ -194,7 +202,7 @@ impl QuotaContext {
                 None => named(uid),
             },
             Item::Record(name) => named(name),
-            Item::Namespace(name) => Some(name.clone()),
+            Item::Namespace(name) | Item::Snapshots(name) => Some(name.clone()),
             Item::Strategy(_) => None,
         }
     }

@@ -14,4 +14,5 @@ pub mod prune;
 pub mod scan;
 pub mod snapshot_status;
 pub mod status;
+pub mod usage;
 pub mod verification;

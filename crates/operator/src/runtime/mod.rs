@@ -19,6 +19,7 @@ pub mod results;
 pub mod review;
 pub mod server;
 pub mod shutdown;
+pub mod snapshot_quota;
 pub mod tls;
 pub mod watch;
 pub mod worker;

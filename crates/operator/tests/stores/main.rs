@@ -134,6 +134,7 @@ fn record(name: &str, key: &str) -> Record {
         application: Application::default(),
         job: None,
         namespace_uid: None,
+        storage: None,
         shared_across_namespaces: false,
         written_off_by: None,
         times: Times {

@@ -34,6 +34,7 @@ mod progress;
 mod projection;
 mod projection_faults;
 mod prunes;
+mod quota;
 mod reappeared;
 mod regressions;
 mod restores;

@@ -28,12 +28,7 @@ use crate::progress::{Step, say, seconds};
 
 /// The demo's namespace.
 const NAMESPACE: &str = "holdfast-demo";
-const BINARIES: [&str; 4] = [
-    "holdfast-operator",
-    "holdfast-mover",
-    "holdfast-testkit",
-    "kubectl-holdfast",
-];
+const BINARIES: [&str; 3] = ["holdfast-operator", "holdfast-mover", "kubectl-holdfast"];
 
 /// Arguments of `cargo xtask demo`.
 #[derive(Clone, Debug, clap::Args)]
@@ -123,7 +118,6 @@ impl Args {
 struct Target {
     kubeconfig: PathBuf,
     tools_image: String,
-    testkit_image: String,
     /// Directory of the local cluster's kubectl; `None` uses `PATH`.
     kubectl: Option<PathBuf>,
 }
@@ -174,14 +168,11 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
             crate::test::join(starting)
         })?;
         let images = deploy::build_images(workspace, "localhost")?;
-        let testkit = deploy::build_testkit(workspace, "localhost")?;
         deploy::load(&running, &images)?;
-        image::load(&running, &testkit)?;
         deploy::install(workspace, &running.kubeconfig(), &images, &settings())?;
         return Ok(Target {
             kubeconfig: running.kubeconfig(),
             tools_image: lab::TOOLS_IMAGE.to_owned(),
-            testkit_image: testkit.reference,
             kubectl: Some(running.paths.out.clone()),
         });
     };
@@ -192,20 +183,18 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
     let images = deploy::build_images(workspace, prefix)?;
     let tools = image::tools(&workspace.join("target/images"), prefix)?;
     say("push these images to a registry that the cluster can reach:");
-    let testkit = deploy::build_testkit(workspace, prefix)?;
-    for image in [&images.operator, &images.mover, &tools, &testkit] {
+    for image in [&images.operator, &images.mover, &tools] {
         say(format!("  {} from {}", image.reference, image.archive.display()));
     }
     deploy::install(workspace, kubeconfig, &images, &settings())?;
     Ok(Target {
         kubeconfig: kubeconfig.clone(),
         tools_image: tools.reference,
-        testkit_image: testkit.reference,
         kubectl: None,
     })
 }
 
-/// Chart values: part 2 needs the quota webhook.
+/// Chart values: part 2 needs quota enforcement.
 fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
@@ -221,7 +210,7 @@ async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
         first_act(target, namespace, lab.clone(), progress.clone(), objects).await?;
     }
     if args.act != Some(1) {
-        tenant::play(&lab, &progress, &target.testkit_image, target.kubectl.as_deref()).await?;
+        tenant::play(&lab, &progress).await?;
     }
     Ok(())
 }

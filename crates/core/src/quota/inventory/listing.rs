@@ -4,6 +4,7 @@
 
 use super::scope::{Owner, Scope};
 use crate::quota::capability::SizeReport;
+use crate::quota::snapshots::RepositoryPrefixes;
 use crate::quota::{Ledger, Record, SizeSource, State};
 use jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, HashMap};
@@ -70,6 +71,7 @@ struct Tenant {
 pub struct ListingAccumulator {
     keys: HashMap<String, Vec<KeyOwner>>,
     tenants: HashMap<String, Tenant>,
+    repositories: RepositoryPrefixes,
     result: CompletedListing,
 }
 
@@ -117,13 +119,14 @@ impl ListingAccumulator {
         Self {
             keys,
             tenants,
+            repositories: RepositoryPrefixes::of(ledger, &result.scope.place),
             result,
         }
     }
 
     /// Adds one object, given its full key, size in bytes and modification time.
     pub fn object(&mut self, key: &str, bytes: i64, modified: Timestamp) {
-        let charged = self.add_to_backups(key, bytes);
+        let charged = self.add_to_backups(key, bytes) || self.repositories.contains(key);
         let result = &mut self.result;
         result.all.add(bytes);
         let below = key.strip_prefix(&result.scope.prefix).unwrap_or(key);

@@ -17,6 +17,7 @@ mod ledger;
 mod prefixes;
 mod publish;
 mod runs;
+mod snapshots;
 mod support;
 mod table;
 mod tenancy;

@@ -1,4 +1,5 @@
 //! Long scenarios, which only `cargo xtask test --full` runs.
 
+mod backup_store;
 mod tenants;
 mod data;

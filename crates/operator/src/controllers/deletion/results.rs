@@ -18,7 +18,7 @@ use crate::jobs::{self, NoResult, Output};
 use crate::metrics::{BatchOutcome, DeletionOutcome, MemberOutcome};
 use crate::repository::backups::Backups;
 use crate::repository::lease::DeletionLease;
-use crate::repository::{batch_log, lock};
+use crate::repository::{batch_log, lock, usage};
 use crate::runtime::tasks::run_all;
 use holdfast_core::deletion::split::{self, SplitState, SplitStep};
 use holdfast_core::deletion::{Withdraw, messages};
@@ -126,6 +126,9 @@ impl Reconciler<'_> {
             let matching = pending.iter().filter(|(_, result)| matches(result.code));
             matching.map(|(view, _)| *view).collect()
         };
+        for view in with_code(ResultCode::confirms) {
+            usage::deleted(self.ctx, &batch.unique_id, view);
+        }
         // First, so that vanished snapshots no longer count when the prunes are re-evaluated.
         let skipped = with_code(|code| code == ResultCode::Unjustified);
         let cancelled = prunes::mark_missing(self.ctx, &batch.unique_id, skipped, missing).await?;

@@ -1,6 +1,7 @@
 //! Detects a SnapshotSchedule that no longer produces successful backups.
 
 use super::observe::{Observed, ScheduledPolicy};
+use crate::repository::usage;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_core::reasons::ScheduleState;
 use holdfast_core::schedule::status::overdue_at;
@@ -50,8 +51,16 @@ pub fn next_check(observed: &Observed, now: Timestamp) -> Option<Timestamp> {
     deadlines.filter(|at| *at > now).min()
 }
 
-/// The reason and message for the first policy whose backups fail or are overdue.
+/// The reason and message for the first policy whose backups wait for quota, fail or are overdue.
 pub fn problem(observed: &Observed, now: Timestamp) -> Option<(ScheduleState, String)> {
+    for child in &observed.children {
+        if let Some(message) = usage::exceeded_message(child) {
+            return Some((
+                ScheduleState::QuotaExceeded,
+                format!("Snapshot {}: {message}", child.name_any()),
+            ));
+        }
+    }
     observed.ready.iter().find_map(|member| {
         let (policy, since) = (member.policy.name_any(), baseline(observed, member));
         let failed = member

@@ -6,6 +6,7 @@
 mod act;
 mod decide;
 mod observe;
+mod quota;
 #[cfg(test)]
 mod tests;
 

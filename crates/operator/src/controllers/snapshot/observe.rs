@@ -54,7 +54,7 @@ pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Erro
     if let Some(SnapshotPhase::Pending | SnapshotPhase::Running) = view.phase() {
         job = backup::find(ctx, &view).await?;
         if job.is_none() && view.has_finalizer() {
-            run = Some(StartError::split(inputs(ctx, &view).await)?.map(Box::new));
+            run = Some(StartError::split(Box::pin(admitted_inputs(ctx, &view)).await)?.map(Box::new));
         }
     }
     let origin = view.label(names::ORIGIN_LABEL);
@@ -66,6 +66,13 @@ pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Erro
         run,
         job,
     })
+}
+
+/// Quota is checked last, so that a backup that cannot start anyway reserves none.
+async fn admitted_inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
+    let inputs = inputs(ctx, view).await?;
+    super::quota::admit(ctx, view, &inputs).await?;
+    Ok(inputs)
 }
 
 fn pruned_at(ctx: &Context, view: &SnapshotView) -> Option<Timestamp> {

@@ -14,11 +14,14 @@ use holdfast_core::quota::reservations::Reservations;
 impl QuotaSource for QuotaContext {
     fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState {
         let live = self.cache.namespaces();
+        let snapshots = self.snapshots.runs(namespace);
         let (usage, in_flight) = self.ledger.read(|ledger| {
             let usage = ledger
                 .usage(namespace)
                 .plus(crate::quota::publisher::stranded(ledger, &live, namespace));
-            (usage, in_flight(ledger, reservations, namespace))
+            let mut runs = in_flight(ledger, reservations, namespace);
+            runs.extend(snapshots.in_flight(ledger, namespace));
+            (usage, runs)
         });
         let quotas = self.cache.quotas(namespace);
         NamespaceState {

@@ -45,6 +45,8 @@ pub enum Item {
     Record(Arc<str>),
     /// A namespace.
     Namespace(String),
+    /// Holdfast's own Snapshots in a namespace.
+    Snapshots(String),
     /// A strategy's capabilities annotation.
     Strategy(StrategyRef),
 }
@@ -56,6 +58,7 @@ impl fmt::Display for Item {
             Self::Job(uid) => write!(f, "BackupJob {uid}"),
             Self::Record(name) => write!(f, "Artifact {name}"),
             Self::Namespace(name) => write!(f, "namespace {name}"),
+            Self::Snapshots(namespace) => write!(f, "Snapshots in {namespace}"),
             Self::Strategy(strategy) => write!(f, "{} {}", strategy.kind.kind, strategy.name),
         }
     }
@@ -72,6 +75,7 @@ pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
         Item::Job(uid) => jobs::job(ctx, uid).await?,
         Item::Record(name) => record(ctx, name).await?,
         Item::Namespace(name) => namespace(ctx, name).await?,
+        Item::Snapshots(namespace) => Box::pin(super::snapshots::reconcile(ctx, namespace)).await?,
         Item::Strategy(strategy) => {
             validate_capabilities(ctx, strategy).await;
             Next::Settled

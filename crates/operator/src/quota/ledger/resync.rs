@@ -81,6 +81,9 @@ pub fn resync(ctx: &QuotaContext) -> usize {
             track(Item::Namespace(name.clone()));
         }
     }
+    for namespace in crate::quota::snapshots::namespaces(ctx) {
+        track(Item::Snapshots(namespace));
+    }
     due(ctx).into_iter().for_each(|name| track(Item::Record(name)));
     ctx.backlog.resynced();
     publish_all(ctx, with_records);

@@ -78,6 +78,8 @@ fn run_shard() {
     let mut all: BTreeSet<Reason> = Reason::ALL.iter().copied().collect();
     all.remove(&Reason::NewerVersion);
     all.remove(&Reason::MeasuredPrefix);
+    // The histories in `snapshots` reach these.
+    all.retain(|reason| !super::snapshots::REASONS.contains(reason));
     assert_eq!(coverage.reasons, all, "the histories must reach every reason");
 }
 

@@ -29,7 +29,7 @@ use crate::repository::access::allows;
 use crate::repository::batch_log::BatchLog;
 use crate::repository::journal::Journal;
 use crate::repository::scan::{self, ScanRequest, ScanSummary};
-use crate::repository::{status, verification};
+use crate::repository::{status, usage, verification};
 use holdfast_api::repository::{RepositoryStatus, StorageStats};
 use holdfast_core::identity::SourceIdentity;
 use holdfast_protocol::chunks::ListedSnapshot;
@@ -91,10 +91,18 @@ pub async fn apply_listing(
         },
     };
     let plan = plan::plan(&scan, |listed| namespace_for(ctx, view, listed));
-    let summary = apply::apply(ctx, &scan, &plan, &journal).await?;
+    let mut summary = apply::apply(ctx, &scan, &plan, &journal).await?;
     warn_unplaced(ctx, view, plan.unplaced).await;
     let other_clusters = other_clusters::report(ctx, view, listing).await;
     let all_recorded_at = summary.is_all_recorded().then_some(started);
+    if let Err(error) = usage::listed(ctx, view, started, listing, |listed| {
+        namespace_for(ctx, view, listed)
+    })
+    .await
+    {
+        tracing::warn!(repository = %view.key, %error, "cannot update quota usage; the scan will be repeated");
+        summary.rescan = true;
+    }
     status::update_latest(ctx, view, |status| {
         let now = ctx.clock.now();
         status.storage_stats = Some(storage_stats(listing, now));

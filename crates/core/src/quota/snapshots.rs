@@ -1,0 +1,511 @@
+//! Charges Holdfast's own Snapshots to a namespace's backup quota, and decides whether a new backup fits
+//! (`docs/design.md` 4.6).
+//!
+//! The ledger (the quota accounting records) has one record per repository and snapshot ID, however many Snapshot
+//! objects refer to that snapshot. Only a confirmed deletion or a complete repository listing frees a record.
+//! Every function is idempotent.
+
+use super::admission::{self, Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request};
+use super::capability::{Enumerable, IdentityKind, Pruning, SizeReport};
+use super::reservations::Reservations;
+use super::transitions::released;
+use super::{
+    Application, ArtifactId, BackupEntry, Capabilities, Change, DeclaredBy, Deletion, Dimensions,
+    EffectiveCapabilities, Identity, Ledger, Location, Reason, Record, Size, SizeSource, State, StrategyKind,
+    Subject, Times,
+};
+use jiff::{SignedDuration, Timestamp};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The strategy group and kind that mark the record of a snapshot.
+pub(super) const STRATEGY: (&str, &str) = ("kopiur.home-operations.com", "Snapshot");
+/// A listing frees only records that are this much older, to allow for clock skew and slow storage.
+pub const MIN_AGE: SignedDuration = SignedDuration::from_mins(5);
+
+const CAPABILITIES: EffectiveCapabilities = EffectiveCapabilities {
+    capabilities: Capabilities {
+        deletion: Deletion::Confirmed,
+        size: SizeReport::Driver,
+        pruning: Pruning::None,
+        identity: IdentityKind::Unique,
+        grows_after_ready: false,
+        enumerable: Enumerable::Listing,
+    },
+    from: DeclaredBy::BuiltIn,
+};
+
+/// Identifies a snapshot by its repository's unique ID and its own ID.
+#[must_use]
+pub fn location(repository: &str, snapshot: &str) -> Location {
+    Location {
+        place: format!("repository://{}", bounded(repository, 128)),
+        key: bounded(snapshot, 128),
+    }
+}
+
+/// Makes untrusted text fit the Artifact schema, so that the API server cannot reject a charge.
+fn bounded(text: &str, limit: usize) -> String {
+    let text = if text.is_empty() { "unknown" } else { text };
+    text.chars().take(limit).collect()
+}
+
+fn strategy() -> StrategyKind {
+    StrategyKind {
+        group: STRATEGY.0.to_owned(),
+        kind: STRATEGY.1.to_owned(),
+    }
+}
+
+fn application(policy: &str) -> Application {
+    Application {
+        group: STRATEGY.0.to_owned(),
+        kind: "SnapshotPolicy".to_owned(),
+        name: bounded(policy, 253),
+    }
+}
+
+/// A snapshot in a repository.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stored {
+    /// From [`location`].
+    pub at: Location,
+    /// Logical size in bytes, if known.
+    pub bytes: Option<i64>,
+    /// `s3://BUCKET/PREFIX`, if the repository is in a bucket.
+    pub storage: Option<String>,
+}
+
+/// The state of a Snapshot object, as far as quota is concerned.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stage {
+    /// The backup has not started, has failed, or its data has vanished.
+    NoData,
+    /// The backup is waiting for quota.
+    Waiting,
+    /// The backup was admitted and has no result yet.
+    Running,
+    /// Deleting the object can delete this data.
+    Owns(Stored),
+    /// The object only shows data that a scan found.
+    Discovered(Stored),
+}
+
+/// An observed Snapshot object.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SnapshotFact {
+    /// `metadata.uid`.
+    pub uid: String,
+    /// `metadata.name`.
+    pub name: String,
+    /// `metadata.resourceVersion`.
+    pub version: String,
+    /// `metadata.creationTimestamp`.
+    pub created_at: Option<Timestamp>,
+    /// Name of the SnapshotPolicy. Used only for display and size estimates.
+    pub policy: String,
+    /// Derived from the status, which tenants cannot edit.
+    pub stage: Stage,
+}
+
+/// A namespace and all of its Snapshot objects.
+#[derive(Debug, Clone, Copy)]
+pub struct Tenant<'a> {
+    /// Name of the namespace.
+    pub namespace: &'a str,
+    /// Whether a ResourceQuota has a backup key. Without one, existing records are only kept up to date.
+    pub limited: bool,
+    /// Every Snapshot object, including terminating ones.
+    pub snapshots: &'a [SnapshotFact],
+}
+
+fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) -> Record {
+    let identity = Identity {
+        namespace: namespace.to_owned(),
+        strategy: strategy(),
+        artifact_id: ArtifactId::At(stored.at.clone()),
+    };
+    Record {
+        name: identity.record_name(),
+        subject: Subject::Artifact(identity),
+        state: State::Retained,
+        reason: Reason::SnapshotRetained,
+        size: Size::UNKNOWN,
+        effective: CAPABILITIES,
+        backups: BTreeMap::new(),
+        application: application(policy),
+        job: None,
+        namespace_uid: None,
+        storage: stored.storage.clone(),
+        shared_across_namespaces: false,
+        written_off_by: None,
+        times: Times {
+            recorded_at: Some(now),
+            last_backup_at: Some(now),
+            ..Times::default()
+        },
+        listing: None,
+    }
+}
+
+/// The record in the charged state that its references imply.
+fn charged(record: &Record) -> Record {
+    let mut next = if record.backups.is_empty() {
+        record.moved(State::Retained, Reason::SnapshotRetained)
+    } else {
+        record.moved(State::Attributed, Reason::SnapshotSeen)
+    };
+    (next.effective, next.times.released_at, next.written_off_by) = (CAPABILITIES, None, None);
+    next
+}
+
+fn is_releasable(record: &Record) -> bool {
+    !matches!(record.state, State::Released | State::Unknown)
+}
+
+/// The writes for the records that changed. Charges come first, so that a crash in between frees nothing.
+fn writes(ledger: &Ledger, records: impl IntoIterator<Item = Record>) -> Vec<Change> {
+    let mut changed: Vec<Record> = records
+        .into_iter()
+        .filter(|r| ledger.get(&r.name) != Some(r))
+        .collect();
+    changed.sort_by_key(|record| !record.state.is_charged());
+    changed
+        .into_iter()
+        .map(|record| Change::Write(Box::new(record)))
+        .collect()
+}
+
+/// Computes the changes that make a namespace's records match its Snapshot objects.
+#[must_use]
+pub fn sync(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> Vec<Change> {
+    writes(ledger, desired_records(ledger, tenant, now).into_values())
+}
+
+fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTreeMap<Location, Record> {
+    let (mut records, mut by_uid, strategy) = (BTreeMap::new(), BTreeMap::new(), strategy());
+    for record in ledger.of_namespace(tenant.namespace) {
+        if let Some(at) = record
+            .location()
+            .filter(|_| record.is_snapshot() && record.state != State::Unknown)
+        {
+            records.insert(
+                at.clone(),
+                Record {
+                    backups: BTreeMap::new(),
+                    ..record.clone()
+                },
+            );
+            for uid in record.backups.keys() {
+                by_uid.entry(uid).or_insert_with(Vec::new).push(record);
+            }
+        }
+    }
+    let mut renamed = BTreeSet::new();
+    for fact in tenant.snapshots {
+        let (Stage::Owns(stored) | Stage::Discovered(stored)) = &fact.stage else {
+            continue;
+        };
+        // Pinning gives a snapshot a new ID.
+        let previous = by_uid
+            .get(&fact.uid)
+            .into_iter()
+            .flatten()
+            .filter(|r| r.location() != Some(&stored.at));
+        let previous: Vec<&Record> = previous.copied().collect();
+        if (tenant.limited || !previous.is_empty()) && ledger.at(&strategy, &stored.at).next().is_none() {
+            records
+                .entry(stored.at.clone())
+                .or_insert_with(|| new_record(tenant.namespace, &fact.policy, stored, now));
+        }
+        let Some(record) = records.get_mut(&stored.at) else {
+            continue;
+        };
+        if record.size.bytes.is_none() {
+            let reported = stored.bytes.map(|bytes| Size {
+                source: SizeSource::Claim,
+                ..Size::measured(bytes)
+            });
+            let inherited = previous.iter().map(|r| r.size).find(|size| size.bytes.is_some());
+            record.size = inherited.or(reported).unwrap_or(Size::UNKNOWN);
+        }
+        if matches!(fact.stage, Stage::Owns(_)) {
+            let entry = BackupEntry {
+                name: fact.name.clone(),
+                created_at: fact.created_at,
+                reported: None,
+            };
+            record.backups.insert(fact.uid.clone(), entry);
+            record.times.attributed_at = record.times.attributed_at.or(fact.created_at);
+            if record.state.is_charged() {
+                renamed.extend(previous.iter().map(|r| r.name.clone()));
+            }
+        }
+    }
+    for (at, record) in records.iter_mut().filter(|(_, record)| record.state.is_charged()) {
+        // Two namespaces that share a repository can record a snapshot at the same moment.
+        let duplicate = ledger
+            .at(&strategy, at)
+            .any(|other| other.state.is_charged() && other.name < record.name);
+        *record = if duplicate || (record.backups.is_empty() && renamed.contains(&record.name)) {
+            released(record, Reason::ChargedElsewhere, now)
+        } else {
+            charged(record)
+        };
+    }
+    records
+}
+
+/// Frees the snapshots that a delete Job confirmed to be absent from their repository.
+#[must_use]
+pub fn deleted(ledger: &Ledger, confirmed: &BTreeSet<Location>, now: Timestamp) -> Vec<Change> {
+    let strategy = strategy();
+    let records = confirmed
+        .iter()
+        .flat_map(|at| ledger.at(&strategy, at))
+        .filter(|r| is_releasable(r));
+    writes(
+        ledger,
+        records.map(|record| released(record, Reason::ReadBack, now)),
+    )
+}
+
+/// A complete listing of a repository.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listing {
+    /// The repository's unique ID.
+    pub repository: String,
+    /// See [`Stored::storage`]. A copy of a repository has the same unique ID but says nothing about the original.
+    pub storage: Option<String>,
+    /// The tenant namespace in which the scan ran, if any. Its users can falsify the listing, so the listing changes
+    /// no other namespace's records.
+    pub only_namespace: Option<String>,
+    /// When the scan started.
+    pub started_at: Timestamp,
+    /// The snapshots by [`location`].
+    pub snapshots: BTreeMap<Location, Listed>,
+}
+
+/// One snapshot of a [`Listing`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listed {
+    /// Logical size in bytes, if the repository records it.
+    pub bytes: Option<i64>,
+    /// The namespace to charge if the snapshot has no record yet.
+    pub namespace: Option<String>,
+    /// See [`SnapshotFact::policy`].
+    pub policy: String,
+}
+
+/// Corrects sizes, charges snapshots that have no record, and frees those that are no longer stored.
+#[must_use]
+pub fn listed(ledger: &Ledger, listing: &Listing, now: Timestamp) -> Vec<Change> {
+    let (strategy, place) = (strategy(), location(&listing.repository, "").place);
+    let in_scope = |namespace: &&str| {
+        listing
+            .only_namespace
+            .as_deref()
+            .is_none_or(|only| only == *namespace)
+    };
+    let measured = |record: Record, found: &Listed| Record {
+        size: found.bytes.map_or(record.size, Size::measured),
+        ..record
+    };
+    let mut records = Vec::new();
+    for record in ledger
+        .namespaces()
+        .filter(in_scope)
+        .flat_map(|name| ledger.of_namespace(name))
+    {
+        let covered = record.is_snapshot() && (record.storage.is_none() || record.storage == listing.storage);
+        let Some(at) = record.location().filter(|at| covered && at.place == place) else {
+            continue;
+        };
+        let age = |at: Option<Timestamp>| at.map(|at| listing.started_at.duration_since(at));
+        match listing.snapshots.get(at) {
+            Some(found) if is_releasable(record) => records.push(measured(record.clone(), found)),
+            Some(found)
+                if age(record.times.released_at) > Some(SignedDuration::ZERO)
+                    && ledger
+                        .at(&strategy, at)
+                        .all(|other| other.state == State::Released) =>
+            {
+                let mut reappeared = measured(charged(record), found);
+                reappeared.times.last_backup_at = Some(now);
+                records.push(reappeared);
+            }
+            None if is_releasable(record) && age(record.times.last_backup_at) > Some(MIN_AGE) => {
+                records.push(released(record, Reason::ReadBack, now));
+            }
+            Some(_) | None => {}
+        }
+    }
+    for (at, found) in &listing.snapshots {
+        if let Some(namespace) = found.namespace.as_deref().filter(in_scope)
+            && ledger.at(&strategy, at).next().is_none()
+        {
+            let stored = Stored {
+                at: at.clone(),
+                bytes: found.bytes,
+                storage: listing.storage.clone(),
+            };
+            records.push(measured(
+                new_record(namespace, &found.policy, &stored, now),
+                found,
+            ));
+        }
+    }
+    writes(ledger, records)
+}
+
+/// A backup that is running or asks to start.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Run {
+    /// The Snapshot object when the run was admitted.
+    pub snapshot: SnapshotFact,
+    /// The snapshots that retention deletes once this backup succeeds.
+    pub replaces: BTreeSet<Location>,
+}
+
+/// The running backups of one namespace. Kept in memory; [`Runs::refresh`] recovers them after a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Runs(BTreeMap<String, Run>);
+
+impl Runs {
+    /// Drops finished runs and adds unknown ones.
+    ///
+    /// An admitted run also counts while the cache shows the version that was admitted. The write that starts the
+    /// backup is conditional on that version, so the next version tells whether the backup started.
+    pub fn refresh(&mut self, snapshots: &[SnapshotFact]) {
+        let mut before = std::mem::take(&mut self.0);
+        for fact in snapshots {
+            let known = before.remove(&fact.uid);
+            if fact.stage == Stage::Running
+                || known
+                    .as_ref()
+                    .is_some_and(|run| run.snapshot.version == fact.version)
+            {
+                let run = known.unwrap_or_else(|| Run {
+                    snapshot: fact.clone(),
+                    replaces: BTreeSet::new(),
+                });
+                self.0.insert(fact.uid.clone(), run);
+            }
+        }
+    }
+
+    /// The runs as admission input.
+    #[must_use]
+    pub fn in_flight(&self, ledger: &Ledger, namespace: &str) -> Vec<InFlight> {
+        self.0
+            .values()
+            .map(|run| run.in_flight(ledger, namespace))
+            .collect()
+    }
+
+    /// Decides whether `run` may start, and counts it from now on if so. The rules of [`admission::decide`] apply to the
+    /// usage in `state`, plus Snapshots that are not recorded yet, minus the snapshots that the run replaces.
+    pub fn admit(
+        &mut self,
+        ledger: &Ledger,
+        tenant: Tenant<'_>,
+        (dimensions, quotas): (Dimensions<'_>, &[Quota]),
+        mut state: LedgerState,
+        run: Run,
+        now: Timestamp,
+    ) -> Decision {
+        self.refresh(tenant.snapshots);
+        self.0.remove(&run.snapshot.uid);
+        let mut others = admission::in_flight(ledger, &Reservations::default(), tenant.namespace);
+        if let LedgerState::Current(usage) = &mut state {
+            let mut records = desired_records(ledger, tenant, now);
+            for record in records.values() {
+                if let Some(before) = ledger.get(&record.name) {
+                    usage.remove(before);
+                }
+                usage.add(record);
+            }
+            // A snapshot makes room for only one run, and stays in the repository if a second object owns it.
+            let mut take = |at: &Location| {
+                records
+                    .remove(at)
+                    .filter(|r| r.state.is_charged() && r.backups.len() == 1)
+            };
+            run.replaces
+                .iter()
+                .filter_map(&mut take)
+                .for_each(|record| usage.remove(&record));
+            // Another run that replaces a snapshot is expected to leave usage unchanged.
+            let growing = self
+                .0
+                .values()
+                .filter(|other| other.replaces.iter().filter_map(&mut take).count() == 0);
+            others.extend(growing.map(|other| other.in_flight(ledger, tenant.namespace)));
+        }
+        let request = Request {
+            namespace: tenant.namespace.to_owned(),
+            uid: run.snapshot.uid.clone(),
+            application: application(&run.snapshot.policy),
+            class: String::new(),
+            name_exists: NameExists::Unobserved,
+            operation: Operation::Create,
+            dry_run: false,
+        };
+        let decision = admission::decide(dimensions, &request, quotas, &state, &others);
+        if decision.reserves(&request) {
+            self.0.insert(request.uid, run);
+        }
+        decision
+    }
+}
+
+impl Run {
+    fn in_flight(&self, ledger: &Ledger, namespace: &str) -> InFlight {
+        let application = application(&self.snapshot.policy);
+        InFlight {
+            uid: self.snapshot.uid.clone(),
+            estimate: ledger.estimate(namespace, &application),
+            application,
+        }
+    }
+}
+
+/// The key prefixes of the repositories in a bucket whose snapshots have records. A bucket listing must not charge
+/// their files again.
+#[derive(Debug, Clone)]
+pub(super) struct RepositoryPrefixes(BTreeSet<String>);
+
+impl RepositoryPrefixes {
+    /// `bucket` is `s3://NAME`.
+    pub fn of(ledger: &Ledger, bucket: &str) -> Self {
+        let prefixes = ledger
+            .records()
+            .filter_map(|r| r.storage.as_deref()?.strip_prefix(bucket)?.strip_prefix('/'));
+        Self(prefixes.map(str::to_owned).collect())
+    }
+
+    /// Whether the object is a file of such a repository. The name must fit the repository format too, or a
+    /// repository at the top of a directory would exempt every other backup in that directory.
+    pub fn contains(&self, key: &str) -> bool {
+        // Velero's repositories have the same formats.
+        !self.0.is_empty()
+            && !key.contains("velero/kopia/")
+            && !key.contains("velero/restic/")
+            && key
+                .char_indices()
+                .any(|(end, _)| self.0.contains(&key[..end]) && is_repository_file(&key[end..]))
+    }
+}
+
+fn is_repository_file(path: &str) -> bool {
+    let has_hash = |name: &str| {
+        !name.contains('.')
+            && name
+                .split(|c: char| !c.is_ascii_hexdigit())
+                .any(|run| run.len() >= 32)
+    };
+    match path.trim_start_matches('/').split('/').collect::<Vec<_>>()[..] {
+        ["data", _, name] | ["index" | "keys" | "locks" | "snapshots", name] => has_hash(name),
+        [name] => name == "config" || name.starts_with("kopia.") || has_hash(name),
+        _ => false,
+    }
+}

@@ -1,0 +1,151 @@
+//! Makes a backup wait while its namespace's backup quota is used up (`docs/design.md` 4.6).
+//!
+//! Retention prunes only after a new backup succeeds. The snapshots that the backup will replace therefore do not count
+//! against it; otherwise a policy that exactly fills its quota would never run again.
+
+use super::observe::BackupInputs;
+use crate::cache::facts::deletes_data;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{identity, keys, retention};
+use crate::context::{Context, Error};
+use crate::jobs::{StartError, blocked};
+use crate::repository::{history, scan, usage};
+use holdfast_api::names;
+use holdfast_api::shared::Identity;
+use holdfast_api::snapshot::{RecordedSnapshot, Resolved, SnapshotPhase, Timing};
+use holdfast_core::quota::Location;
+use holdfast_core::quota::admission::{Decision, RejectReason};
+use holdfast_core::quota::snapshots::Run;
+use holdfast_core::reasons::BackupReason as Reason;
+use jiff::{SignedDuration, Timestamp};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// How long backups under a quota can go on without a scan checking their reported results.
+const SCAN_INTERVAL: SignedDuration = SignedDuration::from_hours(24);
+
+/// Reserves quota for the backup, or returns the reason to wait.
+pub async fn admit(
+    ctx: &Context,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+) -> Result<(), StartError<Reason>> {
+    let (Some(quota), namespace) = (ctx.quota.get(), view.key().namespace) else {
+        return Ok(());
+    };
+    let limited = quota.is_limited(&namespace);
+    if limited == Some(true) {
+        request_scan(ctx, &inputs.repository).await;
+    }
+    if !ctx.settings.quota.enforcement || limited == Some(false) {
+        return Ok(());
+    }
+    if limited.is_none() {
+        return Err(blocked(
+            Reason::QuotaUnknown,
+            "Waiting for the operator to list ResourceQuotas.",
+        ));
+    }
+    let replaces = replaced_snapshots(ctx, view, inputs).await?;
+    let note = if replaces.is_empty() {
+        ""
+    } else {
+        " Usage excludes the snapshots that this backup would replace."
+    };
+    let run = Run {
+        snapshot: usage::fact(&ctx.cache, view),
+        replaces,
+    };
+    match quota.admit(&namespace, run) {
+        Decision::Admit(_) | Decision::AlreadyExists => Ok(()),
+        Decision::Reject {
+            reason: RejectReason::ExceededQuota,
+            message,
+            ..
+        } => Err(blocked(
+            Reason::QuotaExceeded,
+            format!(
+                "The backup is waiting: {message}.{note} Delete Snapshots, shorten retention or raise the \
+                 limit. For details: kubectl holdfast quota -n {namespace}"
+            ),
+        )),
+        Decision::Reject { message, .. } => Err(blocked(
+            Reason::QuotaUnknown,
+            format!("The backup is waiting and is retried automatically: {message}."),
+        )),
+    }
+}
+
+/// A tenant can falsify or suppress a backup's result, and periodic scans are optional.
+async fn request_scan(ctx: &Context, repository: &RepositoryView) {
+    let (now, catalog) = (ctx.clock.now(), repository.status.catalog.as_ref());
+    let last = catalog
+        .filter(|c| c.scan_due.is_none())
+        .and_then(|c| c.last_refresh_at);
+    if last.is_some_and(|at| now.duration_since(at) > SCAN_INTERVAL)
+        && let Err(error) = scan::request(ctx, repository, now).await
+    {
+        tracing::debug!(repository = %repository.key, %error, "cannot request a scan; the next backup retries");
+    }
+}
+
+/// The data that retention deletes because of this backup. Prunes that are held or keep the data are left out, and so
+/// are prunes that are due anyway: a tenant could cancel those as soon as the backup has started.
+async fn replaced_snapshots(
+    ctx: &Context,
+    view: &SnapshotView,
+    inputs: &BackupInputs,
+) -> Result<BTreeSet<Location>, Error> {
+    let policy = view.policy().and_then(|key| Some((ctx.cache.policy(&key)?, key)));
+    let Some((policy, key)) = policy.filter(|_| !ctx.settings.deletions_paused) else {
+        return Ok(BTreeSet::new());
+    };
+    let (now, mut facts) = (ctx.clock.now(), retention::observe(&ctx.cache, &key, policy));
+    facts.histories = match history::Stored::load(ctx, &facts.snapshots).await {
+        // Malformed state stops pruning, but must not stop backups.
+        Err(Error::Build(_)) => return Ok(BTreeSet::new()),
+        result => result?.histories,
+    };
+    let before = retention::decide(&facts, now);
+    let due: BTreeSet<&str> = before.prune.iter().map(|prune| prune.view.uid()).collect();
+    facts
+        .snapshots
+        .retain(|other| other.uid() != view.uid() && !due.contains(other.uid()));
+    facts.snapshots.push(Arc::new(succeeded(view, inputs, now)));
+    facts.histories = before.histories;
+    let pruned = retention::decide(&facts, now)
+        .prune
+        .into_iter()
+        .map(|prune| prune.view);
+    Ok(pruned
+        .filter(|view| deletes_data(view) && view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_none())
+        .filter_map(|view| Some(usage::stored(&ctx.cache, &view)?.at))
+        .collect())
+}
+
+/// The Snapshot as retention would see it if the backup succeeded now.
+fn succeeded(view: &SnapshotView, inputs: &BackupInputs, now: Timestamp) -> SnapshotView {
+    let source = identity::source_of(&inputs.identity, &inputs.policy);
+    let mut succeeded = view.clone();
+    let status = succeeded.status.get_or_insert_default();
+    status.phase = Some(SnapshotPhase::Succeeded);
+    status.timing = Some(Timing {
+        end_time: Some(now),
+        ..Timing::default()
+    });
+    status.resolved = Some(Resolved {
+        repository: Some(keys::reference_to(&inputs.repository.key)),
+        unique_id: inputs.repository.unique_id().map(str::to_owned),
+        ..Resolved::default()
+    });
+    status.snapshot = Some(RecordedSnapshot {
+        kopia_snapshot_id: view.uid().to_owned(),
+        identity: Some(Identity {
+            username: source.username,
+            hostname: source.hostname,
+            source_path: source.path,
+        }),
+        description: None,
+    });
+    succeeded
+}

@@ -1,0 +1,223 @@
+//! Maintains the Artifact objects that charge Holdfast's own Snapshots to a namespace's quota, and tells the backup
+//! controllers whether a new backup fits (`docs/design.md` 4.6).
+//!
+//! A Snapshot event only queues its namespace, so a burst of events costs one comparison.
+
+use super::cache::Kind;
+use super::ledger::{Item, persist};
+use super::{DIMENSIONS, QuotaContext, publisher};
+use crate::runtime::Error;
+use crate::runtime::queue::Next;
+use crate::runtime::snapshot_quota::{SnapshotQuota, SnapshotSource};
+use futures::future::BoxFuture;
+use holdfast_core::quota::admission::{Decision, LedgerState, Quota};
+use holdfast_core::quota::snapshots::{self, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
+use holdfast_core::quota::{Location, Usage};
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+const DEBOUNCE: Duration = Duration::from_millis(200);
+/// How often a listing is evaluated again after a write conflict.
+const MAX_ATTEMPTS: usize = 20;
+
+/// In-memory state, which is safe to lose.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    source: OnceLock<SnapshotSource>,
+    /// Taken before the cache and ledger locks.
+    namespaces: Mutex<HashMap<String, Pending>>,
+}
+
+#[derive(Default, PartialEq)]
+struct Pending {
+    runs: Runs,
+    /// Confirmed deletions that are not written yet.
+    deleted: BTreeSet<Location>,
+}
+
+impl Snapshots {
+    fn facts(&self, namespace: &str) -> Option<Vec<SnapshotFact>> {
+        self.source.get()?(namespace)
+    }
+
+    fn with<T>(&self, namespace: &str, change: impl FnOnce(&mut Pending) -> T) -> T {
+        let mut all = self.namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+        let pending = all.entry(namespace.to_owned()).or_default();
+        let result = change(pending);
+        if *pending == Pending::default() {
+            all.remove(namespace);
+        }
+        result
+    }
+
+    /// The namespace's running backups.
+    pub fn runs(&self, namespace: &str) -> Runs {
+        self.with(namespace, |pending| pending.runs.clone())
+    }
+}
+
+/// The namespaces that may be charged for Snapshots. Empty if the backup controllers are disabled.
+pub(super) fn namespaces(ctx: &QuotaContext) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    if ctx.snapshots.source.get().is_some() {
+        all.extend(ctx.cache.namespaces_with_quotas());
+        ctx.ledger
+            .read(|ledger| all.extend(ledger.namespaces().map(str::to_owned)));
+    }
+    all
+}
+
+/// Queues a comparison of the namespace's Snapshots with its Artifacts.
+pub(super) fn queue(ctx: &QuotaContext, namespace: &str) {
+    if ctx.snapshots.source.get().is_some() && ctx.leadership.is_leader() {
+        let item = Item::Snapshots(namespace.to_owned());
+        ctx.backlog.track(&item, Some(namespace.to_owned()));
+        ctx.items.add_after(item, DEBOUNCE);
+    }
+}
+
+/// Updates the Artifacts of a namespace from its Snapshots and its confirmed deletions.
+pub(super) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
+    let deleted = ctx.snapshots.with(namespace, |pending| pending.deleted.clone());
+    let Some(facts) = ctx.snapshots.facts(namespace) else {
+        return Ok(Next::After(Duration::from_secs(1)));
+    };
+    let limited = ctx.is_limited(namespace) == Some(true);
+    let waiting = facts
+        .iter()
+        .filter(|fact| limited && fact.stage == Stage::Waiting)
+        .count();
+    ctx.metrics.quota.waiting_snapshots(namespace, waiting);
+    let (tenant, now) = (
+        Tenant {
+            namespace,
+            limited,
+            snapshots: &facts,
+        },
+        ctx.clock.now(),
+    );
+    persist(
+        ctx,
+        ctx.ledger.decide(|ledger| snapshots::sync(ledger, tenant, now)),
+    )
+    .await?;
+    persist(
+        ctx,
+        ctx.ledger
+            .decide(|ledger| snapshots::deleted(ledger, &deleted, now)),
+    )
+    .await?;
+    ctx.snapshots.with(namespace, |pending| {
+        pending.deleted.retain(|at| !deleted.contains(at));
+        if !limited {
+            pending.runs = Runs::default();
+        } else if let Some(latest) = ctx.snapshots.facts(namespace) {
+            // `facts` may predate a run that was admitted during the writes.
+            pending.runs.refresh(&latest);
+        }
+    });
+    Ok(Next::Settled)
+}
+
+async fn apply_listing(ctx: &QuotaContext, mut listing: Listing) -> Result<(), Error> {
+    if !ctx.cache.is_complete() || !ctx.backlog.has_resynced() {
+        return Err(Error::Build(
+            "quota accounting has not finished its initial sync".into(),
+        ));
+    }
+    for listed in listing.snapshots.values_mut() {
+        listed
+            .namespace
+            .take_if(|namespace| ctx.is_limited(namespace) != Some(true));
+    }
+    for _ in 0..MAX_ATTEMPTS {
+        let steps = ctx
+            .ledger
+            .decide(|ledger| snapshots::listed(ledger, &listing, ctx.clock.now()));
+        match persist(ctx, steps).await {
+            Err(Error::Conflict) => tokio::time::sleep(DEBOUNCE).await,
+            result => return result,
+        }
+    }
+    Err(Error::Conflict)
+}
+
+impl SnapshotQuota for QuotaContext {
+    fn connect(&self, source: SnapshotSource) {
+        self.snapshots.source.get_or_init(|| source);
+    }
+
+    fn changed(&self, namespace: Option<&str>) {
+        let Some(namespace) = namespace else {
+            return namespaces(self)
+                .iter()
+                .for_each(|namespace| queue(self, namespace));
+        };
+        if self.is_limited(namespace) == Some(true)
+            || self
+                .ledger
+                .read(|ledger| ledger.of_namespace(namespace).next().is_some())
+        {
+            queue(self, namespace);
+        }
+    }
+
+    fn deleted(&self, namespace: &str, snapshot: Location) {
+        self.snapshots
+            .with(namespace, |pending| pending.deleted.insert(snapshot));
+        queue(self, namespace);
+    }
+
+    fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(apply_listing(self, listing))
+    }
+
+    fn is_limited(&self, namespace: &str) -> Option<bool> {
+        self.cache.is_synced(&Kind::Quota).then(|| {
+            self.cache
+                .quotas(namespace)
+                .iter()
+                .any(|view| view.quota.limits(DIMENSIONS).next().is_some())
+        })
+    }
+
+    fn admit(&self, namespace: &str, run: Run) -> Decision {
+        let quotas: Vec<Quota> = self
+            .cache
+            .quotas(namespace)
+            .iter()
+            .map(|view| view.quota.clone())
+            .collect();
+        let (live, mut state) = (
+            self.cache.namespaces(),
+            self.ledger_state(namespace, Usage::default()),
+        );
+        self.snapshots.with(namespace, |pending| {
+            let facts = self.snapshots.facts(namespace).unwrap_or_else(|| {
+                state = LedgerState::NotYetCounted;
+                Vec::new()
+            });
+            let tenant = Tenant {
+                namespace,
+                limited: true,
+                snapshots: &facts,
+            };
+            self.ledger.read(|ledger| {
+                if let LedgerState::Current(usage) = &mut state {
+                    *usage = ledger
+                        .usage(namespace)
+                        .plus(publisher::stranded(ledger, &live, namespace));
+                }
+                pending.runs.admit(
+                    ledger,
+                    tenant,
+                    (DIMENSIONS, &quotas),
+                    state,
+                    run,
+                    self.clock.now(),
+                )
+            })
+        })
+    }
+}

@@ -1,0 +1,151 @@
+//! Reports Snapshots, confirmed deletions and repository listings to quota accounting (`docs/design.md` 4.6).
+//! Does nothing if quota is disabled.
+
+use crate::cache::Cache;
+use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::context::{Context, Error};
+use crate::runtime::snapshot_quota::SnapshotQuota;
+use holdfast_api::conditions;
+use holdfast_api::shared::Origin;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_core::quota::snapshots::{Listed, Listing, SnapshotFact, Stage, Stored, location};
+use holdfast_core::reasons::BackupReason;
+use holdfast_protocol::chunks::ListedSnapshot;
+use jiff::Timestamp;
+use kube::ResourceExt;
+use std::sync::Arc;
+
+/// Makes this operator's Snapshots count against backup quotas. Call before the controllers start.
+pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
+    let cache = Arc::clone(&ctx.cache);
+    quota.connect(Box::new(move |namespace| {
+        cache.is_synced().then(|| {
+            cache
+                .snapshots_in(namespace)
+                .iter()
+                .map(|view| fact(&cache, view))
+                .collect()
+        })
+    }));
+    ctx.quota.get_or_init(|| quota);
+}
+
+/// Describes a Snapshot for quota accounting.
+#[must_use]
+pub fn fact(cache: &Cache, view: &SnapshotView) -> SnapshotFact {
+    let discovered = view.status.as_ref().and_then(|s| s.origin) == Some(Origin::Discovered);
+    let policy = view
+        .policy()
+        .map(|key| key.name)
+        .or_else(|| Some(view.source()?.username));
+    SnapshotFact {
+        uid: view.uid().to_owned(),
+        name: view.name_any(),
+        version: view.resource_version().unwrap_or_default(),
+        created_at: view.creation_timestamp().map(|t| t.0),
+        policy: policy.unwrap_or_default(),
+        stage: match stored(cache, view) {
+            Some(stored) if discovered => Stage::Discovered(stored),
+            Some(stored) => Stage::Owns(stored),
+            None if view.phase() == Some(SnapshotPhase::Running) => Stage::Running,
+            None if exceeded_message(view).is_some() => Stage::Waiting,
+            None => Stage::NoData,
+        },
+    }
+}
+
+/// The data that a Snapshot records, unless it has vanished.
+#[must_use]
+pub fn stored(cache: &Cache, view: &SnapshotView) -> Option<Stored> {
+    let id = view.snapshot_id().filter(|_| !view.is_vanished())?;
+    let repository = view.recorded_repository().and_then(|key| cache.repository(&key));
+    if repository.as_deref().is_some_and(shows_the_past) {
+        return None;
+    }
+    // Snapshots taken by Kopiur record no unique ID.
+    let unique_id = view
+        .pinned_unique_id()
+        .or(repository.as_deref().and_then(RepositoryView::unique_id))?;
+    Some(Stored {
+        at: location(unique_id, id),
+        bytes: view.status.as_ref()?.stats.as_ref().map(|stats| stats.size_bytes),
+        storage: repository
+            .as_deref()
+            .filter(|r| r.unique_id() == Some(unique_id))
+            .and_then(storage),
+    })
+}
+
+/// The condition message of a Snapshot whose backup is waiting because a quota is used up.
+#[must_use]
+pub fn exceeded_message(view: &SnapshotView) -> Option<&str> {
+    let ready = conditions::get(&view.status.as_ref()?.conditions, conditions::READY)?;
+    let waiting =
+        ready.reason == BackupReason::QuotaExceeded.as_str() && view.metadata.deletion_timestamp.is_none();
+    waiting.then_some(ready.message.as_str())
+}
+
+fn storage(repository: &RepositoryView) -> Option<String> {
+    repository
+        .s3()
+        .map(|s3| format!("s3://{}/{}", s3.bucket, s3.prefix))
+}
+
+fn shows_the_past(repository: &RepositoryView) -> bool {
+    repository.s3().is_some_and(|s3| s3.point_in_time.is_some())
+}
+
+/// Reports that a delete Job confirmed the deletion of a Snapshot's data from the repository `unique_id`.
+pub fn deleted(ctx: &Context, unique_id: &str, view: &SnapshotView) {
+    if let (Some(quota), Some(id)) = (ctx.quota.get(), view.snapshot_id()) {
+        quota.deleted(&view.key().namespace, location(unique_id, id));
+    }
+}
+
+/// Reports a complete listing. `namespace_for` places the snapshots of a ClusterRepository that have no object. Fails
+/// if quota accounting has not synced or cannot write its Artifacts.
+pub async fn listed(
+    ctx: &Context,
+    repository: &RepositoryView,
+    started_at: Timestamp,
+    listing: &[ListedSnapshot],
+    namespace_for: impl Fn(&ListedSnapshot) -> Option<String>,
+) -> Result<(), Error> {
+    let unique_id = repository.unique_id().filter(|_| !shows_the_past(repository));
+    let (Some(quota), Some(unique_id)) = (ctx.quota.get(), unique_id) else {
+        return Ok(());
+    };
+    let (queue, only_namespace) = (
+        ctx.cache.queue_of(&repository.key),
+        repository.key.namespace().map(str::to_owned),
+    );
+    let mut snapshots = std::collections::BTreeMap::new();
+    for listed in listing {
+        let owner = ctx
+            .cache
+            .references(&queue, &listed.snapshot_id)
+            .first()
+            .map(|view| view.key().namespace);
+        let entry = Listed {
+            bytes: listed
+                .size_bytes
+                .map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+            namespace: owner
+                .or_else(|| only_namespace.clone())
+                .or_else(|| namespace_for(listed)),
+            // The username defaults to the policy's name.
+            policy: listed.source.username.clone(),
+        };
+        snapshots.insert(location(unique_id, &listed.snapshot_id), entry);
+    }
+    let (storage, repository) = (storage(repository), unique_id.to_owned());
+    quota
+        .listed(Listing {
+            repository,
+            storage,
+            only_namespace,
+            started_at,
+            snapshots,
+        })
+        .await
+}

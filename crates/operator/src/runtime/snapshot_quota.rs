@@ -1,0 +1,34 @@
+//! The interface between the backup controllers and the quota controllers, which do not import each other.
+//!
+//! `main` connects the two when both are enabled (`docs/design.md` 4.6).
+
+use super::Error;
+use futures::future::BoxFuture;
+use holdfast_core::quota::Location;
+use holdfast_core::quota::admission::Decision;
+use holdfast_core::quota::snapshots::{Listing, Run, SnapshotFact};
+
+/// Returns the cached Snapshots of a namespace, or `None` until the cache has synced.
+pub type SnapshotSource = Box<dyn Fn(&str) -> Option<Vec<SnapshotFact>> + Send + Sync>;
+
+/// Quota accounting as the backup controllers see it.
+pub trait SnapshotQuota: Send + Sync {
+    /// Starts charging the Snapshots of `source`. Call once, before the controllers start.
+    fn connect(&self, source: SnapshotSource);
+
+    /// Reports that Snapshots changed in a namespace, or in any namespace if `None`. Does not block.
+    fn changed(&self, namespace: Option<&str>);
+
+    /// Reports that a delete Job confirmed the absence of a snapshot. Does not block. If a restart loses the report, the
+    /// scan that follows every delete Job frees the quota.
+    fn deleted(&self, namespace: &str, snapshot: Location);
+
+    /// Applies a complete repository listing. After an error, the scan should be repeated.
+    fn listed(&self, listing: Listing) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Whether a ResourceQuota of the namespace has a backup key; `None` until ResourceQuotas have been listed.
+    fn is_limited(&self, namespace: &str) -> Option<bool>;
+
+    /// Decides whether a backup fits, and reserves quota if so.
+    fn admit(&self, namespace: &str, run: Run) -> Decision;
+}
