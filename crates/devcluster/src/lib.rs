@@ -38,7 +38,7 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, weed};
-pub use self::packages::restic;
+pub use self::packages::{prometheus, restic};
 use self::processes::Namespaces;
 pub use self::selftest::selftest;
 use self::state::State;

@@ -85,6 +85,11 @@ pub fn restic() -> Result<PathBuf> {
     binary("restic", "usr/bin", "restic")
 }
 
+/// Returns a directory that contains `prometheus` and `promtool`.
+pub fn prometheus() -> Result<PathBuf> {
+    unpack("prometheus", "usr/bin", &["prometheus", "promtool"])
+}
+
 /// Returns the binary `name` from a Debian package or, without apt-get, from `PATH`.
 fn binary(package: &str, directory: &str, name: &str) -> Result<PathBuf> {
     if available("apt-get") {

@@ -3,7 +3,9 @@
 //! Every printed result is verified first, independently of the operator. The demo stops at the first failed
 //! check.
 
+mod picture;
 mod prepare;
+mod prometheus;
 mod release;
 mod restore;
 mod stage;
@@ -18,7 +20,9 @@ use anyhow::{Context, Result, bail};
 use holdfast_api::repository::Engine;
 use holdfast_e2e::scenario::{remove_namespace, suffix};
 use holdfast_e2e::{Lab, lab, objects};
+use jiff::Timestamp;
 
+use self::prometheus::Prometheus;
 use self::stage::Stage;
 use crate::cluster::{self, Options};
 use crate::deploy;
@@ -54,6 +58,9 @@ pub struct Args {
     /// Run only part 1 (mass deletion) or part 2 (quota).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=2))]
     act: Option<u8>,
+    /// Also run Prometheus, check the alerts and dashboards, and draw target/prometheus/held-wave.svg.
+    #[arg(long)]
+    prometheus: bool,
 }
 
 /// An engine of the demo.
@@ -91,6 +98,7 @@ impl Args {
             engine: EngineName::Restic,
             objects: prepare::SET as u64,
             act: None,
+            prometheus: true,
         }
     }
 
@@ -140,7 +148,15 @@ pub fn run(args: &Args) -> Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    runtime.block_on(play(&target, &namespace, args))?;
+    let kubectl = target.kubectl.clone().unwrap_or_default().join("kubectl");
+    let prometheus = args
+        .prometheus
+        .then(|| Prometheus::start(&workspace, &kubectl, &target.kubeconfig))
+        .transpose()?;
+    runtime.block_on(play(&target, &namespace, args, prometheus.as_ref()))?;
+    if let (Some(prometheus), None) = (prometheus, args.act) {
+        prometheus.check_dashboards()?;
+    }
     print_next_steps(args, &target, &namespace);
     say(format!(
         "demo: all checks passed ({})",
@@ -199,7 +215,7 @@ fn settings() -> [String; 1] {
     ["quota.enforcement=true".to_owned()]
 }
 
-async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
+async fn play(target: &Target, namespace: &str, args: &Args, prometheus: Option<&Prometheus>) -> Result<()> {
     let progress = stage::Progress::default();
     let callback = progress.clone();
     let lab = Lab::open(&target.kubeconfig, &target.tools_image)
@@ -207,7 +223,15 @@ async fn play(target: &Target, namespace: &str, args: &Args) -> Result<()> {
         .with_progress(Arc::new(move |text: &str| callback.note(text)));
     if args.act != Some(2) {
         let objects = usize::try_from(args.objects)?;
-        first_act(target, namespace, lab.clone(), progress.clone(), objects).await?;
+        first_act(
+            target,
+            namespace,
+            lab.clone(),
+            progress.clone(),
+            objects,
+            prometheus,
+        )
+        .await?;
     }
     if args.act != Some(1) {
         tenant::play(&lab, &progress).await?;
@@ -222,6 +246,7 @@ async fn first_act(
     lab: Lab,
     progress: stage::Progress,
     objects: usize,
+    prometheus: Option<&Prometheus>,
 ) -> Result<()> {
     progress
         .during("cleaning up the previous run", remove_namespace(&lab, namespace))
@@ -232,8 +257,23 @@ async fn first_act(
     waves::flap_kept(&mut stage, &first).await?;
     say("\nc. Repeat with a schedule that opts in to deleting its snapshots.");
     let second = prepare::seed_schedule(&mut stage, "hourly", "Delete").await?;
+    let deleted = Timestamp::now();
     let wave = waves::flap_held(&mut stage, &second).await?;
+    if let Some(prometheus) = prometheus {
+        stage
+            .during("waiting for the alert", prometheus.await_held_alert(true))
+            .await?;
+    }
+    let approved = Timestamp::now();
     release::acknowledge(&mut stage, &second, &wave).await?;
+    if let Some(prometheus) = prometheus {
+        prometheus.await_held_alert(false).await?;
+        prometheus.draw_wave(
+            deleted,
+            approved,
+            stage.watch.with_member_of(&second.uids()).len(),
+        )?;
+    }
     release::delete_single(&mut stage).await?;
     restore::restore_retained(&mut stage, &first).await?;
     stage.close().await
