@@ -25,10 +25,12 @@ const LAYERS: &[&str] = &[
 ];
 /// Modules that start all controllers.
 const WIRING: &[&str] = &["worker", "watch"];
-/// Aggregate types whose fields are defined in a higher layer.
+/// Imports from a higher layer, mostly for the fields of aggregate types.
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository::lock::Locks"),
     ("settings", "quota::settings"),
+    // Shared with the kubectl plugin, and independent of the cached objects.
+    ("runtime", "cache::decode"),
 ];
 const WRITE_TYPES: &[&str] = &["PostParams", "PatchParams", "DeleteParams"];
 
