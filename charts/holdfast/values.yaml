@@ -64,6 +64,9 @@ rbac:
 features:
   credentialProjection:
     enabled: false
+  hooks:
+    enabled: false
+    namespaces: []
 
 monitoring:
   dashboards:

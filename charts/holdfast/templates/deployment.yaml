@@ -102,6 +102,10 @@ spec:
               value: {{ .Values.deletions.paused | quote }}
             - name: HOLDFAST_CREDENTIAL_PROJECTION
               value: {{ .Values.features.credentialProjection.enabled | quote }}
+            {{- if .Values.features.hooks.enabled }}
+            - name: HOLDFAST_HOOK_NAMESPACES
+              value: {{ join "," .Values.features.hooks.namespaces | default "*" | quote }}
+            {{- end }}
             - name: KOPIUR_MAX_CONCURRENT_DELETE_JOBS
               value: {{ .Values.maxConcurrentDeleteJobs | quote }}
             - name: KOPIUR_LEASE_DURATION_SECONDS

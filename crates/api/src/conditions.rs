@@ -54,6 +54,8 @@ pub const CREDENTIALS_AVAILABLE: &str = "CredentialsAvailable";
 pub const SOURCE_PVC_AVAILABLE: &str = "SourcePvcAvailable";
 /// Snapshot: the temporary copy of the source has been created.
 pub const SOURCE_STAGED: &str = "SourceStaged";
+/// Snapshot: whether the hooks that have run so far succeeded.
+pub const HOOKS_SUCCEEDED: &str = "HooksSucceeded";
 /// SnapshotPolicy: the last verification completed and found no damage.
 pub const VERIFIED: &str = "Verified";
 /// Snapshot and Restore: the namespace allows the requested privileged mover.

@@ -14,6 +14,7 @@ pub mod conditions;
 pub mod crd;
 pub mod diff;
 pub mod format;
+pub mod hooks;
 pub mod ledger;
 pub mod maintenance;
 pub mod manifest;

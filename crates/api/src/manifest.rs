@@ -111,8 +111,8 @@ mod tests {
         let good = json!({ "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "p" } }] });
         assert_eq!(policy(good.clone()), [""; 0]);
         let mut bad = good.clone();
-        bad["hooks"] = json!([]);
-        assert!(policy(bad)[0].contains("spec.hooks is not supported"));
+        bad["preflight"] = json!([]);
+        assert!(policy(bad)[0].contains("spec.preflight is not supported"));
         let mut bad = good;
         bad["sources"][0]["pvx"] = json!({});
         assert_eq!(

@@ -83,6 +83,15 @@ pub const FINALIZER: &str = "kopiur.home-operations.com/snapshot-cleanup";
 /// Finalizer on a SnapshotPolicy: applies `onPolicyDelete` to its Snapshots before the policy is removed.
 pub const POLICY_FINALIZER: &str = "kopiur.home-operations.com/policy-cleanup";
 
+/// Finalizer of a Snapshot whose `afterSnapshot` hooks still have to run.
+pub const HOOKS_FINALIZER: &str = "kopiur.home-operations.com/after-hooks";
+
+/// Label on the Snapshots created for a manual Snapshot's other sources and repositories. The value is its UID.
+pub const REQUESTED_BY_LABEL: &str = "kopiur.home-operations.com/requested-by";
+
+/// Annotation on a verification Job: the source and repository that it checks.
+pub const VERIFIES: &str = "kopiur.home-operations.com/verifies";
+
 /// Finalizer on a SnapshotSchedule: propagates `onScheduleDelete` to its Snapshots before the schedule is
 /// removed.
 pub const SCHEDULE_FINALIZER: &str = "kopiur.home-operations.com/schedule-cleanup";

@@ -1,5 +1,6 @@
 //! The SnapshotPolicy resource, which defines the PVC to back up, the target repository and retention.
 
+use crate::hooks::Hooks;
 use crate::mover::MoverSpec;
 use crate::shared::{AdoptionMode, DeletionPolicy, LocalRef, ProjectionUse, RepositoryRef, UnsupportedValue};
 use crate::source_options::{Compression, ErrorHandling, Files, Upload};
@@ -9,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the snapshots. A
 /// Snapshot or SnapshotSchedule starts the backups.
@@ -31,10 +33,10 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotPolicySpec {
-    /// Repository that stores the snapshots. Required.
+    /// Repository that stores the snapshots. Required unless `repositories` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub repository: Option<RepositoryRef>,
-    /// Volumes to back up. Exactly one source is supported.
+    /// Volumes to back up. Each gets its own Snapshots, and retention applies to each separately.
     #[schemars(length(min = 1, max = 100))]
     pub sources: Vec<PolicySource>,
     /// How the source is read. Snapshot and Clone read a point-in-time copy made by the CSI driver. Direct
@@ -55,9 +57,10 @@ pub struct SnapshotPolicySpec {
     /// Suspends backups and pruning.
     #[serde(default)]
     pub suspend: bool,
-    /// Not supported yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repositories: Option<UnsupportedValue>,
+    /// Repositories that each receive an independent backup of every source. Replaces `repository`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(min = 1, max = 8))]
+    pub repositories: Vec<RepositoryRef>,
     /// Username and hostname recorded with each snapshot. Overrides the repository's `identityDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<PolicyIdentity>,
@@ -95,9 +98,9 @@ pub struct SnapshotPolicySpec {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preflight: Option<UnsupportedValue>,
-    /// Not supported yet.
+    /// Commands to run in application pods around each backup. Requires the Helm value `features.hooks.enabled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub hooks: Option<UnsupportedValue>,
+    pub hooks: Option<Hooks>,
     /// Pod settings for backup Jobs. Each field overrides the repository's `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mover: Option<MoverSpec>,
@@ -107,6 +110,13 @@ pub struct SnapshotPolicySpec {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub extra_args: Option<UnsupportedValue>,
+}
+
+impl SnapshotPolicySpec {
+    /// The entries of `repository` or `repositories`.
+    pub fn repository_refs(&self) -> impl Iterator<Item = &RepositoryRef> {
+        self.repository.iter().chain(&self.repositories)
+    }
 }
 
 /// The identity of a policy's snapshots.
@@ -154,6 +164,15 @@ pub struct PolicySource {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acknowledge_live_mutation: Option<UnsupportedValue>,
+}
+
+impl PolicySource {
+    /// The path recorded with the snapshots (`docs/design.md` 3.7). `None` if the source names no PVC.
+    #[must_use]
+    pub fn path(&self) -> Option<String> {
+        let default = format!("/pvc/{}", self.pvc.as_ref()?.name);
+        Some(self.source_path_override.clone().unwrap_or(default))
+    }
 }
 
 /// Settings of the temporary PVC that a backup reads.
@@ -262,13 +281,16 @@ pub struct SnapshotPolicyStatus {
     /// Snapshot identity in effect. Spec edits do not change it without approval once snapshots exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resolved: Option<PolicyResolved>,
+    /// Snapshot identities in the other entries of `spec.repositories`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub also_resolved: Vec<PolicyResolved>,
     /// Status of retention.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retention: Option<RetentionStatus>,
     /// Status of adopting discovered snapshots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adoption: Option<AdoptionStatus>,
-    /// Time the last successful backup finished.
+    /// Time the last successful backup finished. With several sources or repositories, the earliest such time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_snapshot: Option<Timestamp>,
     /// Time of the last successful verification.
@@ -280,12 +302,27 @@ pub struct SnapshotPolicyStatus {
     /// Last deep verification.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deep_verification: Option<VerificationRun>,
+    /// With several sources or repositories, the last verifications by `<mode>/<kind>/<repository>/<PVC>`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub verifications: BTreeMap<String, VerificationRun>,
     /// Generation most recently observed by the operator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub observed_generation: Option<i64>,
     /// Latest observations of the object's state, including Ready, Reconciling and Stalled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+}
+
+impl SnapshotPolicyStatus {
+    /// The identity recorded for the repository with this unique ID, or else `resolved`.
+    #[must_use]
+    pub fn resolved_in(&self, unique_id: Option<&str>) -> Option<&PolicyResolved> {
+        let found = self
+            .also_resolved
+            .iter()
+            .find(|entry| entry.unique_id.as_deref() == unique_id);
+        found.or(self.resolved.as_ref())
+    }
 }
 
 /// Snapshot identity in effect for a policy.
@@ -301,6 +338,9 @@ pub struct PolicyResolved {
     /// Source path recorded with each snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source_path: Option<String>,
+    /// Paths of the other entries of `spec.sources`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_source_paths: Vec<String>,
     /// Last consumed value of this policy's `allow-identity-change` annotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allowed_identity_change: Option<String>,
@@ -326,6 +366,9 @@ pub struct AdoptionStatus {
     /// Start time of the adoption in progress. Pruning is paused while set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub under_way: Option<Timestamp>,
+    /// With `spec.repositories`, the repositories from which snapshots are being adopted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub repositories: Vec<String>,
     /// Whether the last adoption was incomplete, in which case pruning requires approval.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub partial: bool,

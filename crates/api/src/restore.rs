@@ -92,6 +92,10 @@ pub struct FromPolicy {
     /// The policy's name.
     #[schemars(length(min = 1, max = 253))]
     pub name: String,
+    /// Selects one of several sources by path, such as `/pvc/data`. Defaults to the source with the target PVC's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 4096))]
+    pub source_path: Option<String>,
     /// Number of snapshots to go back. 0 selects the latest.
     #[serde(default)]
     pub offset: u32,

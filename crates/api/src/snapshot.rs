@@ -1,8 +1,6 @@
 //! The Snapshot resource, which requests one backup and then represents its data in the repository.
 
-use crate::shared::{
-    CascadePolicy, DeletionPolicy, Identity, Origin, PolicyRef, RepositoryRef, UnsupportedValue,
-};
+use crate::shared::{CascadePolicy, DeletionPolicy, Identity, LocalRef, Origin, PolicyRef, RepositoryRef};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -54,9 +52,14 @@ pub struct SnapshotSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub description: Option<String>,
-    /// Not supported yet.
+    /// Selects one of the policy's repositories. If unset, the operator selects the first and creates Snapshots
+    /// for the others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub repository: Option<UnsupportedValue>,
+    pub repository: Option<RepositoryRef>,
+    /// Selects one of the policy's sources. If unset, the operator selects the first and creates Snapshots for
+    /// the others.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pvc: Option<LocalRef>,
 }
 
 /// Retry limit and deadline of the Job.
@@ -106,6 +109,9 @@ pub struct SnapshotStatus {
     /// Temporary copy of the source. Removed once the copy is deleted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub staged: Option<Staged>,
+    /// Progress of the policy's hooks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hooks: Option<crate::hooks::HooksStatus>,
     /// Why the run failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<RunFailure>,

@@ -158,12 +158,6 @@ pub const POLICY: &[Unsupported] = with_mover!(
     "spec.mover",
     object("spec.mover", "scratch", SCRATCH),
     typed(
-        Shape::Objects,
-        "spec",
-        "repositories",
-        "use spec.repository, with a policy for each repository",
-    ),
-    typed(
         Shape::Boolean,
         "spec.files",
         "ignoreIdenticalSnapshots",
@@ -216,7 +210,10 @@ pub const POLICY: &[Unsupported] = with_mover!(
     ),
     typed(Shape::Integer, "spec.verification.quick", "maxErrors", ENGINE),
     object("spec", "preflight", REMOVE),
-    object("spec", "hooks", REMOVE),
+    object("spec.hooks.beforeSnapshot[]", "runJob", "use workloadExec"),
+    object("spec.hooks.beforeSnapshot[]", "httpRequest", "use workloadExec"),
+    object("spec.hooks.afterSnapshot[]", "runJob", "use workloadExec"),
+    object("spec.hooks.afterSnapshot[]", "httpRequest", "use workloadExec"),
     typed(Shape::Strings, "spec", "extraArgs", REMOVE),
     object("spec.sources[]", "pvcSelector", PVC),
     object("spec.sources[]", "nfs", PVC),
@@ -238,11 +235,7 @@ pub const POLICY: &[Unsupported] = with_mover!(
 pub const SCHEDULE: &[Unsupported] = &[];
 
 /// Unsupported fields of Snapshot.
-pub const SNAPSHOT: &[Unsupported] = &[object(
-    "spec",
-    "repository",
-    "remove the field; the SnapshotPolicy determines the repository",
-)];
+pub const SNAPSHOT: &[Unsupported] = &[];
 
 /// Unsupported fields of Maintenance.
 pub const MAINTENANCE: &[Unsupported] = with_mover!(

@@ -7,6 +7,8 @@
 //!   namespace.
 //! - Two policies never use the same identity and path. The first to use them wins, and the older policy wins
 //!   a tie.
+//!
+//! Pass a policy with one source and one repository, as [`crate::targets::of`] returns.
 
 use crate::Cache;
 use crate::keys::{self, ObjectKey, RepositoryKey};
@@ -246,9 +248,9 @@ struct Recorded {
     source_path: Option<String>,
 }
 
-/// Reads `status.resolved`.
-fn recorded(policy: &SnapshotPolicy) -> Option<Recorded> {
-    let resolved = policy.status.as_ref()?.resolved.as_ref()?;
+/// Reads the status entry for a repository.
+fn recorded(policy: &SnapshotPolicy, unique_id: Option<&str>) -> Option<Recorded> {
+    let resolved = policy.status.as_ref()?.resolved_in(unique_id)?;
     let ResolvedIdentity { username, hostname } = resolved.identity.as_ref()?;
     Some(Recorded {
         named: SourceIdentity {
@@ -260,6 +262,18 @@ fn recorded(policy: &SnapshotPolicy) -> Option<Recorded> {
     })
 }
 
+/// Whether the policy's status records this identity and path in this repository.
+fn has_reserved(policy: &SnapshotPolicy, wanted: &Recorded) -> bool {
+    let unique_id = wanted.unique_id.as_deref();
+    let resolved = policy.status.as_ref().and_then(|s| s.resolved_in(unique_id));
+    let mut other_paths = resolved.into_iter().flat_map(|r| &r.other_source_paths);
+    recorded(policy, unique_id).is_some_and(|own| {
+        (&own.named, &own.unique_id) == (&wanted.named, &wanted.unique_id)
+            && (own.source_path == wanted.source_path
+                || other_paths.any(|path| Some(path) == wanted.source_path.as_ref()))
+    })
+}
+
 /// Reads `status.resolved` if it applies to this repository; `spec.repository` may have changed.
 fn recorded_for(
     cache: &Cache,
@@ -268,7 +282,7 @@ fn recorded_for(
     view: Option<&RepositoryView>,
 ) -> Option<Recorded> {
     let unique_id = view.and_then(RepositoryView::unique_id);
-    recorded(policy)
+    recorded(policy, unique_id)
         .filter(|recorded| recorded.unique_id.as_deref() == unique_id)
         .filter(|recorded| may_keep(cache, key, view, &recorded.named))
 }
@@ -299,7 +313,7 @@ fn existing_identity(
         .map(|(_, named)| named)?;
     let recorded = recorded_for(cache, policy, key, view).or_else(|| {
         // Kopiur records no unique ID, so look for a snapshot with the recorded identity.
-        let recorded = recorded(policy).filter(|recorded| recorded.unique_id.is_none())?;
+        let recorded = recorded(policy, None).filter(|recorded| recorded.unique_id.is_none())?;
         let is_in_use =
             may_keep(cache, key, view, &recorded.named) && is_in_use(cache, key, view?, &recorded.named);
         is_in_use.then_some(recorded)
@@ -352,7 +366,10 @@ fn snapshot_name(view: &SnapshotView) -> Option<SourceIdentity> {
 /// Returns both annotations if either has an unused value. They are consumed together, so that they allow
 /// only one change.
 fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<Allowed> {
-    let used = policy.status.as_ref().and_then(|s| s.resolved.clone());
+    let used = policy
+        .status
+        .as_ref()
+        .and_then(|s| s.resolved_in(view.and_then(RepositoryView::unique_id)).cloned());
     let used = used.unwrap_or_default();
     let own = policy.metadata.annotations.as_ref();
     let own = own.and_then(|all| all.get(names::ALLOW_IDENTITY_CHANGE).cloned());
@@ -372,9 +389,7 @@ fn allowed_by(policy: &SnapshotPolicy, view: Option<&RepositoryView>) -> Option<
 /// The source path recorded with the policy's snapshots (`docs/design.md` 3.7), if the policy has a PVC.
 #[must_use]
 pub fn path(policy: &SnapshotPolicy) -> Option<String> {
-    let source = policy.spec.sources.first()?;
-    let default = format!("/pvc/{}", source.pvc.as_ref()?.name);
-    Some(source.source_path_override.clone().unwrap_or(default))
+    policy.spec.sources.first()?.path()
 }
 
 /// Finds another policy with a prior right to this identity and path. In a shared repository, the namespace
@@ -387,7 +402,7 @@ fn conflicting_policy(
     shared: bool,
 ) -> Option<ObjectKey> {
     let age = |policy: &SnapshotPolicy| policy.metadata.creation_timestamp.as_ref().map(|t| t.0);
-    let has = recorded(policy).as_ref() == Some(wanted) || has_snapshots_at(cache, key, view, wanted);
+    let has = has_reserved(policy, wanted) || has_snapshots_at(cache, key, view, wanted);
     let namespace = identity::recorded_namespace(&wanted.named.hostname);
     let is_own = |key: &ObjectKey| !shared || key.namespace == namespace;
     let others = cache.policies_of(&cache.queue_of(repository));
@@ -395,7 +410,7 @@ fn conflicting_policy(
         .into_iter()
         .map(|other| (ObjectKey::of(other.as_ref()), other))
         .filter(|(of, other)| of != key && other.metadata.deletion_timestamp.is_none())
-        .filter(|(_, other)| recorded(other).as_ref() == Some(wanted))
+        .filter(|(_, other)| has_reserved(other, wanted))
         .find(|(of, other)| match (is_own(key), is_own(of)) {
             (true, false) => false,
             (false, true) => true,

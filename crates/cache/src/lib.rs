@@ -18,6 +18,7 @@ pub mod naming;
 pub mod queue;
 pub mod retention;
 mod state;
+pub mod targets;
 #[cfg(test)]
 mod tests;
 pub mod views;

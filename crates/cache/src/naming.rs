@@ -1,8 +1,9 @@
 //! Builds the names of Jobs and scheduled Snapshots, and the annotation value that links a Job to its repository.
 
 use crate::keys::RepositoryKey;
+use crate::targets::Target;
 use holdfast_api::SnapshotSchedule;
-use holdfast_core::schedule::{selected_name, snapshot_name};
+use holdfast_core::schedule::{selected_name, snapshot_name, target_name};
 use jiff::Timestamp;
 
 /// Formats a repository as `kind/namespace/name` for the `works-for` annotation.
@@ -62,6 +63,18 @@ pub fn child_name(schedule: &SnapshotSchedule, policy: &str, slot: Timestamp) ->
         None => snapshot_name(name, slot),
         Some(_) => selected_name(name, policy, slot),
     }
+}
+
+/// Like [`child_name`], but also distinguishes the sources and repositories of a policy.
+#[must_use]
+pub fn scheduled_name(schedule: &SnapshotSchedule, target: &Target, slot: Timestamp) -> String {
+    let policy = target.policy.metadata.name.as_deref().unwrap_or_default();
+    if target.is_whole_policy() {
+        return child_name(schedule, policy, slot);
+    }
+    let name = schedule.metadata.name.as_deref().unwrap_or_default();
+    let id = format!("{name}/{policy}/{}", target.id());
+    target_name(&format!("{name}{}", target.name_suffix()), &id, slot)
 }
 
 #[cfg(test)]

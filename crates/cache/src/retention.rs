@@ -8,6 +8,7 @@ pub mod history;
 use super::identity::{IdentityError, Resolved};
 use crate::facts::{deletes_data, protected_until};
 use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::targets::{self, Target};
 use crate::views::SnapshotView;
 use crate::{Cache, identity};
 use history::Histories;
@@ -28,14 +29,8 @@ use std::sync::Arc;
 pub struct Facts {
     /// The policy.
     pub policy: Arc<SnapshotPolicy>,
-    /// The referenced repository.
-    pub repository: Option<RepositoryKey>,
-    /// Whether that object exists.
-    pub repository_exists: bool,
-    /// One message for each option that the repository's engine does not support.
-    pub unsupported: Vec<&'static str>,
-    /// The identity for new snapshots.
-    pub identity: Result<Resolved, IdentityError>,
+    /// One entry for each combination of a source and a repository.
+    pub targets: Vec<TargetFacts>,
     /// The strictest mass-deletion threshold of the repositories involved. 0 disables the check.
     pub threshold: u32,
     /// Every Snapshot that names this policy.
@@ -44,6 +39,59 @@ pub struct Facts {
     pub protected_until: BTreeMap<String, Timestamp>,
     /// The stored state of the Snapshots' sources. It is not cached, so the caller fills it in.
     pub histories: Histories,
+}
+
+/// Facts about one source of a policy in one repository.
+#[derive(Debug, Clone)]
+pub struct TargetFacts {
+    /// The source and repository.
+    pub target: Target,
+    /// Whether the repository object exists.
+    pub repository_exists: bool,
+    /// One message for each option that the repository's engine does not support.
+    pub unsupported: Vec<&'static str>,
+    /// The identity for new snapshots.
+    pub identity: Result<Resolved, IdentityError>,
+}
+
+impl TargetFacts {
+    fn observe(cache: &Cache, key: &ObjectKey, target: Target) -> Self {
+        let view = target.repository_key().and_then(|key| cache.repository(&key));
+        Self {
+            identity: identity::of(cache, key, &target.policy),
+            repository_exists: view.is_some(),
+            unsupported: view.map_or_else(Vec::new, |view| view.unsupported_options(&target.policy.spec)),
+            target,
+        }
+    }
+
+    /// The reason and message if this target cannot be backed up.
+    fn problem(&self) -> Option<(PolicyReason, String)> {
+        Some(if !self.repository_exists {
+            let name = self
+                .target
+                .repository_key()
+                .map_or_else(|| "repository".to_owned(), |key| key.to_string());
+            let field = if self.target.repository.is_some() {
+                "repositories"
+            } else {
+                "repository"
+            };
+            let message = format!("The {name} does not exist. Create it, or change spec.{field}.");
+            (PolicyReason::RepositoryNotFound, message)
+        } else if !self.unsupported.is_empty() {
+            (PolicyReason::InvalidSpec, self.unsupported.join("; "))
+        } else {
+            let error = self.identity.as_ref().err()?;
+            (error.reason(), error.message())
+        })
+    }
+
+    /// An identity conflict blocks new backups, but retention of the existing ones continues.
+    fn pauses_retention(&self) -> bool {
+        self.problem()
+            .is_some_and(|(reason, _)| reason != PolicyReason::IdentityTaken)
+    }
 }
 
 /// The outcome of evaluating a policy.
@@ -59,7 +107,7 @@ pub struct Decision {
     pub message: String,
     /// The number of successful Snapshots that retention considers.
     pub active: usize,
-    /// End of the newest successful run.
+    /// End of the newest successful run of the target that has gone longest without one.
     pub last_success: Option<Timestamp>,
     /// Snapshots to annotate as pruned and then delete.
     pub prune: Vec<Prune>,
@@ -98,13 +146,11 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> F
     let repository = policy.spec.repository.as_ref();
     let repository = repository.and_then(|r| crate::keys::resolve(r, &key.namespace));
     let snapshots = cache.snapshots_of_policy(key);
-    let view = repository.as_ref().and_then(|k| cache.repository(k));
     Facts {
-        identity: identity::of(cache, key, &policy),
-        repository_exists: view.is_some(),
-        unsupported: view
-            .as_ref()
-            .map_or_else(Vec::new, |view| view.unsupported_options(&policy.spec)),
+        targets: targets::of(&policy)
+            .into_iter()
+            .map(|target| TargetFacts::observe(cache, key, target))
+            .collect(),
         protected_until: snapshots
             .iter()
             .filter_map(|snapshot| {
@@ -114,7 +160,6 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> F
             .collect(),
         histories: Histories::new(),
         threshold: threshold(cache, repository.as_ref(), &snapshots),
-        repository,
         snapshots,
         policy,
     }
@@ -144,13 +189,17 @@ fn threshold(cache: &Cache, repository: Option<&RepositoryKey>, snapshots: &[Arc
 pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
     let policy = &facts.policy;
     let active: Vec<&Arc<SnapshotView>> = facts.snapshots.iter().filter(|s| counts(s)).collect();
+    let last_success = |facts: &TargetFacts| {
+        let own = active.iter().filter(|s| facts.target.covers(s));
+        own.filter_map(|s| ended_at(s, now)).max()
+    };
     let mut decision = Decision {
         ready: true,
         stalled: false,
         reason: PolicyReason::PolicyReady,
         message: "The policy is active.".into(),
         active: active.len(),
-        last_success: active.iter().filter_map(|s| ended_at(s, now)).max(),
+        last_success: facts.targets.iter().filter_map(last_success).min(),
         prune: Vec::new(),
         inherited_prunes: Vec::new(),
         evaluated: false,
@@ -167,40 +216,36 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
             .cloned()
             .collect(),
     };
-    if let Some((reason, message)) = not_ready(facts) {
+    let inactive = inactive(policy);
+    let paused = inactive.is_some() || facts.targets.iter().all(TargetFacts::pauses_retention);
+    if let Some((reason, message)) = inactive.or_else(|| facts.targets.iter().find_map(TargetFacts::problem))
+    {
         decision.ready = false;
         decision.stalled = !matches!(reason, PolicyReason::Suspended | PolicyReason::RepositoryNotFound);
         (decision.reason, decision.message) = (reason, message);
-        // An identity conflict blocks new backups, but retention of the existing ones continues.
-        if reason != PolicyReason::IdentityTaken {
-            return decision;
-        }
     }
-    let identity = facts.identity.as_ref().ok();
-    decision.identity_held = identity.and_then(|resolved| identity_held(policy, resolved));
+    if paused {
+        return decision;
+    }
+    decision.identity_held = facts
+        .targets
+        .iter()
+        .find_map(|t| identity_held(policy, t.identity.as_ref().ok()?));
     plan_prunes(facts, &active, &mut decision, now);
     decision
 }
 
 /// The reason and message if the policy cannot run backups.
-fn not_ready(facts: &Facts) -> Option<(PolicyReason, String)> {
-    let errors = holdfast_api::validate::policy(&facts.policy.spec);
+fn inactive(policy: &SnapshotPolicy) -> Option<(PolicyReason, String)> {
+    let errors = holdfast_api::validate::policy(&policy.spec);
     Some(if !errors.is_empty() {
         let errors: Vec<_> = errors.iter().map(ToString::to_string).collect();
         (PolicyReason::InvalidSpec, errors.join("; "))
-    } else if facts.policy.spec.suspend {
+    } else if policy.spec.suspend {
         let message = "spec.suspend is true, so backups and pruning are paused. Set it to false to resume.";
         (PolicyReason::Suspended, message.into())
-    } else if !facts.repository_exists {
-        let name = facts.repository.as_ref();
-        let name = name.map_or_else(|| "repository".to_owned(), ToString::to_string);
-        let message = format!("The {name} does not exist. Create it, or change spec.repository.");
-        (PolicyReason::RepositoryNotFound, message)
-    } else if !facts.unsupported.is_empty() {
-        (PolicyReason::InvalidSpec, facts.unsupported.join("; "))
     } else {
-        let error = facts.identity.as_ref().err()?;
-        (error.reason(), error.message())
+        return None;
     })
 }
 
@@ -246,8 +291,11 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
     decision.inherited_prunes = inherited_prunes(facts, &completed, keep.as_ref(), now);
     decision.retained = retained;
     decision.evaluated = true;
-    // These are pruned once the controller has written their deletion policy.
+    let paused = facts.targets.iter().filter(|t| t.pauses_retention());
+    let paused: BTreeSet<_> = paused.map(|t| t.target.repository_key()).collect();
     for prunes in [&mut decision.prune, &mut decision.inherited_prunes] {
+        prunes.retain(|p| !paused.contains(&p.view.recorded_repository()));
+        // These are pruned once the controller has written their deletion policy.
         prunes.retain(|p| missing_deletion_policy(&facts.policy, &p.view).is_none());
     }
     history::limit_loss(facts, decision, now);
@@ -427,7 +475,7 @@ fn ended_at(view: &SnapshotView, now: Timestamp) -> Option<Timestamp> {
 }
 
 /// Whether retention considers the Snapshot.
-fn counts(view: &SnapshotView) -> bool {
+pub(crate) fn counts(view: &SnapshotView) -> bool {
     is_policy_managed(view)
         && view.metadata.deletion_timestamp.is_none()
         && view.phase() == Some(SnapshotPhase::Succeeded)

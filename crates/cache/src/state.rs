@@ -3,7 +3,7 @@
 
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
-use super::{Dirty, Pending, ResolvedTo};
+use super::{Dirty, Pending, ResolvedTo, targets};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{Maintenance, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use jiff::Timestamp;
@@ -473,17 +473,13 @@ impl State {
 
     // --- policies and schedules
 
-    fn policy_repository(key: &ObjectKey, policy: &SnapshotPolicy) -> Option<RepositoryKey> {
-        keys::resolve(policy.spec.repository.as_ref()?, &key.namespace)
-    }
-
     fn set_policy(&mut self, new: Arc<SnapshotPolicy>, dirty: &mut BTreeSet<Dirty>) {
         let key = ObjectKey::of(new.as_ref());
         let old = self.policies.insert(key.clone(), Arc::clone(&new));
         if let Some(old) = &old {
             self.unlink_policy(&key, old);
         }
-        if let Some(repository) = Self::policy_repository(&key, &new) {
+        for repository in targets::repositories(&new) {
             link(&mut self.policies_by_repository, repository, key.clone());
         }
         dirty.insert(Dirty::Policy(key.clone()));
@@ -494,7 +490,7 @@ impl State {
     }
 
     fn unlink_policy(&mut self, key: &ObjectKey, old: &SnapshotPolicy) {
-        if let Some(repository) = Self::policy_repository(key, old) {
+        for repository in targets::repositories(old) {
             unlink(&mut self.policies_by_repository, &repository, key);
         }
     }
@@ -508,10 +504,11 @@ impl State {
         // A pending deletion that records no repository resolves through its policy.
         if self.pending.get(&None).is_some_and(|set| !set.is_empty()) {
             dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
-            if let Some(repository) = self
+            for repository in self
                 .policies
                 .get(key)
-                .and_then(|p| Self::policy_repository(key, p))
+                .into_iter()
+                .flat_map(|p| targets::repositories(p))
             {
                 dirty.insert(Dirty::DeletionQueue(self.queue_of(&repository)));
             }
@@ -646,7 +643,8 @@ impl State {
     fn snapshot_changed(&self, view: &SnapshotView, dirty: &mut BTreeSet<Dirty>) {
         if view.metadata.deletion_timestamp.is_some() {
             dirty.insert(Dirty::DeletionQueue(self.queue_of_snapshot(view)));
-        } else {
+        }
+        if view.metadata.deletion_timestamp.is_none() || view.has_hooks_finalizer() {
             dirty.insert(Dirty::Snapshot(view.key()));
         }
         if let Some(policy) = view.policy() {
@@ -813,6 +811,7 @@ impl State {
             .flatten()
             .filter_map(|key| self.snapshots.get(key))
             .filter(|view| view.metadata.deletion_timestamp.is_none())
+            .filter(|view| view.spec.repository.is_none() || self.could_belong_to(view, queue))
             .cloned()
             .collect()
     }
@@ -966,7 +965,7 @@ impl State {
         let live = self
             .snapshots
             .values()
-            .filter(|s| s.metadata.deletion_timestamp.is_none());
+            .filter(|s| s.metadata.deletion_timestamp.is_none() || s.has_hooks_finalizer());
         dirty.extend(live.map(|s| Dirty::Snapshot(s.key())));
         dirty.extend(self.restores.keys().cloned().map(Dirty::Restore));
         dirty.extend(self.maintenances.keys().cloned().map(Dirty::Maintenance));

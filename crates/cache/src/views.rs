@@ -9,7 +9,7 @@ use holdfast_api::repository::{
     Repository, RepositorySpec, RepositoryStatus, S3Backend,
 };
 use holdfast_api::schedule::ScheduleDeletion;
-use holdfast_api::shared::{CascadePolicy, DeletionPolicy, Origin, PolicyRef};
+use holdfast_api::shared::{CascadePolicy, DeletionPolicy, LocalRef, Origin, PolicyRef, RepositoryRef};
 use holdfast_api::snapshot::{
     DeletionStatus, Interrupted, JobStatus, PinStatus, RecordedSnapshot, Resolved, RunFailure, Snapshot,
     SnapshotPhase, Stats, Timing,
@@ -51,6 +51,12 @@ pub struct SnapshotSpecView {
     /// Exempts the Snapshot from retention.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub pin: bool,
+    /// Selects one of the policy's sources.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pvc: Option<LocalRef>,
+    /// Selects one of the policy's repositories.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repository: Option<Box<RepositoryRef>>,
 }
 
 /// The part of a Snapshot's status that decisions read.
@@ -79,6 +85,9 @@ pub struct SnapshotStatusView {
     pub resolved: Option<Resolved>,
     /// Set while a temporary copy of the source may exist.
     pub staged: Option<holdfast_api::snapshot::Staged>,
+    /// Progress of the policy's hooks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hooks: Option<Box<holdfast_api::hooks::HooksStatus>>,
     /// Whether the snapshot is pinned in the repository.
     pub pinned: Option<bool>,
     /// Progress of pinning or unpinning.
@@ -193,6 +202,30 @@ impl SnapshotView {
     pub fn has_recorded_repository(&self) -> bool {
         let resolved = self.status.as_ref().and_then(|s| s.resolved.as_ref());
         resolved.is_some_and(|r| r.repository.is_some())
+    }
+
+    /// The name of the PVC recorded when the backup started, without any namespace prefix.
+    #[must_use]
+    pub fn recorded_pvc(&self) -> Option<&str> {
+        self.status
+            .as_ref()?
+            .resolved
+            .as_ref()?
+            .sources
+            .first()?
+            .pvc
+            .rsplit('/')
+            .next()
+    }
+
+    /// Whether the Snapshot has the finalizer that keeps it until its `afterSnapshot` hooks have run.
+    #[must_use]
+    pub fn has_hooks_finalizer(&self) -> bool {
+        self.metadata
+            .finalizers
+            .iter()
+            .flatten()
+            .any(|f| f == names::HOOKS_FINALIZER)
     }
 
     /// Key of its policy.

@@ -192,8 +192,12 @@ impl Reader<'_> {
         }
         for policy in &self.state.policies {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
-            let named = policy.spec.repository.as_ref();
-            keys.extend(named.and_then(|reference| resolve(reference, namespace)));
+            keys.extend(
+                policy
+                    .spec
+                    .repository_refs()
+                    .filter_map(|reference| resolve(reference, namespace)),
+            );
         }
         Ok(keys)
     }

@@ -189,6 +189,13 @@ reasons! {
          `copyMethod: Direct`.",
         StagedClassMismatch: "The StorageClass for the temporary PVC is missing or uses another CSI driver. Correct \
          `staging.storageClassName`.",
+        NotInPolicy: "`spec.pvc` or `spec.repository` is not listed in the SnapshotPolicy. Create a new Snapshot.",
+        SnapshotCreationRejected: "The API server rejected a Snapshot for another source or repository of the policy. Check \
+         the namespace's quotas.",
+        HooksDisabled: "The policy has hooks, but the Helm value `features.hooks` does not allow them in this namespace.",
+        WaitingForHooks: "Another Snapshot of the policy has not run its `afterSnapshot` hooks yet.",
+        RunningHooks: "The `beforeSnapshot` hooks are running.",
+        HookFailed: "A hook failed or timed out; the condition message names the hook and the pod.",
         WaitingForVolumeSnapshot: "The CSI driver is creating the VolumeSnapshot.",
         StagingBlocked: "The VolumeSnapshot or temporary PVC cannot be created yet, for example because of a \
          ResourceQuota. Retried automatically.",

@@ -57,6 +57,8 @@ pub struct Context {
     pub locks: Locks,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
+    /// The backup hooks that this process is running.
+    pub hooks: crate::jobs::exec::HookRunner,
 }
 
 impl Context {
@@ -82,6 +84,7 @@ impl Context {
             queues: Queues::default(),
             locks: Locks::default(),
             quota: OnceLock::new(),
+            hooks: Default::default(),
             client,
             settings,
             leadership,

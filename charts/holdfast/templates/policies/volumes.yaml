@@ -83,4 +83,39 @@ spec:
         request.userInfo.username + ' may not delete ' + request.name
         + ': the operator may delete only the temporary copies named holdfast-stage-*. Report this as a Holdfast bug.'
 {{ include "holdfast.binding" (list . "holdfast-staging") }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-staged-contents
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [snapshot.storage.k8s.io]
+        apiVersions: [v1]
+        operations: [UPDATE, DELETE]
+        resources: [volumesnapshotcontents]
+        scope: Cluster
+  matchConditions:
+    - name: the-operator
+      expression: request.userInfo.username == '{{ include "holdfast.operatorUser" . }}'
+  variables:
+    - name: before
+      expression: dyn(oldObject).spec
+  validations:
+    - expression: >-
+        variables.before.volumeSnapshotRef.name.startsWith('holdfast-stage-')
+        && request.name == 'snapcontent-' + variables.before.volumeSnapshotRef.?uid.orValue('')
+        && (object == null || dyn(object).spec.all(key,
+        key == 'deletionPolicy' || dyn(object).spec[key] == variables.before[?key].orValue(null)))
+      reason: Forbidden
+      message: the operator may only reclaim the contents of VolumeSnapshots named holdfast-stage-*
+      messageExpression: >-
+        request.userInfo.username + ' may not change VolumeSnapshotContent ' + request.name
+        + ': the operator may only reclaim the contents of VolumeSnapshots named holdfast-stage-*. Report this as a '
+        + 'Holdfast bug.'
+{{ include "holdfast.binding" (list . "holdfast-staged-contents") }}
 {{- end }}

@@ -356,7 +356,7 @@ mod tests {
         let untyped =
             untyped["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"].clone();
         assert!(
-            untyped["properties"]["hooks"]["type"].is_null(),
+            untyped["properties"]["preflight"]["type"].is_null(),
             "the walk would find nothing"
         );
         for crd in all() {

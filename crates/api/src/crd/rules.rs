@@ -328,8 +328,38 @@ pub const POLICY: &[Rule] = with_mover!(
     "spec.mover",
     rule(
         "spec",
-        "has(self.repository)",
-        "spec.repository is required: name the repository",
+        "has(self.repository) != has(self.repositories)",
+        "spec needs exactly one of repository and repositories",
+    ),
+    rule(
+        "spec.repositories[]",
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
+        "spec.repositories[].namespace is not allowed with kind ClusterRepository: remove it"
+    ),
+    rule(
+        "spec",
+        "!has(self.repositories) || self.repositories.all(a, self.repositories.exists_one(b, a.kind == b.kind && a.name == b.name))",
+        "spec.repositories lists a repository twice: remove the duplicate"
+    ),
+    rule(
+        "spec",
+        "!has(self.repositories) || size(self.repositories) * size(self.sources) <= 100",
+        "spec.sources and spec.repositories make more than 100 combinations: split the policy"
+    ),
+    rule(
+        "spec",
+        "!has(self.repositories) || !has(self.hooks)",
+        "spec.hooks cannot be combined with spec.repositories: create one SnapshotPolicy per repository"
+    ),
+    rule(
+        "spec.hooks.beforeSnapshot[]",
+        "has(self.workloadExec)",
+        "spec.hooks.beforeSnapshot[].workloadExec is required"
+    ),
+    rule(
+        "spec.hooks.afterSnapshot[]",
+        "has(self.workloadExec)",
+        "spec.hooks.afterSnapshot[].workloadExec is required"
     ),
     rule(
         "spec.repository",
@@ -338,9 +368,8 @@ pub const POLICY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
-        "size(self.sources) == 1",
-        "spec.sources: more than one source is not supported by this release: create one \
-         SnapshotPolicy per source",
+        "self.sources.all(a, !has(a.pvc) || self.sources.exists_one(b, has(b.pvc) && a.pvc.name == b.pvc.name))",
+        "spec.sources lists a PVC twice: remove the duplicate",
     ),
     rule(
         "spec",
@@ -391,7 +420,7 @@ pub const POLICY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
-        "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository')",
+        "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))",
         PROJECTION,
     ),
     rule(

@@ -59,6 +59,16 @@ pub fn policy(spec: &SnapshotPolicySpec) -> Vec<Violation> {
     static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::policy()));
     let mut violations = Violations(SCHEMA.check(spec));
     violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    // Comparing every pair of paths would exceed the API server's CEL cost limit.
+    let mut paths = std::collections::BTreeSet::new();
+    if !spec
+        .sources
+        .iter()
+        .filter_map(|source| source.path())
+        .all(|path| paths.insert(path))
+    {
+        violations.add("spec.sources has two entries with the same path: change a sourcePathOverride");
+    }
     // The CEL patterns cover neither the length in bytes nor Unicode whitespace and control characters.
     if let Some(names) = &spec.identity {
         for (name, message) in [

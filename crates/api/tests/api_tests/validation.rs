@@ -18,7 +18,7 @@ fn with(base: &Value, path: &str, value: Value) -> Value {
     for part in path.split('.').skip(1) {
         let (name, item) = (part.trim_end_matches("[]"), part.ends_with("[]"));
         if node.get(name).is_none() || node[name].is_null() {
-            node[name] = json!({});
+            node[name] = if item { json!([{}]) } else { json!({}) };
         }
         node = &mut node[name];
         if item {

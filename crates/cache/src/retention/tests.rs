@@ -1,8 +1,8 @@
 //! Tests of which Snapshots a SnapshotPolicy prunes.
 
 use super::identity::{IdentityError, Resolved};
-use super::{Facts, decide};
-use crate::keys::{ObjectKey, RepositoryKey};
+use super::{Facts, TargetFacts, decide};
+use crate::keys::ObjectKey;
 use crate::views::SnapshotView;
 use holdfast_api::names;
 use holdfast_core::identity::{InForce, SourceIdentity};
@@ -43,24 +43,24 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
         "metadata": { "name": "p", "namespace": "a", "generation": 3 }, "spec": full,
     }))
     .unwrap();
+    let policy = Arc::new(policy);
     Facts {
-        policy: Arc::new(policy),
-        repository: Some(RepositoryKey::Repository {
-            namespace: "a".into(),
-            name: "r".into(),
-        }),
-        repository_exists: true,
-        unsupported: Vec::new(),
-        identity: Ok(Resolved {
-            in_force: InForce::Requested(SourceIdentity {
-                username: "p".into(),
-                hostname: "a".into(),
+        targets: vec![TargetFacts {
+            target: crate::targets::of(&policy).remove(0),
+            repository_exists: true,
+            unsupported: Vec::new(),
+            identity: Ok(Resolved {
+                in_force: InForce::Requested(SourceIdentity {
+                    username: "p".into(),
+                    hostname: "a".into(),
+                }),
+                unique_id: None,
+                source_path: None,
+                allowed_by: None,
+                repository_annotation: None,
             }),
-            unique_id: None,
-            source_path: None,
-            allowed_by: None,
-            repository_annotation: None,
-        }),
+        }],
+        policy,
         threshold: 10,
         protected_until: Default::default(),
         histories: Default::default(),
@@ -94,13 +94,13 @@ fn keeps_newest_and_prunes_nothing_without_retention() {
 fn suspended_or_invalid_policy_prunes_nothing() {
     let keep = json!({ "keepLatest": 1 });
     assert!(pruned(&facts(json!({ "retention": keep, "suspend": true }), five())).is_empty());
-    assert!(pruned(&facts(json!({ "retention": keep, "hooks": {} }), five())).is_empty());
+    assert!(pruned(&facts(json!({ "retention": keep, "preflight": {} }), five())).is_empty());
 }
 
 #[test]
 fn a_policy_without_an_identity_is_stalled_and_prunes_nothing() {
     let mut facts = facts(json!({ "retention": { "keepLatest": 1 } }), five());
-    facts.identity = Err(IdentityError::Invalid(
+    facts.targets[0].identity = Err(IdentityError::Invalid(
         "spec.identityDefaults.usernameExpr is empty".into(),
     ));
     let decision = decide(&facts, now());
@@ -112,7 +112,7 @@ fn a_policy_without_an_identity_is_stalled_and_prunes_nothing() {
 #[test]
 fn identity_conflict_stalls_policy_but_not_retention() {
     let mut facts = facts(json!({ "retention": { "keepLatest": 2 } }), five());
-    facts.identity = Err(IdentityError::Taken {
+    facts.targets[0].identity = Err(IdentityError::Taken {
         by: ObjectKey::new("a", "other"),
         named: SourceIdentity {
             username: "p".into(),

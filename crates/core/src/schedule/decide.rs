@@ -12,7 +12,7 @@ use super::timetable::Timetable;
 use crate::reasons::reasons;
 use jiff::{SignedDuration, Timestamp};
 
-/// Maximum number of policies per schedule. More usually means that the selector is too broad.
+/// Maximum number of Snapshots per run. More usually means that the selector is too broad.
 pub const MAX_POLICIES: usize = 100;
 
 /// `spec.concurrencyPolicy`.
@@ -52,7 +52,7 @@ pub struct ScheduleFacts {
     pub starting_deadline: Option<SignedDuration>,
     /// `spec.schedule.concurrencyPolicy`.
     pub concurrency: Concurrency,
-    /// One entry per policy that exists and is neither terminating nor suspended.
+    /// One entry per source and repository of each policy that exists and is neither terminating nor suspended.
     pub policies: Vec<Runs>,
     /// `status.nextSchedule.at`.
     pub pinned: Option<Timestamp>,

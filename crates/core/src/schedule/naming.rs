@@ -29,6 +29,12 @@ pub fn selected_name(schedule: &str, policy: &str, slot: Timestamp) -> String {
     with_hash(&format!("{schedule}-{policy}"), &full_name, &time_of(slot))
 }
 
+/// `<prefix>-<hash>-<YYYYmmddHHMMSS>` for one of several Snapshots of a run. `id` must be unique within the run.
+#[must_use]
+pub fn target_name(prefix: &str, id: &str, slot: Timestamp) -> String {
+    with_hash(prefix, id, &time_of(slot))
+}
+
 fn time_of(slot: Timestamp) -> String {
     let time = TimeZone::UTC.to_datetime(slot);
     time.strftime("%Y%m%d%H%M%S").to_string()

@@ -1,76 +1,165 @@
-//! Tests a backup through a real CSI VolumeSnapshot.
+//! Tests a backup with hooks through a real CSI VolumeSnapshot.
 
 use anyhow::Result;
+use holdfast_api::conditions::HOOKS_SUCCEEDED;
 use holdfast_api::names::STAGE_PREFIX;
 use holdfast_e2e::scenario::{REPOSITORY, Scenario};
 use holdfast_e2e::{Lab, Poll, objects, pods, restores, until};
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
+use kube::ResourceExt;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams, ObjectMeta};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
-#[tokio::test]
-async fn volume_snapshot_round_trip_keeps_modes_and_leaks_nothing() -> Result<()> {
+fn snapshot_api(lab: &Lab, kind: &str) -> Api<DynamicObject> {
+    let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind);
+    Api::all_with(lab.client.clone(), &ApiResource::from_gvk(&kind))
+}
+
+/// Starts pod `app` on CSI PVC `disk`, and creates a StorageClass and a VolumeSnapshotClass named after the namespace.
+/// Both have the policy Retain, so temporary copies stay unless the operator reclaims them.
+pub async fn start(name: &str) -> Result<Option<Scenario>> {
     let Some(lab) = Lab::for_test().await? else {
-        return Ok(());
+        return Ok(None);
     };
     let classes: Api<StorageClass> = Api::all(lab.client.clone());
     let Some(mut class) = classes.get_opt("holdfast-csi").await? else {
         eprintln!("skipped: no CSI driver");
-        return Ok(());
+        return Ok(None);
     };
-    let scenario = Scenario::with_repository(&lab, "csi", None).await?;
+    let scenario = Scenario::with_repository(&lab, name, None).await?;
     let ns = &scenario.namespace;
-    // With Retain, the temporary volume stays unless the operator reclaims it.
     class.metadata = ObjectMeta {
         name: Some(ns.clone()),
         ..ObjectMeta::default()
     };
     class.reclaim_policy = Some("Retain".into());
     classes.create(&Default::default(), &class).await?;
+    let snapshot_classes = snapshot_api(&lab, "VolumeSnapshotClass");
+    let mut snapshot_class = snapshot_classes.get("holdfast-csi").await?;
+    snapshot_class.metadata = class.metadata;
+    snapshot_class.data["deletionPolicy"] = json!("Retain");
+    snapshot_classes
+        .create(&Default::default(), &snapshot_class)
+        .await?;
+
     let mut pvc = objects::pvc(ns, "disk");
     pvc["spec"]["storageClassName"] = json!("holdfast-csi");
     lab.create(pvc).await?;
-    pods::run_on_pvc(&lab, ns, "disk", "echo secret > key && chmod 600 key").await?;
-    let mut policy = objects::policy(ns, "disk", REPOSITORY, "disk", None);
+    let mut spec = objects::shell_job(ns, "app", &lab.tools_image, &["disk".into()], "sleep 3600")["spec"]["template"]["spec"].take();
+    spec["terminationGracePeriodSeconds"] = json!(1);
+    spec["containers"][0]["workingDir"] = json!("/volumes/disk");
+    let metadata = json!({ "name": "app", "namespace": ns, "labels": { "app": "db" } });
+    lab.create(json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec }))
+        .await?;
+    until("the application to run", Duration::from_secs(180), || async {
+        let status = lab.api::<Pod>(ns).get("app").await?.status.unwrap_or_default();
+        Ok(match status.phase.as_deref() {
+            Some("Running") => Poll::Ready(()),
+            _ => Poll::Pending(format!("{status:?}")),
+        })
+    })
+    .await?;
+    Ok(Some(scenario))
+}
+
+/// A policy for PVC `disk` with the default copy method and these shell scripts as hooks.
+pub fn policy(ns: &str, name: &str, before: &str, after: &str) -> Value {
+    let selector = json!({ "matchLabels": { "app": "db" } });
+    let hook = |script: &str| json!([{ "workloadExec": { "podSelector": selector, "command": ["sh", "-c", script] } }]);
+    let mut policy = objects::policy(ns, name, REPOSITORY, "disk", None);
     policy["spec"]["copyMethod"] = json!(null);
     policy["spec"]["staging"] = json!({ "storageClassName": ns });
-    assert_eq!(lab.create(policy).await?.data["spec"]["copyMethod"], "Snapshot");
-    let snapshot = scenario.back_up("one", "disk").await?;
+    policy["spec"]["volumeSnapshotClassName"] = json!(ns);
+    policy["spec"]["hooks"] = json!({ "beforeSnapshot": hook(before), "afterSnapshot": hook(after) });
+    policy
+}
 
+/// Restores a Snapshot to a new PVC and returns the output of `script` there.
+pub async fn restored(scenario: &Scenario, name: &str, script: &str) -> Result<String> {
+    let (lab, ns) = (&scenario.lab, &scenario.namespace);
     lab.create(restores::restore(
         ns,
-        "back",
-        json!({ "snapshotRef": { "name": "one" } }),
-        json!({ "pvc": { "name": "back" } }),
+        name,
+        json!({ "snapshotRef": { "name": name } }),
+        json!({ "pvc": { "name": name } }),
     ))
     .await?;
-    restores::completed(&lab, ns, "back").await?;
-    let restored = pods::run_on_pvc(&lab, ns, "back", "echo $(cat key) $(stat -c %a key)").await?;
-    assert_eq!(restored.trim(), "secret 600");
+    restores::completed(lab, ns, name).await?;
+    Ok(pods::run_on_pvc(lab, ns, name, script).await?.trim().to_owned())
+}
 
-    let name = format!("{STAGE_PREFIX}{}", snapshot.metadata.uid.unwrap_or_default());
-    let kind = ApiResource::from_gvk(&GroupVersionKind::gvk(
-        "snapshot.storage.k8s.io",
-        "v1",
-        "VolumeSnapshot",
-    ));
-    let snapshots: Api<DynamicObject> = Api::namespaced_with(lab.client.clone(), ns, &kind);
-    let volumes: Api<PersistentVolume> = Api::all(lab.client.clone());
+/// Waits until every temporary object is gone, and then removes the classes and the namespace.
+pub async fn end_without_leaks(scenario: Scenario) -> Result<()> {
+    let (lab, ns, all) = (&scenario.lab, &scenario.namespace, ListParams::default());
     until(
-        "the temporary copy to be deleted",
+        "the temporary copies to be deleted",
         Duration::from_secs(180),
         || async {
-            let all = volumes.list(&ListParams::default()).await?.into_iter();
-            let volume = all.filter_map(|v| v.spec?.claim_ref?.name).any(|pvc| pvc == name);
-            Ok(match (volume, snapshots.get_opt(&name).await?.is_some()) {
-                (false, false) => Poll::Ready(()),
-                left => Poll::Pending(format!("PersistentVolume, VolumeSnapshot: {left:?}")),
+            let pvcs = lab.api::<PersistentVolumeClaim>(ns).list(&all).await?;
+            let mut left = Vec::from_iter(
+                pvcs.iter()
+                    .map(|pvc| pvc.name_any())
+                    .filter(|name| name.starts_with(STAGE_PREFIX)),
+            );
+            let volumes = Api::all_with(lab.client.clone(), &ApiResource::erase::<PersistentVolume>(&()));
+            for (api, class) in [
+                (volumes, "storageClassName"),
+                (snapshot_api(lab, "VolumeSnapshot"), "volumeSnapshotClassName"),
+                (
+                    snapshot_api(lab, "VolumeSnapshotContent"),
+                    "volumeSnapshotClassName",
+                ),
+            ] {
+                let found: Vec<DynamicObject> = api.list(&all).await?.items;
+                left.extend(
+                    found
+                        .iter()
+                        .filter(|o| o.data["spec"][class] == *ns)
+                        .map(|o| o.name_any()),
+                );
+            }
+            Ok(if left.is_empty() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(left.join(", "))
             })
         },
     )
     .await?;
-    classes.delete(ns, &Default::default()).await?;
+    Api::<StorageClass>::all(lab.client.clone())
+        .delete(ns, &Default::default())
+        .await?;
+    snapshot_api(lab, "VolumeSnapshotClass")
+        .delete(ns, &Default::default())
+        .await?;
     scenario.end().await
+}
+
+#[tokio::test]
+async fn volume_snapshot_round_trip_keeps_modes_and_leaks_nothing() -> Result<()> {
+    let Some(scenario) = start("csi").await? else {
+        return Ok(());
+    };
+    // The file exists only between the hooks, so a backup of the live volume would miss it.
+    let policy = policy(
+        &scenario.namespace,
+        "disk",
+        "echo secret > key && chmod 600 key",
+        "rm key",
+    );
+    assert_eq!(
+        scenario.lab.create(policy).await?.data["spec"]["copyMethod"],
+        "Snapshot"
+    );
+    scenario.back_up("one", "disk").await?;
+    scenario
+        .snapshot_condition("one", HOOKS_SUCCEEDED, |c| c.status == "True")
+        .await?;
+    assert_eq!(
+        restored(&scenario, "one", "echo $(cat key) $(stat -c %a key)").await?,
+        "secret 600"
+    );
+    end_without_leaks(scenario).await
 }

@@ -108,6 +108,9 @@ fn with(object: &Value, path: &str, value: Value) -> Value {
     for part in path.split('.') {
         node = &mut node[part.trim_end_matches("[]")];
         if part.ends_with("[]") {
+            if node.is_null() {
+                *node = json!([{}]);
+            }
             node = &mut node[0];
         }
     }
@@ -383,6 +386,29 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             Some(json!({ "all": false })),
         ),
         ("SnapshotPolicy", "spec.repository", None),
+        (
+            "SnapshotPolicy",
+            "spec.repositories",
+            Some(json!([{ "name": "r" }, { "name": "r" }])),
+        ),
+        (
+            "SnapshotPolicy",
+            "spec.repositories",
+            Some(json!([{ "kind": "ClusterRepository", "name": "r", "namespace": "x" }])),
+        ),
+        (
+            "SnapshotPolicy",
+            "spec.hooks",
+            Some(json!({ "beforeSnapshot": [{}], "afterSnapshot": [{}] })),
+        ),
+        (
+            "SnapshotPolicy",
+            "spec",
+            Some(json!({
+                "repositories": [{ "name": "a" }, { "name": "b" }], "hooks": {},
+                "sources": Vec::from_iter((0..51).map(|n| json!({ "pvc": { "name": format!("v{n}") } }))),
+            })),
+        ),
         (
             "SnapshotPolicy",
             "spec.sources[].sourcePathOverride",

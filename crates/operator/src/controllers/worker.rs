@@ -163,12 +163,19 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
     }
 }
 
-/// Reconciles a Snapshot that is not being deleted: first its backup and, once that has succeeded, its pin.
+/// Reconciles a Snapshot's hooks and, unless it is being deleted, its backup and then its pin.
 pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let view = ctx.cache.snapshot(key).filter(|_| ctx.cache.is_synced());
-    let Some(view) = view.filter(|view| view.metadata.deletion_timestamp.is_none()) else {
+    let Some(view) = view else {
+        ctx.hooks.forget(key);
         return Ok(Next::Settled);
     };
+    if let Some(next) = Box::pin(snapshot::hooks::reconcile(ctx, &view)).await? {
+        return Ok(next);
+    }
+    if view.metadata.deletion_timestamp.is_some() {
+        return Ok(Next::Settled);
+    }
     match Box::pin(snapshot::reconcile(ctx, Arc::clone(&view))).await? {
         Some(next) => Ok(next),
         None if view.phase() == Some(SnapshotPhase::Succeeded) => {

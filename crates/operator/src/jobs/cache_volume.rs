@@ -82,6 +82,8 @@ fn pvc_name(mover: &Mover) -> Option<String> {
         mover.repository.unique_id(),
         mover.settings.user(),
         mover.privileged,
+        // The sources of a policy are backed up concurrently, possibly on different nodes.
+        mover.sources.first().map(|(_, mount_path)| mount_path),
         pvc_spec(cache),
         mover.annotations.get(names::SOURCE_NODE)
     ]);

@@ -46,6 +46,15 @@ pub async fn start_if(
     StartError::split(Box::pin(with_credentials(ctx, &mover, create)).await)
 }
 
+/// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.
+pub async fn check_capacity(ctx: &Context, mover: &Mover) -> Result<Result<(), Blocked>, Error> {
+    let check = async {
+        drop(super::limits::acquire(ctx, mover).await?);
+        acquire_lock(ctx, mover).await.map(drop)
+    };
+    StartError::split(Box::pin(check).await)
+}
+
 async fn with_credentials(
     ctx: &Context,
     mover: &Mover,

@@ -17,6 +17,7 @@ pub mod backup;
 mod blocked;
 mod cache_volume;
 pub mod colocation;
+pub mod exec;
 mod lifecycle;
 mod limits;
 mod mirror;
@@ -33,7 +34,7 @@ mod stuck;
 
 pub use crate::cache::naming::{job_name, name_repository, short_hash};
 pub use blocked::{BlockReason, Blocked, StartError, blocked};
-pub use lifecycle::{delete, set_ttl, start, start_if, suspend};
+pub use lifecycle::{check_capacity, delete, set_ttl, start, start_if, suspend};
 pub use mover::{BuildError, Mover};
 pub use output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
 pub use owner::Owner;

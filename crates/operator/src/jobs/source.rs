@@ -111,6 +111,18 @@ impl Source {
         view.status.as_ref().is_some_and(|status| status.staged.is_some())
     }
 
+    /// Whether the Snapshot reads from a VolumeSnapshot, which may not exist yet.
+    #[must_use]
+    pub fn uses_volume_snapshot(view: &SnapshotView) -> bool {
+        let staged = view.status.as_ref().and_then(|status| status.staged.as_ref());
+        staged.is_some_and(|staged| staged.volume_snapshot_name.is_some())
+    }
+
+    /// Whether the VolumeSnapshot has been taken, so that later writes to the source cannot reach the backup.
+    pub async fn is_volume_snapshot_taken(ctx: &Context, view: &SnapshotView) -> Result<bool, Error> {
+        Ok(Self::uses_volume_snapshot(view) && staging::is_taken(ctx, &Owner::of(view)).await?)
+    }
+
     /// Deletes the objects that [`Source::prepare`] created, even if the policy has changed since.
     pub async fn cleanup(ctx: &Context, view: &SnapshotView) -> Result<(), Error> {
         if Self::is_staged(view) {

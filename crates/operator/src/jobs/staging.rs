@@ -45,6 +45,11 @@ fn volume_snapshots() -> ApiResource {
     snapshot_resource("VolumeSnapshot", "volumesnapshots")
 }
 
+fn contents(ctx: &Context) -> Api<DynamicObject> {
+    let resource = snapshot_resource("VolumeSnapshotContent", "volumesnapshotcontents");
+    Api::all_with(ctx.client.clone(), &resource)
+}
+
 fn pvcs() -> ApiResource {
     ApiResource::erase::<PersistentVolumeClaim>(&())
 }
@@ -183,6 +188,8 @@ impl CsiCopy {
         let snapshot = ensure(ctx, owner, &volume_snapshots(), spec).await?;
         let (name, status) = (snapshot.name_any(), &snapshot.data["status"]);
         if status["readyToUse"] == true {
+            // Now, because the garbage collector deletes the VolumeSnapshot if the Snapshot is deleted.
+            stop_retaining_content_of(ctx, &snapshot).await?;
             return Ok(status["restoreSize"].clone());
         }
         // The snapshot controller retries after errors, so only the timeout is final.
@@ -227,6 +234,17 @@ async fn ensure(ctx: &Context, owner: &Owner, resource: &ApiResource, spec: Valu
     Err(blocked(Reason::StagingBlocked, message))
 }
 
+/// Whether the driver has fixed the point in time of the owner's VolumeSnapshot. It may still be uploading data.
+pub(super) async fn is_taken(ctx: &Context, owner: &Owner) -> Result<bool, Error> {
+    let found = find(&api(ctx, &owner.key.namespace, &volume_snapshots()), &name(owner)).await?;
+    Ok(found.is_some_and(|snapshot| {
+        let status = &snapshot.data["status"];
+        is_owned(&snapshot, owner)
+            && snapshot.metadata.deletion_timestamp.is_none()
+            && (status["readyToUse"] == true || status["creationTime"].is_string())
+    }))
+}
+
 /// Deletes the temporary PVC and then the VolumeSnapshot, whose deletion a pending PVC would block.
 pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
     for resource in [pvcs(), volume_snapshots()] {
@@ -240,6 +258,7 @@ pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
         {
             stop_retaining(ctx, &volume).await?;
         }
+        stop_retaining_content_of(ctx, &object).await?;
         if object.metadata.deletion_timestamp.is_none() {
             let uid = object.uid().unwrap_or_default();
             ctx.writer
@@ -250,11 +269,58 @@ pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
     Ok(())
 }
 
-/// Reclaims retained volumes of temporary PVCs that were garbage-collected, or deleted during provisioning.
+/// Reclaims the retained PersistentVolumes and VolumeSnapshotContents of temporary copies that were garbage-collected,
+/// or deleted during provisioning.
 pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
     let api = Api::<PersistentVolume>::all(ctx.client.clone());
     for volume in list(&api, &ListParams::default()).await? {
         stop_retaining(ctx, &volume).await?;
+    }
+    let all = match list(&contents(ctx), &ListParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        other => other?,
+    };
+    for content in all {
+        let Some((namespace, name, uid)) = temporary_snapshot_of(&content) else {
+            continue;
+        };
+        stop_retaining_content(ctx, &content).await?;
+        let snapshot = find(&api(ctx, namespace, &volume_snapshots()), name).await?;
+        if snapshot.is_none_or(|snapshot| snapshot.uid().as_deref() != Some(uid)) {
+            let (name, uid) = (content.name_any(), content.uid().unwrap_or_default());
+            ctx.writer
+                .delete(&contents(ctx), &name, &uid, None, PropagationPolicy::Background)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Namespace, name and UID of the temporary VolumeSnapshot that a VolumeSnapshotContent was provisioned for. Such a
+/// content is named after that UID, unlike an existing content that a look-alike VolumeSnapshot was bound to.
+fn temporary_snapshot_of(content: &DynamicObject) -> Option<(&str, &str, &str)> {
+    let field = |key: &str| content.data["spec"]["volumeSnapshotRef"][key].as_str();
+    let (namespace, name, uid) = (field("namespace")?, field("name")?, field("uid")?);
+    let temporary =
+        name.starts_with(names::STAGE_PREFIX) && content.name_any() == format!("snapcontent-{uid}");
+    temporary.then_some((namespace, name, uid))
+}
+
+async fn stop_retaining_content_of(ctx: &Context, snapshot: &DynamicObject) -> Result<(), Error> {
+    if let Some(name) = snapshot.data["status"]["boundVolumeSnapshotContentName"].as_str()
+        && let Some(content) = find(&contents(ctx), name).await?
+    {
+        stop_retaining_content(ctx, &content).await?;
+    }
+    Ok(())
+}
+
+/// Changes the deletion policy of a temporary VolumeSnapshotContent from Retain to Delete.
+async fn stop_retaining_content(ctx: &Context, content: &DynamicObject) -> Result<(), Error> {
+    if temporary_snapshot_of(content).is_some() && content.data["spec"]["deletionPolicy"] == "Retain" {
+        let (name, version) = (content.name_any(), content.resource_version().unwrap_or_default());
+        let patch = json!({ "spec": { "deletionPolicy": "Delete" } });
+        ignore_gone(ctx.writer.patch(&contents(ctx), &name, &version, patch).await)?;
     }
     Ok(())
 }

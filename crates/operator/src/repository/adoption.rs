@@ -5,7 +5,7 @@
 //! cache, or after an hour; in that case the next prune needs a user's approval.
 
 use super::status::CONFLICT_ATTEMPTS;
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::runtime::write::WriteError;
@@ -55,21 +55,45 @@ pub fn is_unchanged(planned: &SnapshotPolicy, latest: &SnapshotPolicy) -> bool {
 }
 
 /// Pauses retention. Returns the policy as it was before, or `None` if it has changed and must not adopt.
-pub async fn begin(ctx: &Context, policy: &SnapshotPolicy) -> Result<Option<SnapshotPolicy>, Error> {
+pub async fn begin(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    repository: &RepositoryKey,
+) -> Result<Option<SnapshotPolicy>, Error> {
     let unchanged = |latest: &SnapshotPolicy| is_unchanged(policy, latest);
     update_policy(ctx, &ObjectKey::of(policy), unchanged, |status| {
         let adoption = status.adoption.get_or_insert_default();
         adoption.under_way.get_or_insert(ctx.clock.now());
+        let name = repository.to_string();
+        if !policy.spec.repositories.is_empty() && !adoption.repositories.contains(&name) {
+            adoption.repositories.push(name);
+        }
     })
     .await
 }
 
-/// Resumes retention. If objects were created, retention re-evaluates everything, as after an edit of the policy.
-pub async fn finish(ctx: &Context, key: &ObjectKey, outcome: Outcome) -> Result<(), Error> {
+/// Ends the adoption from `repository`, or from all if `None`, and resumes retention after the last.
+/// If objects were created, retention re-evaluates everything, as after an edit of the policy.
+pub async fn finish(
+    ctx: &Context,
+    key: &ObjectKey,
+    repository: Option<&RepositoryKey>,
+    outcome: Outcome,
+) -> Result<(), Error> {
     let resume = |status: &mut SnapshotPolicyStatus| {
         let adoption = status.adoption.get_or_insert_default();
-        if adoption.under_way.take().is_some() && outcome != Outcome::NothingCreated {
-            adoption.partial = outcome == Outcome::Partial;
+        let (was_paused, count) = (adoption.under_way.is_some(), adoption.repositories.len());
+        adoption
+            .repositories
+            .retain(|name| repository.is_some_and(|key| key.to_string() != *name));
+        if adoption.repositories.is_empty() {
+            adoption.under_way = None;
+        } else if adoption.repositories.len() == count {
+            return;
+        }
+        if was_paused && outcome != Outcome::NothingCreated {
+            // A complete adoption from one repository does not make up for a partial one from another.
+            adoption.partial = outcome == Outcome::Partial || (count > 0 && adoption.partial);
             adoption.last_adopted_at = Some(ctx.clock.now());
             if let Some(retention) = &mut status.retention {
                 retention.completed_generation = None;

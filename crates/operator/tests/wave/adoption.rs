@@ -137,6 +137,35 @@ impl Fixture {
 }
 
 #[tokio::test]
+async fn every_source_adopts_and_retention_waits_for_every_repository() {
+    use holdfast_operator::repository::adoption::{Outcome, begin, finish};
+    let fixture = Fixture::new(10);
+    fixture.adopter(crate::targets::spec());
+    let key = ObjectKey::new("backup", "p");
+    let policy = fixture.ctx.cache.policy(&key).unwrap();
+    let far = holdfast_operator::cache::targets::repositories(&policy)
+        .last()
+        .unwrap();
+    begin(&fixture.ctx, &policy, &far).await.unwrap();
+    let mut all = listing(3);
+    all[1].source.path = "/pvc/logs".into();
+    all[2].source.path = "/pvc/other".into();
+    fixture.scanned(&all).await;
+    let mut adopted = fixture.of_origin("adopted");
+    adopted.sort_by_key(id_of);
+    let pvcs = adopted
+        .iter()
+        .map(|s| &s["status"]["resolved"]["sources"][0]["pvc"]);
+    assert_eq!(Vec::from_iter(pvcs), ["data", "logs"]);
+    assert_eq!(fixture.events_with_reason("SnapshotsAdopted").len(), 1);
+    assert!(fixture.get_adopter()["status"]["adoption"]["underWay"].is_string());
+    finish(&fixture.ctx, &key, Some(&far), Outcome::Complete)
+        .await
+        .unwrap();
+    assert!(fixture.get_adopter()["status"]["adoption"]["underWay"].is_null());
+}
+
+#[tokio::test]
 async fn thousands_of_snapshots_are_adopted_in_one_scan() {
     let fixture = Fixture::new(10);
     let all = listing(4_898);

@@ -15,10 +15,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 const NAME: &str = "holdfast-stage-u-a";
-const SNAPSHOT: &str =
+pub const SNAPSHOT: &str =
     "/apis/snapshot.storage.k8s.io/v1/namespaces/backup/volumesnapshots/holdfast-stage-u-a";
 const PVC: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/holdfast-stage-u-a";
 pub const SOURCE: &str = "/api/v1/namespaces/backup/persistentvolumeclaims/data";
+const CONTENTS: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotcontents";
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub const CLASSES: &str = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotclasses";
 
@@ -70,12 +71,26 @@ fn retained_volume(fixture: &Fixture, name: &str, pvc: &str, uid: &str) {
     put(fixture, VOLUMES, name, json!({ "spec": spec }));
 }
 
-/// Plays the snapshot controller and a provisioner whose StorageClass retains volumes.
-fn run_driver(fixture: &Fixture) {
+fn retained_content(fixture: &Fixture, name: &str, snapshot: &str, uid: &str) {
+    let reference = json!({ "namespace": "backup", "name": snapshot, "uid": uid });
+    put(
+        fixture,
+        CONTENTS,
+        name,
+        json!({ "spec": { "deletionPolicy": "Retain", "volumeSnapshotRef": reference } }),
+    );
+}
+
+/// Plays the snapshot controller and a provisioner. Both classes have the policy Retain.
+pub fn run_driver(fixture: &Fixture) {
     let server = &fixture.server;
-    if server.get(SNAPSHOT).is_some() {
+    if let Some(snapshot) = server.get(SNAPSHOT).filter(|s| s["status"]["readyToUse"] != true) {
+        let uid = snapshot["metadata"]["uid"].as_str().unwrap();
+        let content = format!("snapcontent-{uid}");
+        retained_content(fixture, &content, NAME, uid);
         server.edit(SNAPSHOT, |s| {
-            s["status"] = json!({ "readyToUse": true, "restoreSize": "3Gi" })
+            s["status"] = json!({ "readyToUse": true, "restoreSize": "3Gi" });
+            s["status"]["boundVolumeSnapshotContentName"] = json!(content);
         });
     }
     if let Some(pvc) = server.get(PVC).filter(|pvc| pvc["spec"]["volumeName"].is_null()) {
@@ -101,9 +116,12 @@ fn retained(fixture: &Fixture) -> Vec<Value> {
         .server
         .under(VOLUMES)
         .into_iter()
+        .chain(fixture.server.under(CONTENTS))
         .map(|(_, volume)| volume);
     volumes
-        .filter(|v| v["spec"]["persistentVolumeReclaimPolicy"] == "Retain")
+        .filter(|v| {
+            v["spec"]["persistentVolumeReclaimPolicy"] == "Retain" || v["spec"]["deletionPolicy"] == "Retain"
+        })
         .map(|v| v["metadata"]["name"].clone())
         .collect()
 }
@@ -280,6 +298,22 @@ async fn only_volumes_provisioned_for_a_copy_are_reclaimed() {
     retained_volume(&fixture, "pvc-3", NAME, "look-alike");
     reclaim_staged_volumes(&fixture.ctx).await.unwrap();
     assert_eq!(retained(&fixture), ["pvc-2", "pvc-3"]);
+}
+
+#[tokio::test]
+async fn only_orphaned_contents_of_a_copy_are_deleted() {
+    let fixture = csi(json!({}));
+    fixture
+        .server
+        .put(SNAPSHOT, json!({ "metadata": { "name": NAME, "uid": "4" } }));
+    retained_content(&fixture, "snapcontent-1", NAME, "1");
+    retained_content(&fixture, "snapcontent-2", "database", "2");
+    retained_content(&fixture, "snapcontent-3", NAME, "look-alike");
+    retained_content(&fixture, "snapcontent-4", NAME, "4");
+    reclaim_staged_volumes(&fixture.ctx).await.unwrap();
+    assert_eq!(retained(&fixture), ["snapcontent-2", "snapcontent-3"]);
+    assert_eq!(fixture.server.under(CONTENTS).len(), 3);
+    assert_eq!(fixture.server.get(&format!("{CONTENTS}/snapcontent-1")), None);
 }
 
 /// Runs a backup in which write number `at` meets `fault`, with a new operator for each reconcile. Returns the number

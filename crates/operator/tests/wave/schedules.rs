@@ -43,7 +43,7 @@ impl Fixture {
     }
 
     /// Creates a schedule whose next run is due.
-    fn due_schedule(&self, spec: Value) {
+    pub fn due_schedule(&self, spec: Value) {
         let slot = due();
         let zone = spec["schedule"]["timezone"].clone();
         self.server.put(
@@ -60,7 +60,7 @@ impl Fixture {
         );
     }
 
-    async fn schedule_now(&self) {
+    pub async fn schedule_now(&self) {
         self.try_schedule().await.expect("reconcile");
     }
 
@@ -70,7 +70,7 @@ impl Fixture {
     }
 
     /// Returns all Snapshots, including terminating ones.
-    fn children(&self) -> Vec<Value> {
+    pub fn children(&self) -> Vec<Value> {
         let all = self.server.under(&format!("{GROUP}/snapshots"));
         all.into_iter().map(|(_, s)| s).collect()
     }

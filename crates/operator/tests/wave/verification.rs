@@ -113,6 +113,34 @@ async fn each_due_mode_runs_once_without_privileges() {
 }
 
 #[tokio::test]
+async fn every_target_is_verified_and_keeps_its_own_result() {
+    let fixture = crate::targets::two_by_two();
+    enable(&fixture, json!({ "quick": yearly() }));
+    for (repository, pvc) in [("nas", "data"), ("nas", "logs"), ("far", "logs")] {
+        crate::targets::backups(&fixture, repository, pvc, 1);
+    }
+    let suspend = |on: bool| {
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["spec"]["suspend"] = json!(on))
+    };
+    suspend(true);
+    for (repository, pvc, damaged) in [
+        ("far", "logs", vec!["id-far-logs-0"]),
+        ("nas", "data", vec![]),
+        ("nas", "logs", vec![]),
+    ] {
+        let spec = work(&run(&fixture, &checked(1, &damaged)).await).to_string();
+        assert!(spec.contains(&format!("/pvc/{pvc}")), "{spec}");
+        assert_eq!(spec.contains("far-id"), repository == "far", "{spec}");
+        assert!(verified(&fixture).2.contains("Snapshot far-logs-0"));
+        suspend(false);
+    }
+    reconcile(&fixture).await;
+    assert!(fixture.server.under(JOBS).is_empty());
+}
+
+#[tokio::test]
 async fn nothing_runs_before_the_first_backup_or_while_suspended() {
     for (part, field, value) in [
         ("status", "lastSuccessfulSnapshot", Value::Null),

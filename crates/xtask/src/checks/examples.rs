@@ -60,9 +60,9 @@ mod tests {
             serde_json::json!({ "repository": { "name": "r" }, "sources": [{ "pvc": { "name": "p" } }] });
         policy(good.clone()).expect("accepted");
         let mut bad = good.clone();
-        bad["hooks"] = serde_json::json!([]);
+        bad["preflight"] = serde_json::json!([]);
         let error = policy(bad).expect_err("refused").to_string();
-        assert!(error.contains("spec.hooks is not supported"), "{error}");
+        assert!(error.contains("spec.preflight is not supported"), "{error}");
         let mut bad = good;
         bad["sources"][0]["pvx"] = serde_json::json!({});
         let error = policy(bad).expect_err("misspelt").to_string();

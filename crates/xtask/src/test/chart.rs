@@ -49,6 +49,10 @@ const INVALID: &[(&str, &str)] = &[
     ("rbac.secret=x", "secret"),
     ("features.credentialProjection.enable=true", "enable"),
     (
+        "features.hooks.enabled=true,admissionPolicies.enabled=false",
+        "admissionPolicies.enabled",
+    ),
+    (
         "features.credentialProjection.enabled=true,admissionPolicies.enabled=false",
         "set admissionPolicies.enabled: true",
     ),

@@ -263,6 +263,7 @@ fn install(context: &Context) -> Result<Outcome> {
     let mut set = vec![
         "quota.enforcement=true".to_owned(),
         "features.credentialProjection.enabled=true".to_owned(),
+        "features.hooks.enabled=true".to_owned(),
     ];
     if !args.full {
         let env = tier::SHORT_TIMERS.map(|(name, value)| json!({ "name": name, "value": value }));

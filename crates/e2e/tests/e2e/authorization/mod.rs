@@ -3,6 +3,7 @@
 //! permissions. Other edits and deletions are unaffected.
 
 mod fixture;
+mod hooks;
 mod ledger;
 mod secrets;
 mod tenants;

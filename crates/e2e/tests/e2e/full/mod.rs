@@ -1,5 +1,7 @@
 //! Long scenarios, which only `cargo xtask test --full` runs.
 
 mod backup_store;
-mod tenants;
 mod data;
+mod tenants;
+
+mod sources;

@@ -91,7 +91,10 @@ pub async fn apply(
     report::update(ctx, &facts, &decision, progress.pruned, completed, now).await?;
     Ok(if progress.conflict {
         REQUEUE_SOON
-    } else if progress.rejected || facts.identity.is_err() || decision.identity_held.is_some() {
+    } else if progress.rejected
+        || facts.targets.iter().any(|t| t.identity.is_err())
+        || decision.identity_held.is_some()
+    {
         REQUEUE_LATER
     } else if is_adopting(&facts.policy) {
         REQUEUE_WHILE_ADOPTING

@@ -5,7 +5,8 @@
 //! last, so a crash can repeat a scan but never lose one.
 
 use crate::cache::identity::source;
-use crate::cache::keys::{self, ObjectKey};
+use crate::cache::keys::ObjectKey;
+use crate::cache::targets;
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::repository::adoption::{self, Outcome, is_overdue};
@@ -17,6 +18,8 @@ use holdfast_protocol::work::Source;
 use jiff::Timestamp;
 use kube::runtime::events::EventType;
 use serde_json::json;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Action {
@@ -28,6 +31,14 @@ enum Action {
     NoScan(String),
     /// Clear the record, because adoption is disabled.
     Forget,
+}
+
+/// One line of `status.adoption.lookedFor`.
+fn describe(source: &Source, unique_id: &str) -> String {
+    format!(
+        "{}@{}:{} in {unique_id}",
+        source.username, source.hostname, source.path
+    )
 }
 
 fn decide(policy: &SnapshotPolicy, source: Option<&Source>, repository: &RepositoryView) -> Action {
@@ -47,11 +58,8 @@ fn decide(policy: &SnapshotPolicy, source: Option<&Source>, repository: &Reposit
         // The repository's first scan will consider this policy anyway.
         return Action::Nothing;
     };
-    let wanted = format!(
-        "{}@{}:{} in {unique_id}",
-        source.username, source.hostname, source.path
-    );
-    if known == Some(wanted.as_str()) {
+    let wanted = describe(source, unique_id);
+    if known.is_some_and(|known| known.lines().any(|line| line == wanted)) {
         Action::Nothing
     } else if has_unowned_snapshots(catalog) {
         Action::Scan(wanted)
@@ -76,63 +84,89 @@ fn has_unowned_snapshots(catalog: &CatalogStatus) -> bool {
 pub async fn request_scan(
     ctx: &Context,
     key: &ObjectKey,
-    policy: &SnapshotPolicy,
+    policy: &Arc<SnapshotPolicy>,
     now: Timestamp,
 ) -> Result<bool, Error> {
-    let named = policy.spec.repository.as_ref();
-    let named = named.and_then(|named| keys::resolve(named, &key.namespace));
-    let repository = named.as_ref().and_then(|named| ctx.cache.repository(named));
-    if is_abandoned(policy, repository.as_deref(), now) {
+    let mut repositories: Vec<_> = targets::repositories(policy)
+        .filter_map(|key| ctx.cache.repository(&key))
+        .collect();
+    if is_abandoned(policy, &repositories, now) {
         // Assume that only some snapshots were adopted.
-        adoption::finish(ctx, key, Outcome::Partial).await?;
+        adoption::finish(ctx, key, None, Outcome::Partial).await?;
         return Ok(true);
     }
-    let allowed = repository.filter(|view| access::check_namespace(&ctx.cache, view, &key.namespace).is_ok());
-    let Some(repository) = allowed else {
-        return Ok(false);
-    };
+    repositories.retain(|view| access::check_namespace(&ctx.cache, view, &key.namespace).is_ok());
     if is_overdue(policy, now) {
         // The scan that paused retention did not finish. A new scan will resume it.
-        scan::request(ctx, &repository, now).await?;
+        for repository in &repositories {
+            scan::request(ctx, repository, now).await?;
+        }
     }
     if !holdfast_api::validate::policy(&policy.spec).is_empty() {
         return Ok(false);
     }
-    let source = source(&ctx.cache, key, policy);
-    let looked_for = match decide(policy, source.as_ref(), &repository) {
-        Action::Nothing => return Ok(false),
-        Action::Forget => None,
-        Action::NoScan(wanted) => Some(wanted),
-        Action::Scan(wanted) => {
-            scan::request(ctx, &repository, now).await?;
-            let note = format!(
-                "Requested a scan of {}, which has unowned snapshots that this policy may adopt.",
-                repository.key
-            );
-            let normal = EventType::Normal;
-            ctx.events
-                .publish(policy, normal, "AdoptionScanRequested", &note, "AwaitCatalogScan")
-                .await;
-            Some(wanted)
+    let (mut actions, mut looked_for, mut to_scan) = (Vec::new(), Vec::new(), BTreeMap::new());
+    for target in targets::of(policy) {
+        let Some(repository) = repositories
+            .iter()
+            .find(|r| Some(&r.key) == target.repository_key().as_ref())
+        else {
+            continue;
+        };
+        let source = source(&ctx.cache, key, &target.policy);
+        let action = decide(policy, source.as_ref(), repository);
+        if matches!(action, Action::Scan(_)) {
+            to_scan.insert(&repository.key, repository);
         }
+        if adoption::mode(policy, repository) == AdoptionMode::Adopt {
+            looked_for.extend(
+                source
+                    .zip(repository.unique_id())
+                    .map(|(source, id)| describe(&source, id)),
+            );
+        }
+        actions.push(action);
+    }
+    for repository in to_scan.into_values() {
+        scan::request(ctx, repository, now).await?;
+        let note = format!(
+            "Requested a scan of {}, which has unowned snapshots that this policy may adopt.",
+            repository.key
+        );
+        let normal = EventType::Normal;
+        ctx.events
+            .publish(
+                &**policy,
+                normal,
+                "AdoptionScanRequested",
+                &note,
+                "AwaitCatalogScan",
+            )
+            .await;
+    }
+    let patch = if actions
+        .iter()
+        .any(|a| matches!(a, Action::Scan(_) | Action::NoScan(_)))
+    {
+        json!({ "adoption": { "lookedFor": looked_for.join("\n") } })
+    } else if !actions.is_empty() && actions.iter().all(|a| *a == Action::Forget) {
+        json!({ "adoption": { "lookedFor": null, "skippedByRetention": null } })
+    } else {
+        return Ok(false);
     };
-    let patch = match looked_for {
-        Some(wanted) => json!({ "adoption": { "lookedFor": wanted } }),
-        None => json!({ "adoption": { "lookedFor": null, "skippedByRetention": null } }),
-    };
-    ctx.writer.update_status(policy, patch).await?;
+    ctx.writer.update_status(&**policy, patch).await?;
     Ok(true)
 }
 
 /// Whether the scan that started an adoption has stopped without finishing it.
-fn is_abandoned(policy: &SnapshotPolicy, repository: Option<&RepositoryView>, now: Timestamp) -> bool {
-    let is_scanning = |repository: &RepositoryView| {
+fn is_abandoned(policy: &SnapshotPolicy, repositories: &[Arc<RepositoryView>], now: Timestamp) -> bool {
+    let is_scanning = |repository: &Arc<RepositoryView>| {
         let catalog = repository.status.catalog.as_ref();
         catalog.is_some_and(|catalog| catalog.progress.is_some())
     };
     // A scan that reports progress gets twice as long. The progress field may be left over from a crash.
     let later = now - adoption::TIMEOUT;
-    is_overdue(policy, now) && (!repository.is_some_and(is_scanning) || is_overdue(policy, later))
+    is_overdue(policy, now) && (!repositories.iter().any(is_scanning) || is_overdue(policy, later))
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! Updates a SnapshotPolicy's status after retention has run, and publishes a Warning when a change needs approval.
 
 use crate::cache::identity::Resolved;
-use crate::cache::retention::{Decision, Facts, is_adopting};
+use crate::cache::retention::{Decision, Facts, TargetFacts, is_adopting};
 use crate::context::{Context, Error};
 use crate::runtime::diff;
 use holdfast_api::conditions::{self, IDENTITY_CHANGE_HELD, Kstatus, MASS_PRUNE_HELD, SOURCE_SHRANK};
-use holdfast_api::policy::{PolicyResolved, ResolvedIdentity};
+use holdfast_api::policy::{PolicyResolved, ResolvedIdentity, SnapshotPolicyStatus};
 use holdfast_core::reasons::PolicyReason;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -36,9 +36,9 @@ pub async fn update(
     if completed {
         retention.completed_generation = policy.metadata.generation;
     }
-    if let Some(identity) = connected_identity(facts) {
-        status.resolved = Some(resolved(identity, status.resolved.unwrap_or_default()));
-    }
+    let mut identities = identities(facts, &before).into_iter();
+    status.resolved = identities.next();
+    status.also_resolved = identities.collect();
     set_conditions(&mut status.conditions, facts, decision, now);
     let Some(patch) = diff::merge_patch(&before, &status) else {
         return Ok(());
@@ -63,8 +63,30 @@ pub async fn update(
 }
 
 /// The recorded identity must not change while the repository's unique ID is unknown.
-fn connected_identity(facts: &Facts) -> Option<&Resolved> {
+fn connected_identity(facts: &TargetFacts) -> Option<&Resolved> {
     facts.identity.as_ref().ok().filter(|i| i.unique_id.is_some())
+}
+
+/// One status entry for each repository.
+fn identities(facts: &Facts, before: &SnapshotPolicyStatus) -> Vec<PolicyResolved> {
+    let mut entries: Vec<PolicyResolved> = Vec::new();
+    for identity in facts.targets.iter().filter_map(connected_identity) {
+        if let Some(entry) = entries.iter_mut().find(|e| e.unique_id == identity.unique_id) {
+            entry.other_source_paths.extend(identity.source_path.clone());
+        } else {
+            let previous = before.resolved_in(identity.unique_id.as_deref());
+            entries.push(resolved(identity, previous.cloned().unwrap_or_default()));
+        }
+    }
+    // Any earlier entry may belong to a repository that is unavailable now.
+    if entries.len() < facts.policy.spec.repository_refs().count().max(1) {
+        for old in before.resolved.iter().chain(&before.also_resolved) {
+            if entries.iter().all(|entry| entry.unique_id != old.unique_id) {
+                entries.push(old.clone());
+            }
+        }
+    }
+    entries
 }
 
 fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
@@ -82,6 +104,7 @@ fn resolved(identity: &Resolved, before: PolicyResolved) -> PolicyResolved {
         }),
         unique_id: identity.unique_id.clone(),
         source_path: identity.source_path.clone(),
+        other_source_paths: Vec::new(),
         allowed_identity_change: used
             .and_then(|used| used.policy.clone())
             .or(before.allowed_identity_change),
@@ -122,7 +145,7 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision,
     }
     if let Some(message) = &decision.identity_held {
         set(IDENTITY_CHANGE_HELD, true, "IdentityInUse", message);
-    } else if connected_identity(facts).is_some() {
+    } else if facts.targets.iter().any(|t| connected_identity(t).is_some()) {
         let message = "Backups use the requested identity.";
         set(IDENTITY_CHANGE_HELD, false, "InForce", message);
     }

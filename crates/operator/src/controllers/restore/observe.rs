@@ -248,7 +248,7 @@ async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
 }
 
 /// The names of the PVCs that receive the data.
-fn target_names(restore: &Restore) -> Vec<String> {
+pub(super) fn target_names(restore: &Restore) -> Vec<String> {
     let target = restore.status.as_ref().and_then(|s| s.target.as_ref());
     let populated = target.and_then(|t| t.pvc_ref.as_ref()).map(|c| c.name.clone());
     let populated = populated.filter(|_| restore.spec.target.populator.is_some());

@@ -3,6 +3,7 @@
 
 use crate::cache::identity;
 use crate::cache::keys::{self, ObjectKey, RepositoryKey};
+use crate::cache::targets::{self, Target};
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::cache::{Cache, ResolvedTo};
 use crate::context::{Context, Error};
@@ -83,9 +84,14 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
     };
     let invalid = |cause| Source::Pending(Reason::PolicyInvalid, format!("SnapshotPolicy {key}: {cause}"));
     let errors = holdfast_api::validate::policy(&policy.spec);
-    let Some(path) = identity::path(&policy).filter(|_| errors.is_empty()) else {
+    if !errors.is_empty() {
         return invalid(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "));
+    }
+    let policy = match select_target(targets::of(&policy), restore, spec) {
+        Ok(target) => target.policy,
+        Err(cause) => return invalid(cause),
     };
+    let path = identity::path(&policy).unwrap_or_default();
     let SourceIdentity { username, hostname } = match identity::for_restore(&ctx.cache, &key, &policy) {
         Ok(identity) => identity,
         Err(error) => return invalid(error.message()),
@@ -132,6 +138,33 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
     };
     let repository = keys::resolve(known.repository.as_ref()?, namespace);
     Some(Source::Query(Box::new(Query { repository, wanted })))
+}
+
+/// Chooses among a policy's sources and repositories, or explains what the Restore has to specify.
+fn select_target(mut all: Vec<Target>, restore: &Restore, spec: &FromPolicy) -> Result<Target, String> {
+    let paths: std::collections::BTreeSet<_> = all.iter().filter_map(|t| identity::path(&t.policy)).collect();
+    if spec.source_path.is_some() {
+        all.retain(|target| identity::path(&target.policy) == spec.source_path);
+    } else if paths.len() > 1 {
+        let pvcs = super::observe::target_names(restore);
+        all.retain(|target| pvcs.iter().any(|name| name == target.pvc_name()));
+    }
+    if all.is_empty() {
+        let paths = Vec::from_iter(paths).join(", ");
+        return Err(format!(
+            "no source matches this Restore. Use a Restore whose spec.source.fromPolicy.sourcePath is one of: {paths}"
+        ));
+    }
+    let wanted = match &restore.spec.repository {
+        Some(reference) => keys::resolve(reference, &ObjectKey::of(restore).namespace),
+        None if all.len() > 1 => {
+            return Err("it has several repositories. Use a Restore that sets spec.repository.".into());
+        }
+        None => None,
+    };
+    // A repository that the policy does not list is taken for a replica of the first.
+    let index = all.iter().position(|target| target.repository_key() == wanted);
+    Ok(all.swap_remove(index.unwrap_or(0)))
 }
 
 /// Rejects a query for another namespace's snapshots.

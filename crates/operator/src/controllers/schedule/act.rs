@@ -5,7 +5,7 @@ use super::observe::Observed;
 use super::report::{report, slot_of, write_status};
 use super::{cleanup, create, history, replace};
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::child_name;
+use crate::cache::naming::scheduled_name;
 use crate::context::{Context, Error};
 use crate::runtime::queue::Next;
 use crate::runtime::read;
@@ -50,13 +50,12 @@ pub async fn apply(
         return Err(Error::Conflict);
     }
     for (member, turn) in observed.ready.iter().zip(&plan.turns) {
-        let policy = member.policy.metadata.name.as_deref().unwrap_or_default();
-        let name = child_name(&observed.schedule, policy, slot);
+        let name = scheduled_name(&observed.schedule, &member.target, slot);
         match turn {
             Turn::Wait(_) => continue,
-            Turn::Run => create::snapshot(ctx, key, observed, &member.policy, &name).await?,
+            Turn::Run => create::snapshot(ctx, key, observed, &member.target, &name).await?,
             Turn::Replace => {
-                create::snapshot(ctx, key, observed, &member.policy, &name).await?;
+                create::snapshot(ctx, key, observed, &member.target, &name).await?;
                 replace::apply(ctx, observed, &member.children, &name).await?;
             }
         }
@@ -69,14 +68,14 @@ pub async fn apply(
 
 /// Publishes an event for the policies that this run skipped.
 async fn report_skipped(ctx: &Context, observed: &Observed, plan: &SchedulePlan, slot: Timestamp) {
-    let mut skipped = BTreeMap::<&str, Vec<&str>>::new();
+    let mut skipped = BTreeMap::<&str, Vec<String>>::new();
     for (member, turn) in observed.ready.iter().zip(&plan.turns) {
         match turn {
             Turn::Run | Turn::Replace => {}
             Turn::Wait(wait) => skipped
                 .entry(wait.as_str())
                 .or_default()
-                .push(member.policy.metadata.name.as_deref().unwrap_or_default()),
+                .push(member.target.to_string()),
         }
     }
     for (reason, policies) in skipped {

@@ -7,12 +7,13 @@ use super::act;
 use super::observe::Observed;
 use crate::cache::keys::ObjectKey;
 use crate::cache::naming::job_name as label_value;
+use crate::cache::targets::Target;
 use crate::context::{Context, Error};
 use crate::runtime::read;
 use crate::runtime::write::WriteError;
 use holdfast_api::shared::{Origin, PolicyRef};
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase, SnapshotSpec};
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule, names};
+use holdfast_api::{SnapshotSchedule, names};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt};
 use serde_json::json;
@@ -23,10 +24,10 @@ pub async fn snapshot(
     ctx: &Context,
     key: &ObjectKey,
     observed: &Observed,
-    policy: &SnapshotPolicy,
+    target: &Target,
     name: &str,
 ) -> Result<(), Error> {
-    let schedule = &observed.schedule;
+    let (schedule, policy) = (&observed.schedule, &target.policy);
     let uid = schedule.metadata.uid.clone().unwrap_or_default();
     let policy_name = policy.metadata.name.clone().unwrap_or_default();
     let spec = SnapshotSpec {
@@ -36,6 +37,8 @@ pub async fn snapshot(
         }),
         deletion_policy: Some(policy.spec.default_deletion_policy),
         on_schedule_delete: Some(act::cascade(schedule)),
+        pvc: target.pvc.clone(),
+        repository: target.repository.clone(),
         ..SnapshotSpec::default()
     };
     let mut snapshot = Snapshot::new(name, spec);

@@ -4,7 +4,7 @@
 //! Conflicting defaults are ignored and reported. While no repository exists, the previous values stay, so
 //! that re-creating a repository does not move the next run.
 
-use crate::cache::keys;
+use crate::cache::targets;
 use crate::context::Context;
 use holdfast_api::repository::ScheduleDefaults;
 use holdfast_api::schedule::{ScheduleTimes, Slot};
@@ -26,12 +26,13 @@ pub struct Effective {
 
 /// Resolves the effective values.
 pub fn effective(ctx: &Context, schedule: &SnapshotSchedule, policies: &[Arc<SnapshotPolicy>]) -> Effective {
-    let known = policies.iter().filter_map(|policy| {
-        let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
-        let key = keys::resolve(policy.spec.repository.as_ref()?, namespace)?;
-        let view = ctx.cache.repository(&key)?;
-        Some(view.spec.schedule_defaults.clone().unwrap_or_default())
-    });
+    let known = policies
+        .iter()
+        .flat_map(|policy| targets::repositories(policy))
+        .filter_map(|key| {
+            let view = ctx.cache.repository(&key)?;
+            Some(view.spec.schedule_defaults.clone().unwrap_or_default())
+        });
     let known: Vec<ScheduleDefaults> = known.collect();
     let recorded = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
     merged(&schedule.spec.schedule, &known, recorded)

@@ -16,14 +16,16 @@ fn baseline(observed: &Observed, member: &ScheduledPolicy) -> Timestamp {
         .filter(|c| c.phase() == Some(SnapshotPhase::Succeeded));
     succeeded
         .filter_map(|child| child.status.as_ref()?.timing.as_ref()?.end_time)
+        .chain(member.last_success)
         .chain(
             member
+                .target
                 .policy
-                .status
+                .metadata
+                .creation_timestamp
                 .as_ref()
-                .and_then(|s| s.last_successful_snapshot),
+                .map(|t| t.0),
         )
-        .chain(member.policy.metadata.creation_timestamp.as_ref().map(|t| t.0))
         .fold(observed.facts.created_at, Timestamp::max)
 }
 
@@ -62,7 +64,7 @@ pub fn problem(observed: &Observed, now: Timestamp) -> Option<(ScheduleState, St
         }
     }
     observed.ready.iter().find_map(|member| {
-        let (policy, since) = (member.policy.name_any(), baseline(observed, member));
+        let (policy, since) = (&member.target, baseline(observed, member));
         let failed = member
             .children
             .iter()

@@ -3,7 +3,8 @@
 
 use super::defaults::{self, Effective};
 use crate::cache::keys::ObjectKey;
-use crate::cache::naming::child_name;
+use crate::cache::naming::scheduled_name;
+use crate::cache::targets::{self, Target};
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
 use holdfast_api::schedule::{ConcurrencyPolicy, ScheduleTimes, Slot};
@@ -17,7 +18,7 @@ use std::sync::Arc;
 pub struct Observed {
     /// The object.
     pub schedule: Arc<SnapshotSchedule>,
-    /// The ready policies, in the same order as `facts.policies`.
+    /// The targets of the ready policies, in the same order as `facts.policies`.
     pub ready: Vec<ScheduledPolicy>,
     /// The Snapshots that the schedule owns.
     pub children: Vec<Arc<SnapshotView>>,
@@ -29,11 +30,13 @@ pub struct Observed {
     pub facts: ScheduleFacts,
 }
 
-/// One policy of a schedule.
+/// One source and repository of a scheduled policy.
 pub struct ScheduledPolicy {
-    /// The policy.
-    pub policy: Arc<SnapshotPolicy>,
-    /// The schedule's Snapshots for this policy.
+    /// The policy, source and repository.
+    pub target: Target,
+    /// The end of the target's last successful backup, scheduled or not.
+    pub last_success: Option<Timestamp>,
+    /// The schedule's Snapshots for this target.
     pub children: Vec<Arc<SnapshotView>>,
 }
 
@@ -55,15 +58,15 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
     let ready: Vec<ScheduledPolicy> = policies
         .into_iter()
         .filter(|p| is_ready(p))
-        .map(|policy| ScheduledPolicy {
-            children: children_of(&schedule, &policy, &children),
-            policy,
+        .flat_map(|policy| targets::of(&policy))
+        .map(|target| ScheduledPolicy {
+            children: children_of(&schedule, &target, &children),
+            last_success: target.last_success(&ctx.cache),
+            target,
         })
         .collect();
-    let runs = |member: &ScheduledPolicy| {
-        let policy = member.policy.metadata.name.as_deref().unwrap_or_default();
-        count(&member.children, &child_name(&schedule, policy, slot))
-    };
+    let runs =
+        |member: &ScheduledPolicy| count(&member.children, &scheduled_name(&schedule, &member.target, slot));
     let facts = ScheduleFacts {
         created_at,
         suspend: times.suspend,
@@ -116,13 +119,13 @@ fn is_ready(policy: &SnapshotPolicy) -> bool {
 /// With `policyRef`, all Snapshots count, including those of a previously referenced policy.
 fn children_of(
     schedule: &SnapshotSchedule,
-    policy: &SnapshotPolicy,
+    target: &Target,
     children: &[Arc<SnapshotView>],
 ) -> Vec<Arc<SnapshotView>> {
     let selects = schedule.spec.policy_selector.is_some();
     let is_of = |child: &&Arc<SnapshotView>| {
         let named = child.spec.policy_ref.as_ref().map(|p| &p.name);
-        !selects || named == policy.metadata.name.as_ref()
+        (!selects || named == target.policy.metadata.name.as_ref()) && target.covers(child)
     };
     children.iter().filter(is_of).cloned().collect()
 }

@@ -35,16 +35,20 @@ pub async fn invalid(ctx: &Context, observed: &Observed, why: &str, now: Timesta
     Ok(Next::Settled)
 }
 
-/// The status entry for a run. With a policy selector there are several Snapshots, so it names none.
+/// The status entry for a run. It names no Snapshot if the run can have several.
 pub fn slot_of(observed: &Observed, at: Timestamp) -> Slot {
     let schedule = &observed.schedule;
-    let selects = schedule.spec.policy_selector.is_some();
+    let several = schedule.spec.policy_selector.is_some()
+        || observed
+            .ready
+            .iter()
+            .any(|member| !member.target.is_whole_policy());
     Slot {
         at,
         cron: Some(schedule.spec.schedule.cron.clone()),
         timezone: observed.effective.timezone.clone(),
         jitter: observed.effective.jitter.clone(),
-        snapshot_ref: (!selects).then(|| LocalRef {
+        snapshot_ref: (!several).then(|| LocalRef {
             name: child_name(schedule, "", at),
         }),
     }

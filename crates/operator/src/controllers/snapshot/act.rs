@@ -1,6 +1,7 @@
 //! Carries out one step of a Snapshot's backup: updates the status, and starts or monitors the Job.
 
 use super::decide::Step;
+use super::hooks;
 use super::observe::BackupInputs;
 use crate::cache::retention::missing_deletion_policy;
 use crate::cache::views::{SnapshotStatusView, SnapshotView};
@@ -97,9 +98,10 @@ pub async fn apply(
             ctx.writer.update(view, patch).await?;
         }
         Step::Start(inputs) => {
-            if let Err(blocked) = StartError::split(start(ctx, view, &inputs, now).await)? {
-                next = report_blocked(ctx, view, blocked, now).await?;
-            }
+            next = match StartError::split(Box::pin(start(ctx, view, &inputs, now)).await)? {
+                Ok(next) => next,
+                Err(blocked) => report_blocked(ctx, view, blocked, now).await?,
+            };
         }
         Step::Running(job) => next = monitor(ctx, view, &job, now).await?,
         Step::Record(job) => backup::record(ctx, view, &job.job, &job.output, now).await?,
@@ -121,7 +123,7 @@ async fn cleanup_abandoned_start(ctx: &Context, view: &SnapshotView) -> Result<(
     Ok(())
 }
 
-fn has_reason(view: &SnapshotView, reason: Reason) -> bool {
+pub(super) fn has_reason(view: &SnapshotView, reason: Reason) -> bool {
     let status = view.status.as_ref();
     let ready = status.and_then(|s| conditions::get(&s.conditions, conditions::READY));
     ready.is_some_and(|c| c.reason == reason.as_str())
@@ -148,7 +150,7 @@ async fn report_blocked(
     Blocked { reason, message }: Blocked<Reason>,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    if reason == Reason::StagingTimedOut {
+    if matches!(reason, Reason::StagingTimedOut | Reason::NotInPolicy) {
         backup::fail(ctx, view, reason, message, now).await?;
         return Ok(Next::Settled);
     }
@@ -178,7 +180,7 @@ async fn report_blocked(
     if WATCHED.contains(&reason) {
         return Ok(Next::Settled);
     }
-    let soon = reason == Reason::WaitingForVolumeSnapshot;
+    let soon = matches!(reason, Reason::WaitingForVolumeSnapshot | Reason::WaitingForHooks);
     Ok(Next::After(Duration::from_secs(if soon { 3 } else { 10 })))
 }
 
@@ -188,7 +190,7 @@ async fn start(
     view: &SnapshotView,
     inputs: &BackupInputs,
     now: Timestamp,
-) -> Result<(), StartError<Reason>> {
+) -> Result<Next, StartError<Reason>> {
     let (repository, spec, policy) = (&inputs.repository, &inputs.snapshot.spec, &inputs.policy.spec);
     let source = identity::source_of(&inputs.identity, &inputs.policy);
     let resolved = Resolved {
@@ -214,7 +216,7 @@ async fn start(
             set_running(status, view, inputs, now);
         })
         .await?;
-        return Ok(());
+        return Ok(Next::Settled);
     }
     let metadata = jobs::security::metadata_tag(inputs.source.pvc(), &inputs.mover, repository);
     let items = vec![BackupItem {
@@ -235,9 +237,14 @@ async fn start(
     mover.cache_owner = Some(Owner::of(inputs.policy.as_ref()));
     mover.project_credentials = inputs.project_credentials;
     mover.annotate(names::WRITES_TO, repository.unique_id().unwrap_or_default());
+    if let Some(hooks) = hooks::configured(ctx, &view.key().namespace, policy)?
+        && let Some(next) = Box::pin(hooks::before(ctx, view, hooks, &mover, now)).await?
+    {
+        return Ok(next);
+    }
     inputs.source.prepare(ctx, &mut mover).await?;
     jobs::start(ctx, mover).await??;
-    Ok(())
+    Ok(Next::Settled)
 }
 
 fn set_running(status: &mut SnapshotStatusView, view: &SnapshotView, inputs: &BackupInputs, now: Timestamp) {

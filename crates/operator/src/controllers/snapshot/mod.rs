@@ -5,20 +5,26 @@
 
 mod act;
 mod decide;
+pub mod hooks;
 mod observe;
 mod quota;
+mod split;
 #[cfg(test)]
 mod tests;
 
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
+use crate::jobs::StartError;
 use crate::runtime::queue::Next;
 use std::sync::Arc;
 
 /// Reconciles the backup of one Snapshot. Returns `None` if there is nothing left to do.
 pub async fn reconcile(ctx: &Context, view: Arc<SnapshotView>) -> Result<Option<Next>, Error> {
     let now = ctx.clock.now();
-    let facts = observe::facts(ctx, view).await?;
-    let step = decide::decide(&facts, now);
-    Box::pin(act::apply(ctx, &facts.view, step, now)).await
+    let step = match StartError::split(Box::pin(split::reconcile(ctx, &view)).await)? {
+        Ok(true) => return Ok(Some(Next::Settled)),
+        Ok(false) => decide::decide(&observe::facts(ctx, Arc::clone(&view)).await?, now),
+        Err(blocked) => decide::Step::Blocked(blocked),
+    };
+    Box::pin(act::apply(ctx, &view, step, now)).await
 }

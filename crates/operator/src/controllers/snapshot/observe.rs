@@ -1,8 +1,10 @@
 //! Gathers the state needed to reconcile a Snapshot. Only pending and running backups cause API reads.
 
+use super::{hooks, split};
 use crate::cache::identity::{self, IdentityError};
 use crate::cache::keys::{self, ObjectKey};
-use crate::cache::naming::child_name;
+use crate::cache::naming::{child_name, scheduled_name};
+use crate::cache::targets;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::{self, Blocked, MoverJob, Source, StartError, backup, blocked, privileged};
@@ -38,6 +40,7 @@ pub struct Facts {
 pub struct BackupInputs {
     /// The full object, read uncached.
     pub snapshot: Snapshot,
+    /// The policy, reduced to this backup's source and repository.
     pub policy: Arc<SnapshotPolicy>,
     pub repository: Arc<RepositoryView>,
     pub source: Source,
@@ -60,7 +63,7 @@ pub async fn facts(ctx: &Context, view: Arc<SnapshotView>) -> Result<Facts, Erro
     let origin = view.label(names::ORIGIN_LABEL);
     Ok(Facts {
         origin: origin.map_or(Origin::Manual, Origin::parse),
-        schedule_will_complete: schedule_will_complete(ctx, &view),
+        schedule_will_complete: view.phase().is_none() && schedule_will_complete(ctx, &view),
         pruned_at: pruned_at(ctx, &view),
         view,
         run,
@@ -100,8 +103,15 @@ fn schedule_will_complete(ctx: &Context, view: &SnapshotView) -> bool {
     };
     let slot = schedule.status.as_ref().and_then(|s| s.next_schedule.as_ref());
     let policy = view.spec.policy_ref.as_ref().map_or("", |p| p.name.as_str());
+    let found = view.policy().and_then(|key| ctx.cache.policy(&key));
+    let targets = found.map(|policy| targets::of(&policy)).unwrap_or_default();
     schedule.metadata.uid.as_deref() == Some(uid)
-        && slot.is_some_and(|slot| child_name(&schedule, policy, slot.at) == key.name)
+        && slot.is_some_and(|slot| {
+            child_name(&schedule, policy, slot.at) == key.name
+                || targets
+                    .iter()
+                    .any(|target| scheduled_name(&schedule, target, slot.at) == key.name)
+        })
 }
 
 async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
@@ -116,9 +126,15 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     if snapshot.status.as_ref().and_then(|status| status.phase) != view.phase() {
         return Err(Error::Conflict.into());
     }
+    // The cache may also lag behind hooks that have already resumed the application.
+    if snapshot.status.as_ref().and_then(|status| status.hooks.as_ref()) != hooks::status(view) {
+        return Err(Error::Conflict.into());
+    }
     let errors = validate::snapshot(&snapshot.spec, Some(&namespace));
     require_valid(Reason::InvalidSpec, "", &errors)?;
     let (key, policy) = active_policy(ctx, view)?;
+    let policy = select_target(view, &key, &policy)?;
+    hooks::configured(ctx, &namespace, &policy.spec)?;
     let repository = policy_repository(ctx, &key, &policy)?;
     let mover = jobs::security::backup_settings(ctx, &policy).await?;
     if mover.needs_consent() {
@@ -179,6 +195,26 @@ fn active_policy(ctx: &Context, view: &SnapshotView) -> Checked<(ObjectKey, Arc<
         );
     }
     Ok((key, policy))
+}
+
+/// Reduces the policy to the source and repository of this Snapshot.
+fn select_target(
+    view: &SnapshotView,
+    key: &ObjectKey,
+    policy: &Arc<SnapshotPolicy>,
+) -> Checked<Arc<SnapshotPolicy>> {
+    let all = targets::requested(policy, view);
+    if all.len() > 1 && split::applies_to(view) {
+        // The policy changed during this reconcile.
+        return Err(Error::Conflict.into());
+    }
+    let Some(target) = all.iter().find(|target| target.covers(view)).or(all.first()) else {
+        let message = format!(
+            "SnapshotPolicy {key} does not list this Snapshot's spec.pvc or spec.repository. Create a Snapshot that matches the policy."
+        );
+        return Err(blocked(Reason::NotInPolicy, message));
+    };
+    Ok(Arc::clone(&target.policy))
 }
 
 fn policy_repository(

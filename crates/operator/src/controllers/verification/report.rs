@@ -1,6 +1,8 @@
 //! Reports the results of backup verification in a SnapshotPolicy's status, events and metrics.
 
+use super::{Mode, last_run, run_in, run_key, target_of};
 use crate::cache::keys::ObjectKey;
+use crate::cache::targets;
 use crate::context::{Context, Error};
 use crate::jobs::{Blocked, MoverJob, UNEXPECTED_RESULT};
 use crate::runtime::condition_set::ConditionSet;
@@ -10,45 +12,57 @@ use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::verification::VerificationRun;
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_protocol::outcome::{OperationResult, Verification};
+use std::sync::Arc;
 
 const DAMAGED: &str = "SnapshotsDamaged";
 const FAILED: &str = "VerificationFailed";
 
 /// Records a finished Job, unless that was already done.
-pub async fn record(ctx: &Context, policy: &SnapshotPolicy, job: &MoverJob) -> Result<(), Error> {
+pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
     let (mut status, now) = (policy.status.clone().unwrap_or_default(), ctx.clock.now());
-    let last = match job.job.annotation(names::RUN_MODE) {
-        Some("deep") => &mut status.deep_verification,
-        _ => &mut status.quick_verification,
+    let Some(target) = target_of(policy, job) else {
+        return Ok(());
     };
-    if last.as_ref().is_some_and(|run| run.job_uid == job.job.uid()) {
+    let mode = match job.job.annotation(names::RUN_MODE) {
+        Some("deep") => Mode::Deep,
+        _ => Mode::Quick,
+    };
+    let last = last_run(&target, mode);
+    if last.is_some_and(|run| run.job_uid == job.job.uid()) {
         return Ok(());
     }
     let (damage, error) = match parse_result(ctx, policy, job) {
         Ok(damage) => (damage, None),
         // An incomplete run does not disprove earlier damage.
         Err(error) => (
-            last.take().and_then(|run| run.damage),
-            Some(format!("Cannot verify backups: {error}")),
+            last.and_then(|run| run.damage.clone()),
+            Some(format!("Cannot verify the backups of {target}: {error}")),
         ),
     };
     let warning = error
         .clone()
         .map(|text| (FAILED, text))
         .or(damage.clone().map(|text| (DAMAGED, text)));
-    *last = Some(VerificationRun {
+    let run = VerificationRun {
         finished_at: now,
         job_uid: job.job.uid().to_owned(),
         request: job.job.annotation(names::RUN_REQUESTED).map(str::to_owned),
         damage,
         error,
-    });
+    };
+    match mode {
+        _ if !target.is_whole_policy() => _ = status.verifications.insert(run_key(&target, mode), run),
+        Mode::Quick => status.quick_verification = Some(run),
+        Mode::Deep => status.deep_verification = Some(run),
+    }
     if warning.is_none() {
         status.last_verified = Some(now);
     }
     write(ctx, policy, status, None).await?;
     if let Some((reason, message)) = warning {
-        ctx.events.warn(policy, reason, &message, "CheckRepository").await;
+        ctx.events
+            .warn(&**policy, reason, &message, "CheckRepository")
+            .await;
     }
     Ok(())
 }
@@ -96,17 +110,24 @@ fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification
 /// Derives the `Verified` condition and the metrics from `status`, and writes the status if it changed.
 pub async fn write(
     ctx: &Context,
-    policy: &SnapshotPolicy,
+    policy: &Arc<SnapshotPolicy>,
     mut status: SnapshotPolicyStatus,
     obstacle: Option<Blocked<&'static str>>,
 ) -> Result<(), Error> {
     let spec = policy.spec.verification.clone().unwrap_or_default();
-    let runs = [
-        spec.quick.and(status.quick_verification.as_ref()),
-        spec.deep.and(status.deep_verification.as_ref()),
-    ];
-    let damage = runs.iter().flatten().find_map(|run| run.damage.clone());
-    let error = runs.iter().flatten().find_map(|run| run.error.clone());
+    let modes = [spec.quick.map(|_| Mode::Quick), spec.deep.map(|_| Mode::Deep)];
+    let (mut runs, mut keys) = (Vec::new(), Vec::new());
+    for target in targets::of(policy) {
+        keys.extend([Mode::Quick, Mode::Deep].map(|mode| run_key(&target, mode)));
+        runs.extend(
+            modes
+                .iter()
+                .filter_map(|mode| run_in(&status, &target, (*mode)?).cloned()),
+        );
+    }
+    status.verifications.retain(|key, _| keys.contains(key));
+    let damage = runs.iter().find_map(|run| run.damage.clone());
+    let error = runs.iter().find_map(|run| run.error.clone());
     let problem = damage
         .map(|text| Blocked::new(DAMAGED, text))
         .or(obstacle)
@@ -114,15 +135,15 @@ pub async fn write(
     let mut list = ConditionSet::new(&mut status.conditions, &policy.metadata, ctx.clock.now());
     match &problem {
         Some(problem) => list.set(VERIFIED, false, problem.reason, &problem.message),
-        None if runs.iter().any(Option::is_some) => {
+        None if !runs.is_empty() => {
             list.set(VERIFIED, true, VERIFIED, "The last verification found no damage.")
         }
         None => list.clear(VERIFIED),
     }
     if let Some(patch) = diff::merge_patch(&policy.status.clone().unwrap_or_default(), &status) {
-        ctx.writer.update_status(policy, patch).await?;
+        ctx.writer.update_status(&**policy, patch).await?;
     }
-    let key = ObjectKey::of(policy);
+    let key = ObjectKey::of(&**policy);
     ctx.metrics
         .verification(&key.namespace, &key.name, status.last_verified, problem.is_some());
     Ok(())

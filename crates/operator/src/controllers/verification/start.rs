@@ -1,8 +1,9 @@
 //! Starts the Job that verifies a SnapshotPolicy's backups.
 
-use super::{Checked, Mode, last_run, projects_credentials, repository_key};
+use super::{Checked, Mode, last_run, projects_credentials};
 use crate::cache::identity;
 use crate::cache::keys::ObjectKey;
+use crate::cache::targets::{self, Target};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, Owner, blocked, job_name, short_hash};
@@ -31,12 +32,8 @@ pub(super) fn pod_settings(policy: &SnapshotPolicy) -> Option<MoverSpec> {
     Some(spec)
 }
 
-pub(super) async fn start(
-    ctx: &Context,
-    policy: &SnapshotPolicy,
-    spec: &Verification,
-    mode: Mode,
-) -> Checked<()> {
+pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, mode: Mode) -> Checked<()> {
+    let policy = &*target.policy;
     let (key, deep) = (ObjectKey::of(policy), mode == Mode::Deep);
     let repository = usable_repository(ctx, policy, &key)?;
     let resolved = identity::of(&ctx.cache, &key, policy)
@@ -45,7 +42,7 @@ pub(super) async fn start(
     // Another sample could miss known damage and clear the alert.
     let damaged = [Mode::Quick, Mode::Deep]
         .into_iter()
-        .filter_map(|mode| last_run(policy, mode))
+        .filter_map(|mode| last_run(target, mode))
         .any(|run| run.damage.is_some());
     let percent = spec.verify_files_percent.unwrap_or(DEFAULT_READ_PERCENT);
     let operation = Operation::Verify {
@@ -65,6 +62,7 @@ pub(super) async fn start(
     };
     mover.configure(pod_settings(policy).as_ref(), Some(&failure), DEADLINE_SECONDS);
     mover.project_credentials = projects_credentials(policy);
+    mover.annotate(names::VERIFIES, target.id());
     mover.annotate(names::RUN_MODE, if deep { "deep" } else { "quick" });
     if let Some(request) = policy.annotations().get(names::RUN_REQUESTED) {
         mover.annotate(names::RUN_REQUESTED, request);
@@ -90,7 +88,7 @@ fn usable_repository(
     if let Some(error) = validate::policy(&policy.spec).first() {
         return Err(blocked("InvalidSpec", error.to_string()));
     }
-    let repository = access::find(&ctx.cache, repository_key(policy).as_ref())
+    let repository = access::find(&ctx.cache, targets::repositories(policy).next().as_ref())
         .map_err(|message| blocked("RepositoryNotFound", message))?;
     access::check_namespace(&ctx.cache, &repository, &key.namespace)
         .map_err(|message| blocked("NamespaceNotAllowed", message))?;

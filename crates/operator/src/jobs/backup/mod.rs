@@ -90,7 +90,16 @@ pub async fn fail(
     let failure = RunFailure { class, message };
     snapshot_status::update(ctx, view, |status| {
         (status.interrupted, status.job) = (None, None);
-        conditions::clear(&mut status.conditions, conditions::SOURCE_STAGED);
+        let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+        list.clear(conditions::SOURCE_STAGED);
+        if reason == BackupReason::HookFailed {
+            list.set(
+                conditions::HOOKS_SUCCEEDED,
+                false,
+                &failure.class,
+                &failure.message,
+            );
+        }
         set_failed(status, view, &failure, now);
     })
     .await?;

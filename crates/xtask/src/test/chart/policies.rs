@@ -85,6 +85,14 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             ],
         ),
         (
+            "holdfast-hooks",
+            vec![operator.clone(), "subresource('exec')".to_owned()],
+        ),
+        (
+            "holdfast-staged-contents",
+            vec![operator.clone(), quoted(names::STAGE_PREFIX)],
+        ),
+        (
             "holdfast-staging",
             vec![operator.clone(), quoted(names::STAGE_PREFIX)],
         ),
@@ -195,7 +203,7 @@ fn check_policy(policy: &Value) -> Result<()> {
         let name = &policy["metadata"]["name"];
         let records_alone = name == DELETION_POLICY && rule["resources"] == json!(["artifacts"]);
         let secrets = name == SECRETS_POLICY && rule["resources"] == json!(["secrets"]);
-        let of_the_operator = (secrets || name == "holdfast-staging")
+        let of_the_operator = (secrets || name == "holdfast-staging" || name == "holdfast-staged-contents")
             && list(&spec["matchConditions"]).iter().any(|condition| {
                 let expression = condition["expression"].as_str().unwrap_or_default();
                 expression.starts_with("request.userInfo.username == '") && !expression.contains("||")

@@ -10,8 +10,8 @@ use super::adopted;
 use super::index::{Ambiguities, Protection};
 use crate::cache::Cache;
 use crate::cache::keys::ObjectKey;
-use crate::cache::retention;
 use crate::cache::views::{RepositoryView, SnapshotView};
+use crate::cache::{retention, targets};
 use crate::repository::adoption;
 use crate::repository::journal::Entries;
 use holdfast_api::SnapshotPolicy;
@@ -27,7 +27,7 @@ use jiff::Timestamp;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// A SnapshotPolicy with adoption enabled.
+/// One source of a SnapshotPolicy with adoption enabled.
 #[derive(Debug, Clone)]
 pub struct AdoptingPolicy {
     pub policy: Arc<SnapshotPolicy>,
@@ -59,9 +59,15 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
             && adoption::mode(policy, repository) == AdoptionMode::Adopt
     });
     selected
-        .filter_map(|policy| {
+        .flat_map(|policy| {
+            targets::of(&policy)
+                .into_iter()
+                .map(move |target| (Arc::clone(&policy), target))
+        })
+        .filter(|(_, target)| target.repository_key().as_ref() == Some(&repository.key))
+        .filter_map(|(policy, target)| {
             let key = ObjectKey::of(policy.as_ref());
-            let source = crate::cache::identity::source(cache, &key, &policy)?;
+            let source = crate::cache::identity::source(cache, &key, &target.policy)?;
             Some(AdoptingPolicy {
                 source,
                 snapshots: cache.snapshots_of_policy(&key),
@@ -179,7 +185,20 @@ pub fn decide<'a>(
         });
         adoptees.extend(selected);
     }
+    reports.dedup_by(merge_reports);
     (adoptees, reports)
+}
+
+/// Adds `next` to `report` and returns true if both are about sources of the same policy.
+fn merge_reports(next: &mut PolicyReport, report: &mut PolicyReport) -> bool {
+    let same = Arc::ptr_eq(&next.policy, &report.policy);
+    if same {
+        report.adopted += next.adopted;
+        report.skipped += next.skipped;
+        report.contested_with.append(&mut next.contested_with);
+        report.paused = report.paused.take().or(next.paused.take());
+    }
+    same
 }
 
 fn evaluate(

@@ -90,8 +90,8 @@ pub fn view(repository: &RepositoryView, adoptee: &Adoptee<'_>, now: Timestamp) 
         spec: SnapshotSpecView {
             policy_ref: object.spec.policy_ref,
             deletion_policy: object.spec.deletion_policy,
-            on_schedule_delete: None,
             pin: object.spec.pin,
+            ..SnapshotSpecView::default()
         },
         status: Some(recorded(repository, adoptee, None, now)),
     }
@@ -107,7 +107,13 @@ fn recorded(
     let listed = adoptee.listed;
     let mut status = discovered::listed_status(repository, listed);
     status.timing.get_or_insert_default().end_time = Some(listed.start_time);
-    let pvc_source = adoptee.policy.spec.sources.first().and_then(|s| s.pvc.as_ref());
+    let pvc_source = adoptee
+        .policy
+        .spec
+        .sources
+        .iter()
+        .find(|s| s.path().as_ref() == Some(&listed.source.path))
+        .and_then(|s| s.pvc.as_ref());
     let source = pvc_source.map(|pvc| ResolvedSource {
         pvc: pvc.name.clone(),
         source_path: listed.source.path.clone(),

@@ -55,7 +55,7 @@ pub async fn apply(
     };
     // Adoption triggers retention, which must already see new pins and vanished snapshots.
     progress.update_existing(ctx, scan, plan).await?;
-    progress.pause_retention(ctx, plan).await?;
+    progress.pause_retention(ctx, scan.repository, plan).await?;
     progress.write_objects(ctx, scan.repository, plan).await?;
     progress.resume_retention(ctx, scan.repository, plan).await?;
     for report in &plan.reports {
@@ -124,14 +124,22 @@ impl Progress {
         Ok(())
     }
 
-    async fn pause_retention(&mut self, ctx: &Context, plan: &Plan<'_>) -> Result<(), Error> {
+    async fn pause_retention(
+        &mut self,
+        ctx: &Context,
+        view: &RepositoryView,
+        plan: &Plan<'_>,
+    ) -> Result<(), Error> {
         let policies: BTreeMap<_, _> = plan
             .adopt
             .iter()
             .map(|a| (a.policy(), &a.adoptee.policy))
             .collect();
         for (key, policy) in policies {
-            match self.tolerate(adoption::begin(ctx, policy).await)?.flatten() {
+            match self
+                .tolerate(adoption::begin(ctx, policy, &view.key).await)?
+                .flatten()
+            {
                 Some(before) => self.policies.entry(key).or_default().may_have_created = is_adopting(&before),
                 None => self.rescan = true,
             }
@@ -235,7 +243,7 @@ impl Progress {
             let cached = |key: &ObjectKey| ctx.cache.snapshot(key).is_some_and(|s| s.snapshot_id().is_some());
             match outcome {
                 Some(outcome) if wait_until(10, || progress.adopted.iter().all(cached)).await => {
-                    self.tolerate(adoption::finish(ctx, &key, outcome).await)?;
+                    self.tolerate(adoption::finish(ctx, &key, Some(&view.key), outcome).await)?;
                 }
                 _ => self.rescan = true,
             }

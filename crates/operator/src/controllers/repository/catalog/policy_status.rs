@@ -51,7 +51,7 @@ pub fn with_report(
     }
     if let Some(adoption) = &mut status.adoption {
         // Nothing is left to adopt, so an earlier partial adoption is complete.
-        adoption.partial &= report.adopted > 0;
+        adoption.partial &= report.adopted > 0 || report.policy.spec.repositories.len() > 1;
     }
     let generation = report.policy.metadata.generation;
     let list = &mut status.conditions;

@@ -1,0 +1,96 @@
+//! Turns a manual Snapshot of a policy with several sources or repositories into one Snapshot per combination.
+//!
+//! The original keeps the first combination. Its spec records that last, so an interrupted split is repeated, and
+//! the names contain its UID, so the repetition creates no duplicates.
+
+use crate::cache::targets::{self, Target};
+use crate::cache::views::SnapshotView;
+use crate::context::{Context, Error};
+use crate::jobs::{StartError, blocked, job_name, short_hash};
+use crate::runtime::read;
+use crate::runtime::write::WriteError;
+use holdfast_api::shared::Origin;
+use holdfast_api::snapshot::SnapshotPhase;
+use holdfast_api::{Snapshot, names, validate};
+use holdfast_core::reasons::BackupReason as Reason;
+use kube::ResourceExt;
+use kube::runtime::events::EventType;
+use serde_json::json;
+
+/// Whether the Snapshot must be split if it matches several combinations.
+pub fn applies_to(view: &SnapshotView) -> bool {
+    view.phase() == Some(SnapshotPhase::Pending)
+        && view
+            .status
+            .as_ref()
+            .is_some_and(|s| s.origin == Some(Origin::Manual))
+}
+
+/// Returns whether the Snapshot was split. Blocks if the API server rejects a new Snapshot.
+pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, StartError<Reason>> {
+    let policy = view
+        .policy()
+        .filter(|_| applies_to(view))
+        .and_then(|key| ctx.cache.policy(&key));
+    let policy =
+        policy.filter(|p| p.metadata.deletion_timestamp.is_none() && validate::policy(&p.spec).is_empty());
+    let all = policy
+        .map(|policy| targets::requested(&policy, view))
+        .unwrap_or_default();
+    let Some((first, others)) = all.split_first().filter(|_| all.len() > 1) else {
+        return Ok(false);
+    };
+    let api = ctx.api::<Snapshot>(&view.key().namespace);
+    let original = read::find(&api, &view.key().name).await?.ok_or(Error::Conflict)?;
+    if original.resource_version() != view.resource_version() {
+        return Err(Error::Conflict.into());
+    }
+    for target in others {
+        match ctx.writer.create(&api, &copy(&original, target)).await {
+            Ok(_) | Err(WriteError::Conflict) => {}
+            Err(error) => {
+                return Err(match Error::from(error) {
+                    error if error.is_rejection() => blocked(
+                        Reason::SnapshotCreationRejected,
+                        format!("Cannot create the Snapshot for {target}: {error}"),
+                    ),
+                    error => error.into(),
+                });
+            }
+        }
+    }
+    let pvc = original.spec.pvc.as_ref().or(first.pvc.as_ref());
+    let repository = original.spec.repository.as_ref().or(first.repository.as_ref());
+    ctx.writer
+        .update(view, json!({ "spec": { "pvc": pvc, "repository": repository } }))
+        .await?;
+    let note = format!(
+        "This Snapshot backs up {first}. Created {} more with the label {}={}.",
+        others.len(),
+        names::REQUESTED_BY_LABEL,
+        view.uid()
+    );
+    ctx.events
+        .publish(
+            view,
+            EventType::Normal,
+            "SnapshotsCreated",
+            &note,
+            "CreateSnapshots",
+        )
+        .await;
+    Ok(true)
+}
+
+/// Labels and annotations are not copied, because a GitOps controller would prune an object that carries its own.
+fn copy(original: &Snapshot, target: &Target) -> Snapshot {
+    let uid = original.uid().unwrap_or_default();
+    let hash = short_hash(&format!("{uid}/{}", target.id()));
+    let name = job_name(&format!("{}{}-{hash}", original.name_any(), target.name_suffix()));
+    let mut copy = Snapshot::new(&name, original.spec.clone());
+    (copy.spec.pvc, copy.spec.repository) = (target.pvc.clone(), target.repository.clone());
+    copy.metadata.namespace = original.namespace();
+    copy.labels_mut()
+        .insert(names::REQUESTED_BY_LABEL.to_owned(), uid);
+    copy
+}

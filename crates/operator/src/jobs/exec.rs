@@ -1,0 +1,240 @@
+//! Runs a backup's hook commands in application pods through the `pods/exec` subresource.
+//!
+//! Commands run in background tasks, so that slow hooks do not occupy the Snapshot controller's workers. The tasks
+//! do not survive a restart; the controller keeps the durable state in the Snapshot's status.
+
+use crate::cache::keys::ObjectKey;
+use crate::context::Context;
+use crate::runtime::leader::Leadership;
+use futures::future::BoxFuture;
+use holdfast_api::hooks::WorkloadExec;
+use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt;
+use kube::api::{Api, AttachParams};
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(300);
+const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+const STDERR_BYTES: usize = 256;
+/// An `afterSnapshot` hook whose pod is unreachable is retried for five minutes.
+const RETRIES: u32 = 30;
+const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// A command in a specific container.
+#[derive(Debug, Clone)]
+pub struct Command {
+    /// Name of the pod.
+    pub pod: String,
+    /// Name of the container.
+    pub container: String,
+    /// Program and arguments.
+    pub args: Vec<String>,
+}
+
+/// Why a command did not succeed.
+#[derive(Debug)]
+pub enum ExecError {
+    /// The command failed, or its pod is gone.
+    Failed(String),
+    /// The connection failed, so the command may not have run.
+    Unreachable(String),
+}
+
+/// Executes one command.
+pub type Exec = Arc<dyn Fn(Api<Pod>, Command) -> BoxFuture<'static, Result<(), ExecError>> + Send + Sync>;
+
+/// Identifies one run of a list of hooks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunId {
+    /// UID of the Snapshot.
+    pub uid: String,
+    /// `status.hooks.preAttempts`.
+    pub pre_attempt: u32,
+    /// `status.hooks.postAttempts`; 0 for the `beforeSnapshot` hooks.
+    pub post_attempt: u32,
+}
+
+/// The state of a run.
+#[derive(Debug, Clone)]
+pub enum Progress {
+    /// A restart or a loss of leadership interrupted the run.
+    Lost,
+    /// A command is running.
+    Running,
+    /// A `beforeSnapshot` hook without `continueOnFailure` failed with this message.
+    Aborted(String),
+    /// All hooks were tried. Contains a message for each failure.
+    Finished(Vec<String>),
+}
+
+type Run = (RunId, Arc<OnceLock<Progress>>);
+
+/// The hook runs of this process, by Snapshot.
+pub struct HookRunner {
+    /// Tests replace this function.
+    pub exec: Exec,
+    /// By policy, the name of the Snapshot that last got the hooks finalizer, which the cache may not show yet.
+    pub last_started: tokio::sync::Mutex<HashMap<ObjectKey, String>>,
+    runs: parking_lot::Mutex<HashMap<ObjectKey, Run>>,
+}
+
+impl Default for HookRunner {
+    fn default() -> Self {
+        Self {
+            exec: Arc::new(|api, command| Box::pin(exec(api, command))),
+            last_started: Default::default(),
+            runs: Default::default(),
+        }
+    }
+}
+
+impl HookRunner {
+    /// Runs the hooks in order, each in its pod, and then requeues the Snapshot. A hook without a pod fails.
+    pub fn spawn(&self, ctx: &Context, key: ObjectKey, id: RunId, hooks: Vec<(WorkloadExec, Option<Pod>)>) {
+        let task = Task {
+            api: ctx.api(&key.namespace),
+            exec: Arc::clone(&self.exec),
+            leadership: ctx.leadership.clone(),
+            after: id.post_attempt > 0,
+        };
+        let (result, queue) = (Arc::new(OnceLock::new()), Arc::clone(&ctx.queues.snapshots));
+        self.runs.lock().insert(key.clone(), (id, Arc::clone(&result)));
+        tokio::spawn(async move {
+            _ = result.set(task.run(&hooks).await);
+            queue.add(key);
+        });
+    }
+
+    /// Returns the state of a run.
+    pub fn progress(&self, key: &ObjectKey, id: &RunId) -> Progress {
+        match self.runs.lock().get(key) {
+            Some((known, result)) if known == id => result.get().cloned().unwrap_or(Progress::Running),
+            _ => Progress::Lost,
+        }
+    }
+
+    /// Drops the state of a Snapshot that has finished its hooks or no longer exists.
+    pub fn forget(&self, key: &ObjectKey) {
+        self.runs.lock().remove(key);
+    }
+}
+
+struct Task {
+    api: Api<Pod>,
+    exec: Exec,
+    leadership: Leadership,
+    after: bool,
+}
+
+impl Task {
+    async fn run(&self, hooks: &[(WorkloadExec, Option<Pod>)]) -> Progress {
+        let list = if self.after {
+            "afterSnapshot"
+        } else {
+            "beforeSnapshot"
+        };
+        let (mut failures, mut retries) = (Vec::new(), if self.after { RETRIES } else { 0 });
+        for (index, (hook, pod)) in hooks.iter().enumerate() {
+            let result = loop {
+                if self.leadership.guard().is_err() {
+                    return Progress::Lost;
+                }
+                match self.attempt(hook, pod.as_ref()).await {
+                    Err(ExecError::Unreachable(_)) if retries > 0 => retries -= 1,
+                    result => break result,
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            };
+            if let Err(ExecError::Failed(cause) | ExecError::Unreachable(cause)) = result {
+                let place = pod
+                    .as_ref()
+                    .map(|pod| format!(" in pod {}", pod.name_any()))
+                    .unwrap_or_default();
+                let message = format!("Hook {list}[{index}] failed{place}: {cause}.");
+                if !self.after && !hook.continue_on_failure {
+                    return Progress::Aborted(message);
+                }
+                failures.push(message);
+            }
+        }
+        Progress::Finished(failures)
+    }
+
+    async fn attempt(&self, hook: &WorkloadExec, pod: Option<&Pod>) -> Result<(), ExecError> {
+        let pod = pod.ok_or_else(|| ExecError::Failed("no running pod matches its podSelector".into()))?;
+        let first = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+        let container = hook
+            .container
+            .as_ref()
+            .or(pod.annotations().get(DEFAULT_CONTAINER))
+            .or(first.map(|c| &c.name));
+        let command = Command {
+            pod: pod.name_any(),
+            container: container.cloned().unwrap_or_default(),
+            args: hook.command.clone(),
+        };
+        let limit = hook.timeout.as_deref().and_then(holdfast_api::shared::duration);
+        let limit = limit.map_or(DEFAULT_TIMEOUT, |limit| limit.unsigned_abs());
+        let result = tokio::time::timeout(limit, (self.exec)(self.api.clone(), command)).await;
+        result.map_err(|_| {
+            ExecError::Failed(format!(
+                "it exceeded its timeout of {limit:?} and may still be running"
+            ))
+        })?
+    }
+}
+
+async fn exec(api: Api<Pod>, command: Command) -> Result<(), ExecError> {
+    use kube::client::UpgradeConnectionError::ProtocolSwitch;
+    let params = AttachParams::default()
+        .container(&command.container)
+        .stdout(false);
+    let mut process = match api.exec(&command.pod, command.args, &params).await {
+        Ok(process) => process,
+        Err(kube::Error::UpgradeConnection(ProtocolSwitch(code))) if matches!(code.as_u16(), 400 | 404) => {
+            return Err(ExecError::Failed(format!(
+                "the pod or its container {} does not exist",
+                command.container
+            )));
+        }
+        Err(error) => return Err(ExecError::Unreachable(format!("cannot exec: {error}"))),
+    };
+    let closed = || ExecError::Unreachable("the connection closed before the command finished".into());
+    let (status, mut stderr) = process.take_status().zip(process.stderr()).ok_or_else(closed)?;
+    let (mut status, mut tail) = (std::pin::pin!(status), Vec::new());
+    // The command blocks unless its output is read, but the stream never ends if the connection breaks.
+    let status = tokio::select! {
+        status = &mut status => status,
+        () = read_tail(&mut stderr, &mut tail) => status.await,
+    };
+    let status = status.ok_or_else(closed)?;
+    if status.status.as_deref() == Some("Success") {
+        return Ok(());
+    }
+    _ = tokio::time::timeout(Duration::from_secs(1), read_tail(&mut stderr, &mut tail)).await;
+    // The status message repeats the command line, which can be long.
+    let mut causes = status
+        .details
+        .and_then(|details| details.causes)
+        .into_iter()
+        .flatten();
+    let cause = match causes.find(|cause| cause.reason.as_deref() == Some("ExitCode")) {
+        Some(cause) => format!("exit code {}", cause.message.unwrap_or_default()),
+        None => status.message.unwrap_or_default().chars().take(512).collect(),
+    };
+    Err(ExecError::Failed(format!(
+        "{cause}, stderr {:?}",
+        String::from_utf8_lossy(&tail).trim()
+    )))
+}
+
+async fn read_tail(stream: &mut (impl AsyncRead + Unpin), tail: &mut Vec<u8>) {
+    let mut buffer = [0; 1024];
+    while let Ok(count @ 1..) = stream.read(&mut buffer).await {
+        tail.extend_from_slice(&buffer[..count]);
+        tail.drain(..tail.len().saturating_sub(STDERR_BYTES));
+    }
+}
