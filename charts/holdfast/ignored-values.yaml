@@ -1,6 +1,5 @@
 # Values of Kopiur's chart that are accepted but have no effect. NOTES.txt lists the ones a user sets.
 # Must match the "No effect" entries of values.schema.json, which templates cannot read.
-features.kopiaUi.enabled: this release does not run kopia's web UI.
 installCRDs: use crds.enabled.
 leaderElection.enabled: leader election is always on.
 metrics.prometheusRule.enabled: use monitoring.prometheusRule.enabled.

@@ -62,6 +62,8 @@ rbac:
   secrets: []
 
 features:
+  kopiaUi:
+    enabled: false
   credentialProjection:
     enabled: false
   hooks:

@@ -72,6 +72,15 @@
       summary: SnapshotSchedule {{ $labels.namespace }}/{{ $labels.schedule }} produces no backups
       description: The schedule is not suspended, but its backups fail, are overdue or cannot start.
       runbook_url: docs/runbooks/snapshots-failing.md
+  - alert: ReplicationFailing
+    expr: max by (namespace, name) (kopiur_replication_failed) > 0
+    for: 1h
+    labels:
+      severity: warning
+    annotations:
+      summary: RepositoryReplication {{ $labels.namespace }}/{{ $labels.name }} is failing
+      description: The off-site copy of a repository is not being updated.
+      runbook_url: docs/runbooks/replication-failing.md
   - alert: VerificationFailing
     expr: max by (namespace, policy) (kopiur_policy_verification_failed) > 0
     for: 15m

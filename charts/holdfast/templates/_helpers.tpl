@@ -33,6 +33,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- if and .Values.features.hooks.enabled (not .Values.admissionPolicies.enabled) }}
 {{- fail "features.hooks.enabled would let every author of a SnapshotPolicy run commands in pods: set admissionPolicies.enabled: true, or leave the feature off" }}
 {{- end }}
+{{- if and .Values.features.kopiaUi.enabled (not .Values.admissionPolicies.enabled) }}
+{{- fail "features.kopiaUi.enabled lets the operator write Deployments, Services and Secrets in every namespace, which is safe only with the admission policies: set admissionPolicies.enabled: true, or leave the feature off" }}
+{{- end }}
 {{- if and .Values.features.credentialProjection.enabled (not .Values.admissionPolicies.enabled) }}
 {{- fail "features.credentialProjection.enabled lets the operator write Secrets in every namespace, which is safe only with the admission policies: set admissionPolicies.enabled: true, or leave the feature off" }}
 {{- end }}

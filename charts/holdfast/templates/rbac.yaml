@@ -27,9 +27,9 @@ rules:
     resources: [snapshots]
     # The custom verb prune allows setting the prune annotations (see policies/).
     verbs: [get, list, watch, create, patch, delete, prune]
-  # The operator writes only the status of a Restore.
+  # The operator writes only the status of these kinds.
   - apiGroups: [kopiur.home-operations.com]
-    resources: [restores]
+    resources: [restores, repositoryreplications]
     verbs: [get, list, watch]
   # The operator manages a Maintenance for each repository that has none.
   - apiGroups: [kopiur.home-operations.com]
@@ -44,6 +44,7 @@ rules:
       - snapshots/status
       - restores/status
       - maintenances/status
+      - repositoryreplications/status
     verbs: [patch]
   # Run mover Jobs and read their results from the pods.
   - apiGroups: [batch]
@@ -61,6 +62,18 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, patch, delete]
+  {{- end }}
+  {{- if .Values.features.kopiaUi.enabled }}
+  # Run kopia's web UI. Restricted by policies/web-ui.yaml, workloads.yaml and secrets.yaml.
+  - apiGroups: [apps]
+    resources: [deployments]
+    verbs: [get, create, update, delete]
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get, create, update, delete]
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [create, update, delete]
   {{- end }}
   # Check that an S3 backend's CA bundle exists.
   - apiGroups: [""]
@@ -109,6 +122,7 @@ rules:
       - clusterrepositories.kopiur.home-operations.com
       - maintenances.kopiur.home-operations.com
       - repositories.kopiur.home-operations.com
+      - repositoryreplications.kopiur.home-operations.com
       - restores.kopiur.home-operations.com
       - snapshotpolicies.kopiur.home-operations.com
       - snapshots.kopiur.home-operations.com

@@ -24,7 +24,8 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [kopiur.home-operations.com]
-    resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules, snapshots, restores, maintenances]
+    resources: [repositories, clusterrepositories, snapshotpolicies, snapshotschedules, snapshots, restores, maintenances,
+      repositoryreplications]
     verbs: [get, list, watch]
 ---
 # Aggregated into edit and admin. Repositories are excluded because they configure deletion protection.

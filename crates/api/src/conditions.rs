@@ -22,6 +22,12 @@ pub const DELETED_SNAPSHOTS_REAPPEARED: &str = "DeletedSnapshotsReappeared";
 pub const DELETION_JOBS_FAILING: &str = "DeletionJobsFailing";
 /// Repository: deleting the namespace would delete the volume that stores the backups.
 pub const STORAGE_AT_RISK: &str = "StorageAtRisk";
+/// Repository: False if kopia has more index blobs than `spec.health.indexBlobWarnThreshold`.
+pub const INDEX_BLOB_HEALTH: &str = "IndexBlobHealth";
+/// Repository: kopia's web UI is running.
+pub const SERVER_READY: &str = "ServerReady";
+/// Repository: kopia's web UI is writable or requires no login.
+pub const SERVER_UNPROTECTED: &str = "ServerUnprotected";
 /// Repository: other objects point to the same physical repository.
 pub const SHARED_REPOSITORY: &str = "SharedRepository";
 /// SnapshotPolicy: retention would delete too much history within a day and awaits approval.

@@ -126,6 +126,20 @@ pub const OP_LIST: &str = "repository-list";
 pub const OP_RESTORE: &str = "restore";
 /// Value of [`OP_LABEL`] on Jobs that select the snapshot to restore.
 pub const OP_RESOLVE: &str = "restore-resolve";
+/// Value of [`OP_LABEL`] on replication Jobs.
+pub const OP_REPLICATE: &str = "replication";
+/// Annotation on a replication Job: the generation of the RepositoryReplication that it runs.
+pub const REPLICATION_GENERATION: &str = "kopiur.home-operations.com/replication-generation";
+/// Annotation on a replication Job: why it must not apply `deleteExtra`.
+pub const DELETE_EXTRA_WITHHELD: &str = "kopiur.home-operations.com/delete-extra-withheld";
+/// Annotation on a RepositoryReplication: approves removing the snapshots that its Ready condition reports.
+pub const ALLOW_MISSING_SNAPSHOTS: &str = "kopiur.home-operations.com/allow-missing-snapshots";
+/// Value of [`COMPONENT_LABEL`] on the objects of kopia's web UI.
+pub const SERVER_COMPONENT: &str = "kopia-server";
+/// Annotation on the objects of kopia's web UI: hash of the desired state.
+pub const SERVER_SPEC_HASH: &str = "kopiur.home-operations.com/server-spec-hash";
+/// Finalizer that Kopiur sets on a ClusterRepository with a web UI. Holdfast only removes it.
+pub const SERVER_FINALIZER: &str = "kopiur.home-operations.com/server-cleanup";
 /// Value of [`OP_LABEL`] on verification Jobs.
 pub const OP_VERIFY: &str = "verify";
 /// Value of [`OP_LABEL`] on maintenance Jobs.

@@ -5,6 +5,7 @@ pub use crate::catalog::{Catalog, CatalogRetain, CatalogStatus, ScanDue, ScanPro
 use crate::format::{BlobRetentionStatus, Ecc, Parameters};
 use crate::maintenance::RepositoryMaintenance;
 use crate::mover::MoverDefaults;
+use crate::server::{Server, ServerStatus};
 use crate::shared::{LabelSelector, NamespaceDeletePolicy, SecretKeyRef, UnsupportedValue};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -70,9 +71,9 @@ pub struct RepositorySpec {
     /// Defaults for the username and hostname recorded with each snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity_defaults: Option<IdentityDefaults>,
-    /// Not supported yet.
+    /// Runs kopia's web UI. Requires the Helm value `features.kopiaUi.enabled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server: Option<UnsupportedValue>,
+    pub server: Option<Box<Server>>,
     /// Health check settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
@@ -417,9 +418,9 @@ pub struct Health {
     /// Periodic connection check. Enabled by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<Probe>,
-    /// Not supported yet.
+    /// Warns above this number of index blobs. Kopia only. Defaults to 1000. 0 disables the warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub index_blob_warn_threshold: Option<UnsupportedValue>,
+    pub index_blob_warn_threshold: Option<u32>,
 }
 
 /// A periodic connection check.
@@ -544,6 +545,9 @@ pub struct RepositoryStatus {
     /// Results of recent health probes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
+/// Location of kopia's web UI.
+#[serde(default, skip_serializing_if = "Option::is_none")]
+pub server: Option<ServerStatus>,
     /// State of the S3 object locks. Unset until all existing data has been locked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob_retention: Option<BlobRetentionStatus>,
@@ -591,6 +595,9 @@ pub struct StorageStats {
     // Kopiur stores a string in `totalSize`.
     #[serde(default, rename = "totalSizeBytes", skip_serializing_if = "Option::is_none")]
     pub total_size: Option<i64>,
+/// Active kopia index blobs at the last health probe.
+#[serde(default, skip_serializing_if = "Option::is_none")]
+pub index_blob_count: Option<u64>,
     /// Time of the observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_observed_at: Option<Timestamp>,

@@ -85,11 +85,11 @@ pub struct Scratch {
     pub storage_class_name: Option<String>,
 }
 
-/// When a verification runs. Time zone and jitter default to the repository's `scheduleDefaults`.
+/// A cron schedule. Time zone and jitter default to the repository's `scheduleDefaults`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct VerificationSchedule {
-    /// Five-field cron expression. `H` is a stable value derived from the policy's UID.
+    /// Five-field cron expression. `H` is a stable value derived from the object's UID.
     #[schemars(length(min = 1, max = 128))]
     pub cron: String,
     /// Maximum delay added to each run, such as `5m`. At most 24h.

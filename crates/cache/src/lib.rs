@@ -24,7 +24,7 @@ mod tests;
 pub mod views;
 
 use holdfast_api::shared::LabelSelector;
-use holdfast_api::{Maintenance, Restore, SnapshotPolicy, SnapshotSchedule};
+use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
 use keys::{ObjectKey, QueueKey, RepositoryKey};
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -49,6 +49,8 @@ pub enum Dirty {
     Restore(ObjectKey),
     /// A Maintenance.
     Maintenance(ObjectKey),
+/// A RepositoryReplication.
+Replication(ObjectKey),
     /// The pending Snapshot deletions of one repository.
     DeletionQueue(QueueKey),
 }
@@ -126,6 +128,7 @@ impl Cache {
             Dirty::Snapshot(key) => &state.snapshots.get(key)?.metadata,
             Dirty::Restore(key) => &state.restores.get(key)?.metadata,
             Dirty::Maintenance(key) => &state.maintenances.get(key)?.metadata,
+Dirty::Replication(key) => &state.replications.get(key)?.metadata,
             Dirty::DeletionQueue(_) => return None,
         };
         Some(metadata.clone())
@@ -194,6 +197,10 @@ impl Cache {
     pub fn maintenance(&self, key: &ObjectKey) -> Option<Arc<Maintenance>> {
         self.read().maintenances.get(key).cloned()
     }
+
+/// A RepositoryReplication.
+#[must_use]
+pub fn replication(&self, key: &ObjectKey) -> Option<Arc<RepositoryReplication>> { self.read().replications.get(key).cloned() }
 
     /// The Maintenances that satisfy a predicate, in no order.
     #[must_use]

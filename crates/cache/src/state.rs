@@ -5,7 +5,7 @@ use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
 use super::{Dirty, Pending, ResolvedTo, targets};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Maintenance, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names};
+use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use jiff::Timestamp;
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -29,6 +29,8 @@ pub enum Kind {
     Restore,
     /// Maintenance.
     Maintenance,
+/// RepositoryReplication.
+Replication,
     /// Jobs labelled as managed by Holdfast.
     Job,
     /// Namespace.
@@ -37,7 +39,7 @@ pub enum Kind {
 
 impl Kind {
     /// Every kind.
-    pub const ALL: [Kind; 9] = [
+    pub const ALL: [Kind; 10] = [
         Kind::Repository,
         Kind::ClusterRepository,
         Kind::Policy,
@@ -45,6 +47,7 @@ impl Kind {
         Kind::Snapshot,
         Kind::Restore,
         Kind::Maintenance,
+Kind::Replication,
         Kind::Job,
         Kind::Namespace,
     ];
@@ -65,6 +68,8 @@ pub enum Observed {
     Restore(Box<Restore>),
     /// A Maintenance.
     Maintenance(Box<Maintenance>),
+/// A RepositoryReplication.
+Replication(Box<RepositoryReplication>),
     /// A Job managed by Holdfast.
     Job(Box<JobView>),
     /// A namespace by name.
@@ -107,6 +112,7 @@ enum AnyKey {
     Snapshot(ObjectKey),
     Restore(ObjectKey),
     Maintenance(ObjectKey),
+Replication(ObjectKey),
     Job(ObjectKey),
     Namespace(String),
 }
@@ -121,6 +127,7 @@ pub struct State {
     pub(super) snapshots: BTreeMap<ObjectKey, Arc<SnapshotView>>,
     pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
+pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
@@ -240,7 +247,8 @@ impl State {
             Observed::Snapshot(s) => (Kind::Snapshot, AnyKey::Snapshot(s.key())),
             Observed::Restore(r) => (Kind::Restore, AnyKey::Restore(ObjectKey::of(r.as_ref()))),
             Observed::Maintenance(m) => (Kind::Maintenance, AnyKey::Maintenance(ObjectKey::of(m.as_ref()))),
-            Observed::Job(j) => (Kind::Job, AnyKey::Job(j.key())),
+            Observed::Replication(r) => (Kind::Replication, AnyKey::Replication(ObjectKey::of(r.as_ref()))),
+Observed::Job(j) => (Kind::Job, AnyKey::Job(j.key())),
             Observed::Namespace(name, _) => (Kind::Namespace, AnyKey::Namespace(name.clone())),
         }
     }
@@ -255,7 +263,8 @@ impl State {
             Kind::Snapshot => AnyKey::Snapshot(key),
             Kind::Restore => AnyKey::Restore(key),
             Kind::Maintenance => AnyKey::Maintenance(key),
-            Kind::Job => AnyKey::Job(key),
+            Kind::Replication => AnyKey::Replication(key),
+Kind::Job => AnyKey::Job(key),
             Kind::Namespace => AnyKey::Namespace(name),
         }
     }
@@ -287,7 +296,8 @@ impl State {
                 .cloned()
                 .map(AnyKey::Maintenance)
                 .collect(),
-            Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
+            Kind::Replication => self.replications.keys().cloned().map(AnyKey::Replication).collect(),
+Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
             Kind::Namespace => self.namespaces.keys().cloned().map(AnyKey::Namespace).collect(),
         }
     }
@@ -304,7 +314,8 @@ impl State {
                 dirty.insert(Dirty::Restore(key));
             }
             Observed::Maintenance(new) => self.set_maintenance(Arc::new(*new), dirty),
-            Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
+            Observed::Replication(new) => { let key = ObjectKey::of(new.as_ref()); self.replications.insert(key.clone(), Arc::new(*new)); dirty.insert(Dirty::Replication(key)); }
+Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
             Observed::Namespace(name, view) => {
                 let before = self.namespaces.insert(name.clone(), view.clone());
                 if before.as_ref() != Some(&view) {
@@ -350,7 +361,8 @@ impl State {
                     self.maintenance_changed(key, &old, dirty);
                 }
             }
-            AnyKey::Job(key) => {
+            AnyKey::Replication(key) => { self.replications.remove(key); dirty.insert(Dirty::Replication(key.clone())); }
+AnyKey::Job(key) => {
                 if let Some(old) = self.jobs.remove(key) {
                     self.unlink_job(&old);
                     self.job_changed(&old, dirty);
@@ -701,7 +713,8 @@ impl State {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
             }
-            Some(names::OP_VERIFY) => {
+            Some(names::OP_REPLICATE) => { dirty.insert(Dirty::Replication(ObjectKey::new(&key.namespace, named))); }
+Some(names::OP_VERIFY) => {
                 dirty.insert(Dirty::Policy(ObjectKey::new(&key.namespace, named)));
             }
             Some(names::OP_RESTORE | names::OP_RESOLVE) => {
@@ -968,7 +981,8 @@ impl State {
             .filter(|s| s.metadata.deletion_timestamp.is_none() || s.has_hooks_finalizer());
         dirty.extend(live.map(|s| Dirty::Snapshot(s.key())));
         dirty.extend(self.restores.keys().cloned().map(Dirty::Restore));
-        dirty.extend(self.maintenances.keys().cloned().map(Dirty::Maintenance));
+        dirty.extend(self.replications.keys().cloned().map(Dirty::Replication));
+dirty.extend(self.maintenances.keys().cloned().map(Dirty::Maintenance));
         dirty
     }
 }

@@ -121,7 +121,7 @@ fn cache() -> std::sync::Arc<Cache> {
             Kind::ClusterRepository
             | Kind::Snapshot
             | Kind::Restore
-            | Kind::Maintenance
+            | Kind::Maintenance | Kind::Replication
             | Kind::Job
             | Kind::Namespace => None,
         };

@@ -14,9 +14,11 @@ mod pin;
 mod plan;
 mod post;
 mod privileged;
+mod replicate;
 mod resolve;
 mod restore;
 mod run;
+mod serve;
 mod settings;
 #[cfg(test)]
 mod test_support;

@@ -46,7 +46,7 @@ pub(crate) fn resolve(access: &RepositoryAccess, backend: &Path) -> Result<Locat
 
 /// Falls back to a Kopia repository at the volume root if the path is empty. Other operators use `path` as
 /// the mount point, and a new nested repository would hide their snapshots (`docs/backends.md`).
-fn directory(access: &RepositoryAccess, volume: &Path) -> PathBuf {
+pub(crate) fn directory(access: &RepositoryAccess, volume: &Path) -> PathBuf {
     let configured = Path::new(&access.path);
     let use_root = match access.engine {
         EngineKind::Kopia => {

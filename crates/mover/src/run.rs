@@ -5,8 +5,8 @@
 
 use crate::plan::IdStability;
 use crate::settings::Settings;
-use crate::{backup, bootstrap, delete, list, location, maintain, pin, resolve, restore, verify};
-use holdfast_engine::kopia::{Cache, CacheLimits, Format, Kopia};
+use crate::{backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve, verify};
+use holdfast_engine::kopia::{Cache, CacheLimits, Connection, Format, Kopia};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, EngineError, ErrorClass, Password, Repository};
 use holdfast_protocol::outcome::{Failure, FailureClass, OperationResult, Outcome};
@@ -87,7 +87,8 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
         | OperationResult::Maintained { .. }
         | OperationResult::Pinned { .. }
         | OperationResult::Verified(_)
-        | OperationResult::NotOwner { .. } => true,
+        | OperationResult::Replicated(_)
+| OperationResult::NotOwner { .. } => true,
     };
     let is_final = matches!(
         outcome.result,
@@ -119,7 +120,7 @@ pub(crate) fn outcome(done: Result<OperationResult, Failed>, unique_id: Option<S
 
 fn try_perform(settings: &Settings, unique_id: &mut Option<String>) -> Result<OperationResult, Failed> {
     let mut spec = read_spec(&settings.work)?;
-    if matches!(spec.operation, Operation::Verify { .. }) {
+    if matches!(spec.operation, Operation::Verify { .. } | Operation::Replicate(_)) {
         // An intact copy in a persistent cache would hide damage in the repository.
         spec.repository.cache = None;
     }
@@ -223,6 +224,11 @@ fn dispatch(
             read_percent,
             restore_to,
         } => verify::run(repository, source, *read_percent, restore_to.as_deref()),
+Operation::Replicate(request) => {
+let password = read_password(&settings.secrets, &spec.repository.password_key)?;
+replicate::run(require_kopia(repository)?, request, &password)
+}
+Operation::Serve { address, read_only, login } => serve::run(require_kopia(repository)?, address, *read_only, login.as_deref()),
         Operation::List {} => list::run(repository, spec.results.as_ref(), settings),
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Restore { item } => {
@@ -231,6 +237,11 @@ fn dispatch(
         }
         Operation::Maintain { effort, ownership } => maintain::run(repository, *effort, ownership),
     }
+}
+
+fn require_kopia(repository: &mut dyn Repository) -> Result<&mut Connection, Failure> {
+let message = "invalid job spec: the operation requires engine Kopia";
+repository.as_kopia().ok_or_else(|| failure(FailureClass::InvalidWork, message))
 }
 
 fn ids_of(spec: &MoverJobSpec, settings: &Settings) -> IdStability {
@@ -251,7 +262,9 @@ fn may_create(spec: &MoverJobSpec) -> bool {
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
-        | Operation::Verify { .. }
+        | Operation::Replicate(_)
+| Operation::Serve { .. }
+| Operation::Verify { .. }
         | Operation::Maintain { .. } => false,
     }
 }
@@ -277,7 +290,9 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
-        | Operation::Verify { .. }
+        | Operation::Replicate(_)
+| Operation::Serve { .. }
+| Operation::Verify { .. }
         | Operation::Maintain { .. } => OperationResult::None,
     };
     Failed {
@@ -311,7 +326,9 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
-        | Operation::Verify { .. }
+        | Operation::Replicate(_)
+| Operation::Serve { .. }
+| Operation::Verify { .. }
         | Operation::Maintain { .. }
             if !identified =>
         {
@@ -327,7 +344,9 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
         | Operation::List {}
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
-        | Operation::Verify { .. }
+        | Operation::Replicate(_)
+| Operation::Serve { .. }
+| Operation::Verify { .. }
         | Operation::Maintain { .. } => Ok(spec),
     }
 }

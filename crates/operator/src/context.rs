@@ -136,6 +136,8 @@ pub struct Queues {
     pub restores: Arc<Queue<ObjectKey>>,
     /// Maintenances.
     pub maintenances: Arc<Queue<ObjectKey>>,
+/// RepositoryReplications.
+pub replications: Arc<Queue<ObjectKey>>,
     /// Repositories with pending deletions.
     pub deletions: Arc<Queue<QueueKey>>,
 }
@@ -149,7 +151,8 @@ impl Queues {
                 Dirty::Policy(key) => self.policies.add_after(key, Duration::from_secs(1)),
                 Dirty::Schedule(key) => self.schedules.add_after(key, Duration::from_millis(500)),
                 Dirty::Snapshot(key) => self.snapshots.add(key),
-                Dirty::Restore(key) => self.restores.add(key),
+                Dirty::Replication(key) => self.replications.add(key),
+Dirty::Restore(key) => self.restores.add(key),
                 Dirty::Maintenance(key) => self.maintenances.add_after(key, Duration::from_millis(200)),
                 Dirty::DeletionQueue(key) => self.deletions.add_after(key, Duration::from_millis(200)),
             }

@@ -10,6 +10,7 @@
 pub mod chunks;
 pub mod metadata;
 pub mod outcome;
+pub mod replication;
 pub mod restore;
 pub mod result_codes;
 pub mod work;
@@ -31,6 +32,9 @@ pub const SECRET_DIR: &str = "/etc/holdfast/secret";
 
 /// Directory with the object store's credentials, one file per Secret key, and its CA bundle.
 pub const BACKEND_DIR: &str = "/etc/holdfast/backend";
+
+/// Directory with the files `username` and `password` for kopia's web UI.
+pub const LOGIN_DIR: &str = "/etc/holdfast/login";
 
 /// Name of the CA bundle in [`BACKEND_DIR`].
 pub const BACKEND_CA: &str = "ca.crt";

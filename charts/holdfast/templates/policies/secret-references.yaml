@@ -19,7 +19,7 @@ spec:
   matchConditions:
     - name: changes-credential-use
       expression: >-
-        oldObject == null || ['backend', 'encryption', 'allowedNamespaces', 'credentialProjection'].exists(key,
+        oldObject == null || ['backend', 'encryption', 'allowedNamespaces', 'credentialProjection', 'server'].exists(key,
         dyn(object.spec)[?key].orValue(null) != dyn(oldObject.spec)[?key].orValue(null))
   variables:
     - name: password

@@ -1,7 +1,7 @@
-{{- if and .Values.backup.enabled .Values.features.credentialProjection.enabled }}
+{{- if and .Values.backup.enabled (or .Values.features.credentialProjection.enabled .Values.features.kopiaUi.enabled) }}
 # Credential projection needs permission to write Secrets in every namespace, which RBAC cannot narrow. Outside its
 # own namespace, this policy limits the operator to Opaque Secrets that have the projection labels before and after
-# the write. Other users are not affected.
+# the write. The generated login of kopia's web UI is allowed too. Other users are not affected.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -28,6 +28,10 @@ spec:
     - name: copies
       expression: >-
         [dyn(oldObject), dyn(object)].all(secret, secret == null
+        {{- if .Values.features.kopiaUi.enabled }}
+        || (secret.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') in ['holdfast', 'kopiur']
+        && secret.metadata.?labels[?'app.kubernetes.io/component'].orValue('') == 'kopia-server')
+        {{- end }}
         || (secret.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'holdfast'
         && secret.metadata.?labels[?'kopiur.home-operations.com/creds-scope'].orValue('') == 'cr'))
   validations:

@@ -1,6 +1,6 @@
 {{- if and .Values.backup.enabled .Values.admissionPolicies.enabled }}
 # Permission to create Jobs in every namespace would make the operator a cluster administrator. This policy limits its
-# Jobs to the mover image, without API or host access. The fields checked here are immutable after creation.
+# Jobs and Deployments to the mover image, without API or host access. In a Job, the checked fields are immutable.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -15,11 +15,18 @@ spec:
         apiVersions: [v1]
         operations: [CREATE]
         resources: [jobs]
+      - apiGroups: [apps]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [deployments]
   matchConditions:
     - name: the-operator
       expression: >-
         request.userInfo.username == '{{ include "holdfast.operatorUser" . }}'
   variables:
+    - name: workload
+      expression: >-
+        request.kind.kind + ' ' + request.namespace + '/' + object.metadata.name
     - name: pod
       expression: >-
         dyn(object.spec.template.spec)
@@ -50,12 +57,14 @@ spec:
     - expression: >-
         size(variables.pod.containers) == 1 && !has(variables.pod.initContainers)
         && variables.container.image == {{ .Values.image.mover | quote }}
-        && !['command', 'args', 'lifecycle', 'livenessProbe', 'readinessProbe', 'startupProbe']
+        && !['command', 'args', 'lifecycle', 'livenessProbe', 'startupProbe']
         .exists(field, field in variables.container)
+        && (!has(variables.container.readinessProbe) || (has(variables.container.readinessProbe.tcpSocket)
+        && !has(variables.container.readinessProbe.tcpSocket.host)))
       reason: Forbidden
       message: the operator may run only the mover image
       messageExpression: >-
-        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        request.userInfo.username + ' may not create ' + variables.workload
         + ': the operator may run only the mover image (Helm value image.mover), with its default command. This clears'
         + ' when an upgrade completes. Otherwise, exempt Holdfast Jobs from webhooks that modify them.'
     - expression: >-
@@ -66,7 +75,7 @@ spec:
       reason: Forbidden
       message: movers may not have an API token
       messageExpression: >-
-        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        request.userInfo.username + ' may not create ' + variables.workload
         + ': movers must use the ServiceAccount holdfast-mover, without an API token. Report this as a Holdfast bug.'
     - expression: >-
         ['hostNetwork', 'hostPID', 'hostIPC'].all(field, variables.pod[?field].orValue(false) == false)
@@ -76,7 +85,7 @@ spec:
       reason: Forbidden
       message: movers may not access the host
       messageExpression: >-
-        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        request.userInfo.username + ' may not create ' + variables.workload
         + ': movers may not use host namespaces, ports or volumes. Report this as a Holdfast bug.'
     - expression: >-
         variables.unprivileged == true
@@ -84,7 +93,7 @@ spec:
       reason: Forbidden
       message: the namespace does not allow privileged movers
       messageExpression: >-
-        request.userInfo.username + ' may not create Job ' + request.namespace + '/' + object.metadata.name
+        request.userInfo.username + ' may not create ' + variables.workload
         + ': the namespace does not allow privileged movers. An administrator can run: kubectl annotate namespace '
         + request.namespace + ' kopiur.home-operations.com/privileged-movers=true'
 {{ include "holdfast.binding" (list . "holdfast-workloads") }}

@@ -6,7 +6,9 @@ pub(crate) mod lock;
 pub(crate) mod object_lock;
 
 use crate::Password;
-use object_store::{Certificate, ClientOptions};
+use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::list::{PaginatedListOptions, PaginatedListStore};
+use object_store::{Certificate, ClientOptions, RetryConfig};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,6 +70,41 @@ impl Bucket {
             None => format!("https://s3.{}.amazonaws.com", self.signing_region()),
         }
     }
+
+pub(crate) fn store(&self) -> Result<AmazonS3, String> {
+let options = self.client_options()?;
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(&self.name)
+            .with_region(self.signing_region())
+            .with_endpoint(self.url())
+            .with_access_key_id(&self.keys.id)
+            .with_secret_access_key(self.keys.secret.expose())
+            .with_virtual_hosted_style_request(false)
+            .with_client_options(options)
+            .with_retry(RetryConfig {
+                max_retries: 5,
+                retry_timeout: Duration::from_secs(120),
+                ..RetryConfig::default()
+            });
+        if let Some(session) = &self.keys.session {
+            builder = builder.with_token(session.expose());
+        }
+builder.build().map_err(|cause| cause.to_string())
+}
+
+/// The key of any object under the exact prefix, other than the prefix's own directory marker.
+pub(crate) fn any_key(&self) -> Result<Option<String>, Box<dyn std::error::Error>> {
+let (store, mut page_token) = (self.store()?, None);
+let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+loop {
+let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
+let page = runtime.block_on(store.list_paginated(Some(&self.prefix), options))?;
+let mut objects = page.result.objects.into_iter();
+let found = objects.find(|o| o.size > 0 || o.location.as_ref() != self.prefix.trim_end_matches('/'));
+page_token = page.page_token;
+if found.is_some() || page_token.is_none() { return Ok(found.map(|object| object.location.to_string())); }
+}
+}
 
     pub(crate) fn client_options(&self) -> Result<ClientOptions, String> {
         let options = ClientOptions::new()

@@ -26,7 +26,7 @@ pub(super) fn at_risk(name: &str, parallelism: u32) -> bool {
 
 /// Matches kopia's blob ids, such as `q84568f131cd4883264eca868fb4b7c68-s1e04ec98bdc5f7ca148`. Older ids have
 /// no session suffix.
-fn is_kopia_blob(name: &str) -> bool {
+pub(super) fn is_kopia_blob(name: &str) -> bool {
     let (random, session) = name.split_once('-').unwrap_or((name, "s"));
     let random = random.strip_prefix(['p', 'q', 's']);
     name.starts_with("_log_")

@@ -21,7 +21,9 @@ mod metadata_diff;
 mod output;
 mod policy;
 mod progress;
+mod replica;
 mod restore;
+mod server;
 mod source_scan;
 #[cfg(test)]
 mod transcript_tests;
@@ -41,6 +43,7 @@ use jiff::Timestamp;
 use layout::Contents;
 pub use layout::FORMAT;
 use output::{Manifest, Row, Status};
+pub use replica::{Blobs, Replica};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -103,7 +106,8 @@ impl Kopia {
     }
 }
 
-struct Connection {
+/// An open kopia repository.
+pub struct Connection {
     session: Session,
     cache: Option<Cache>,
     format: Format,
@@ -233,6 +237,13 @@ impl Connection {
 
     /// Arguments of `repository connect` and `repository create`.
     fn storage(&self, verb: &str) -> Vec<OsString> {
+let mut arguments = self.location_arguments(verb);
+        arguments.extend(CONNECTION.map(Into::into));
+        arguments.extend(self.cache.iter().flat_map(Cache::arguments));
+arguments
+}
+
+fn location_arguments(&self, verb: &str) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = ["repository", verb].map(Into::into).into();
         match &self.at {
             Location::Directory(root) => {
@@ -252,8 +263,6 @@ impl Connection {
                 );
             }
         }
-        arguments.extend(CONNECTION.map(Into::into));
-        arguments.extend(self.cache.iter().flat_map(Cache::arguments));
         arguments
     }
 
@@ -655,6 +664,12 @@ impl Repository for Connection {
     fn expiring(&self, sources: &[SourceIdentity]) -> Result<Vec<SourceIdentity>, EngineError> {
         policy::expiring(&self.session, sources)
     }
+
+fn as_kopia(&mut self) -> Option<&mut Connection> { Some(self) }
+
+fn index_blobs(&self) -> Result<Option<u64>, EngineError> {
+Ok(Some(self.ids("cannot count the index blobs", "index")?.len() as u64))
+}
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {
         self.blob_bytes()

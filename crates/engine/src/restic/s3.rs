@@ -10,15 +10,14 @@ use crate::{Bucket, EngineError, ErrorClass, backend::auth};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use jiff::{SignedDuration, Timestamp};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3};
 use object_store::path::Path;
 use object_store::{
-    Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload, RetryConfig,
+    Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
 };
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 
 /// Maximum time that a creation may take between writing its key and its config.
@@ -45,24 +44,7 @@ impl Client {
             let advice = "Check the repository's spec.backend.s3 and the Secret and ConfigMap it references";
             EngineError::new(ErrorClass::Failed, context, why, advice)
         };
-        let options = bucket.client_options().map_err(unusable)?;
-        let mut builder = AmazonS3Builder::new()
-            .with_bucket_name(&bucket.name)
-            .with_region(bucket.signing_region())
-            .with_endpoint(bucket.url())
-            .with_access_key_id(&bucket.keys.id)
-            .with_secret_access_key(bucket.keys.secret.expose())
-            .with_virtual_hosted_style_request(false)
-            .with_client_options(options)
-            .with_retry(RetryConfig {
-                max_retries: 5,
-                retry_timeout: Duration::from_secs(120),
-                ..RetryConfig::default()
-            });
-        if let Some(session) = &bucket.keys.session {
-            builder = builder.with_token(session.expose());
-        }
-        let store = builder.build().map_err(|cause| unusable(cause.to_string()))?;
+let store = bucket.store().map_err(unusable)?;
         let directory = Path::parse(bucket.prefix.trim_matches('/'))
             .map_err(|cause| unusable(format!("invalid prefix: {cause}")))?;
         let runtime = Builder::new_multi_thread()

@@ -174,7 +174,8 @@ fn run_batch(fake: &Fake, count: usize) -> (Option<Vec<ResultCode>>, Option<Stri
         | OperationResult::Maintained { .. }
         | OperationResult::Pinned { .. }
         | OperationResult::Verified(_)
-        | OperationResult::NotOwner { .. } => None,
+        | OperationResult::Replicated(_)
+| OperationResult::NotOwner { .. } => None,
     };
     (result_codes, message)
 }

@@ -1,9 +1,9 @@
 //! Starts the workers and periodic tasks of the backup controllers, and pauses objects that another operator manages.
 
-use super::{deletion, maintenance, policy, repository, restore, schedule, snapshot};
+use super::{deletion, maintenance, policy, replication, repository, restore, schedule, snapshot};
 use crate::cache::Dirty;
 use crate::cache::foreign_writes;
-use crate::cache::keys::ObjectKey;
+use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
 use crate::runtime::leader::Role;
 use crate::runtime::metrics::Kind;
@@ -41,7 +41,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> JoinSet<()> {
     }
     for _ in 0..ctx.settings.reconcile_concurrency.max(1) {
         spawn!(
-            repository::reconcile,
+reconcile_repository,
             repositories,
             Kind::Repository,
             Dirty::Repository
@@ -54,6 +54,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> JoinSet<()> {
             Dirty::Schedule
         );
         spawn!(reconcile_snapshot, snapshots, Kind::Snapshot, Dirty::Snapshot);
+spawn!(replication::reconcile, replications, Kind::Replication, Dirty::Replication);
         spawn!(restore::reconcile, restores, Kind::Restore, Dirty::Restore);
         spawn!(
             maintenance::reconcile,
@@ -189,8 +190,19 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
 async fn reconcile_policy(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let retention = Box::pin(policy::reconcile(ctx, key)).await;
     let verification = Box::pin(super::verification::reconcile(ctx, key)).await;
-    Ok(match (retention?, verification?) {
+Ok(sooner(retention?, verification?))
+}
+
+/// Reconciles a repository's connection and web UI. A failure of one does not skip the other.
+async fn reconcile_repository(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
+let connection = Box::pin(repository::reconcile(ctx, key)).await;
+let server = Box::pin(super::server::reconcile(ctx, key)).await;
+Ok(sooner(connection?, server?))
+}
+
+fn sooner(first: Next, second: Next) -> Next {
+match (first, second) {
         (Next::After(a), Next::After(b)) => Next::After(a.min(b)),
         (Next::Settled, next) | (next, _) => next,
-    })
+    }
 }

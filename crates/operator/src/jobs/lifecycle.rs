@@ -161,7 +161,7 @@ pub(super) fn is_namespace_gone(error: &WriteError) -> bool {
 }
 
 /// Creates the mover ServiceAccount, which has no RBAC permissions.
-async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), WriteError> {
+pub(super) async fn ensure_service_account(ctx: &Context, namespace: &str) -> Result<(), WriteError> {
     let api = ctx.api::<ServiceAccount>(namespace);
     if find(&api, names::MOVER_SERVICE_ACCOUNT).await?.is_some() {
         return Ok(());

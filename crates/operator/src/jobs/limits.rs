@@ -1,5 +1,5 @@
 //! Delays new backup Jobs while a repository, or the whole cluster, runs `maxConcurrentJobs` backups and restores.
-//! Restores count toward the limit but never wait.
+//! Restores and replications count toward the limit but never wait.
 
 use super::{BlockReason, Mover, StartError, blocked};
 use crate::cache::views::JobView;
@@ -11,7 +11,7 @@ use kube::api::{Api, ListParams};
 use std::sync::Arc;
 use tokio::sync::MutexGuard;
 
-const COUNTED: [&str; 2] = [names::OP_BACKUP, names::OP_RESTORE];
+const COUNTED: [&str; 3] = [names::OP_BACKUP, names::OP_RESTORE, names::OP_REPLICATE];
 
 /// Blocks if a limit is reached. Hold the guard until the Job is created, so that the next caller counts it.
 pub(super) async fn acquire<'a>(

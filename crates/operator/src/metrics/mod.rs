@@ -94,6 +94,9 @@ struct MaintenanceRun {
     result: MaintenanceResult,
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct ByName { namespace: String, name: String }
+
 /// Upper bounds of a restore's duration in seconds.
 const RESTORE_SECONDS: [f64; 8] = [5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0, 86_400.0];
 
@@ -129,6 +132,8 @@ pub struct BackupMetrics {
     maintenance_runs: Family<MaintenanceRun, Counter>,
     maintenance_reclaimed: Family<ByRepository, Gauge>,
     maintenance_configured: Family<ByRepository, Gauge>,
+last_replicated: Family<ByName, Gauge>,
+replication_failed: Family<ByName, Gauge>,
     locked_until: Family<ByRepository, Gauge>,
     lock_period: Family<ByRepository, Gauge>,
 }
@@ -213,6 +218,14 @@ scheduled: runtime.metric(
             maintenance_reclaimed: runtime.leader_gauge(
                 "kopiur_maintenance_last_reclaimed_bytes",
                 "Bytes of storage that the last maintenance run freed",
+            ),
+            last_replicated: runtime.leader_gauge(
+                "kopiur_replication_last_success_timestamp_seconds",
+                "Unix time of a RepositoryReplication's last successful run",
+            ),
+            replication_failed: runtime.leader_gauge(
+                "kopiur_replication_failed",
+                "1 while a RepositoryReplication cannot run or its last run failed",
             ),
             locked_until: runtime.leader_gauge("kopiur_repository_protected_until_timestamp_seconds", "Time until which S3 object locks protect all of the repository's data, or 0 if not locked yet"),
 lock_period: runtime.leader_gauge("kopiur_repository_lock_period_seconds", "Period of spec.parameters.blobRetention"),
@@ -433,6 +446,14 @@ maintenance_configured: runtime.leader_gauge(
             }
         }
     }
+
+/// Sets a RepositoryReplication's gauges. `None` and `false` remove the respective series.
+pub fn replication(&self, namespace: &str, name: &str, at: Option<jiff::Timestamp>, failed: bool) {
+let labels = ByName { namespace: namespace.to_owned(), name: name.to_owned() };
+for (gauge, value) in [(&self.last_replicated, at.map(|at| at.as_second())), (&self.replication_failed, failed.then_some(1))] {
+match value { Some(value) => _ = gauge.get_or_create(&labels).set(value), None => _ = gauge.remove(&labels), }
+}
+}
 
     /// A schedule created a Snapshot.
     pub fn scheduled(&self) {

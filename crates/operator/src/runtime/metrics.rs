@@ -53,6 +53,8 @@ label! {
         Restore = "Restore",
         /// A Maintenance.
         Maintenance = "Maintenance",
+        /// A RepositoryReplication.
+        Replication = "RepositoryReplication",
         /// The pending deletions of a physical repository.
         DeletionQueue = "Lane",
         /// An Artifact, which records a backup's storage usage.

@@ -21,7 +21,7 @@ Holdfast does not implement these fields of Kopiur's API. The API server rejects
 error that names the field.
 "
     );
-    let kinds: [(&str, &str, &[Unsupported]); 7] = [
+    let kinds: [(&str, &str, &[Unsupported]); 8] = [
         ("Repository", "", unsupported::REPOSITORY),
         (
             "ClusterRepository",
@@ -33,6 +33,7 @@ error that names the field.
         ("Snapshot", "", unsupported::SNAPSHOT),
         ("Restore", "", unsupported::RESTORE),
         ("Maintenance", "", unsupported::MAINTENANCE),
+("RepositoryReplication", "", unsupported::REPLICATION),
     ];
     for (kind, before, fields) in kinds {
         text.push_str(&format!("\n## {kind}\n\n{before}"));
@@ -67,6 +68,7 @@ fn rules() -> Vec<(&'static str, &'static str)> {
         ("Snapshot", rules::SNAPSHOT),
         ("Restore", rules::RESTORE),
         ("Maintenance", rules::MAINTENANCE),
+("RepositoryReplication", rules::REPLICATION),
         ("Artifact", rules::ARTIFACT),
         ("BackupStore", rules::STORE),
     ];

@@ -8,6 +8,7 @@ mod act;
 pub mod catalog;
 mod decide;
 mod health;
+mod index_blobs;
 mod managed_maintenance;
 mod object_lock;
 mod observe;

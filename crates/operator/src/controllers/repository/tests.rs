@@ -72,6 +72,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
             expiring: None,
             parameters_refused: None,
             protected_until: None,
+index_blobs: None,
         },
         Some(_) => OperationResult::None,
     };
@@ -143,7 +144,7 @@ fn missing_prerequisite_is_reported_and_polled() {
 
 #[test]
 fn invalid_or_suspended_repository_starts_no_job() {
-    let error = facts(json!({ "server": {} }), json!({}));
+    let error = facts(json!({ "seed": {} }), json!({}));
     assert_eq!(reported_reason(&decide(&error, now())), Some(Reason::InvalidSpec));
     let suspended = facts(json!({ "suspend": true }), json!({}));
     assert_eq!(

@@ -105,7 +105,7 @@ pub async fn apply_listing(
     }
     status::update_latest(ctx, view, |status| {
         let now = ctx.clock.now();
-        status.storage_stats = Some(storage_stats(listing, now));
+        status.storage_stats = Some(storage_stats(status, listing, now));
         record_scan(status, request, Ok(summary.clone()), now);
         status
             .catalog
@@ -140,9 +140,10 @@ fn record_scan(
     status.catalog = Some(scan::after_scan(catalog, request, &result, now));
 }
 
-fn storage_stats(listing: &[ListedSnapshot], now: Timestamp) -> StorageStats {
+fn storage_stats(status: &RepositoryStatus, listing: &[ListedSnapshot], now: Timestamp) -> StorageStats {
     let sizes = listing.iter().filter_map(|listed| listed.size_bytes);
     StorageStats {
+index_blob_count: status.storage_stats.as_ref().and_then(|stats| stats.index_blob_count),
         snapshot_count: i64::try_from(listing.len()).ok(),
         total_size: i64::try_from(sizes.fold(0, u64::saturating_add)).ok(),
         last_observed_at: Some(now),
