@@ -3,7 +3,8 @@
 
 use crate::validate::{self, Violation};
 use crate::{
-    ClusterRepository, Maintenance, Repository, RepositoryReplication, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule, names,
+    ClusterRepository, Maintenance, Repository, RepositoryReplication, Restore, Snapshot, SnapshotPolicy,
+    SnapshotSchedule, names,
 };
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -53,7 +54,9 @@ pub fn violations(object: &Value) -> Result<Vec<Violation>, ManifestError> {
         "SnapshotSchedule" => read::<SnapshotSchedule>(object, |o| validate::schedule(&o.spec, namespace)),
         "Snapshot" => read::<Snapshot>(object, |o| validate::snapshot(&o.spec, namespace)),
         "Maintenance" => read::<Maintenance>(object, |o| validate::maintenance(&o.spec)),
-"RepositoryReplication" => read::<RepositoryReplication>(object, |o| validate::replication(&o.spec, namespace)),
+        "RepositoryReplication" => {
+            read::<RepositoryReplication>(object, |o| validate::replication(&o.spec, namespace))
+        }
         "Restore" => read::<Restore>(object, |o| validate::restore(&o.spec, namespace)),
         other => Err(ManifestError::NoSuchKind(other.to_owned())),
     }

@@ -545,9 +545,9 @@ pub struct RepositoryStatus {
     /// Results of recent health probes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub health: Option<HealthStatus>,
-/// Location of kopia's web UI.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub server: Option<ServerStatus>,
+    /// Location of kopia's web UI.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub server: Option<ServerStatus>,
     /// State of the S3 object locks. Unset until all existing data has been locked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob_retention: Option<BlobRetentionStatus>,
@@ -595,9 +595,9 @@ pub struct StorageStats {
     // Kopiur stores a string in `totalSize`.
     #[serde(default, rename = "totalSizeBytes", skip_serializing_if = "Option::is_none")]
     pub total_size: Option<i64>,
-/// Active kopia index blobs at the last health probe.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub index_blob_count: Option<u64>,
+    /// Active kopia index blobs at the last health probe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub index_blob_count: Option<u64>,
     /// Time of the observation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_observed_at: Option<Timestamp>,

@@ -11,119 +11,124 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Server {
-/// Namespace of the Deployment and Service. ClusterRepository only. Defaults to the operator's namespace.
-#[schemars(length(min = 1, max = 63))]
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub namespace: Option<String>,
-/// Login. Set at most one field. Defaults to `generate`.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub auth: Option<ServerAuth>,
-/// Opens the repository read-only. Otherwise UI users can delete snapshots without deletion protection.
-#[serde(default)]
-pub read_only: bool,
-/// Service settings.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub service: Option<ServerService>,
-/// Overrides `moverDefaults.resources`.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub resources: Option<MoverResources>,
-/// Overrides `moverDefaults.securityContext`.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub security_context: Option<SecurityContext>,
-/// Overrides `moverDefaults.podSecurityContext`.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub pod_security_context: Option<PodSecurityContext>,
+    /// Namespace of the Deployment and Service. ClusterRepository only. Defaults to the operator's namespace.
+    #[schemars(length(min = 1, max = 63))]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// Login. Set at most one field. Defaults to `generate`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth: Option<ServerAuth>,
+    /// Opens the repository read-only. Otherwise UI users can delete snapshots without deletion protection.
+    #[serde(default)]
+    pub read_only: bool,
+    /// Service settings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<ServerService>,
+    /// Overrides `moverDefaults.resources`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<MoverResources>,
+    /// Overrides `moverDefaults.securityContext`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub security_context: Option<SecurityContext>,
+    /// Overrides `moverDefaults.podSecurityContext`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_security_context: Option<PodSecurityContext>,
 }
 
 impl Server {
-/// The pod settings that override the repository's `moverDefaults`.
-#[must_use]
-pub fn pod_settings(&self) -> MoverDefaults {
-MoverDefaults { resources: self.resources.clone(), security_context: self.security_context.clone(), pod_security_context: self.pod_security_context.clone(), ..MoverDefaults::default() }
-}
+    /// The pod settings that override the repository's `moverDefaults`.
+    #[must_use]
+    pub fn pod_settings(&self) -> MoverDefaults {
+        MoverDefaults {
+            resources: self.resources.clone(),
+            security_context: self.security_context.clone(),
+            pod_security_context: self.pod_security_context.clone(),
+            ..MoverDefaults::default()
+        }
+    }
 }
 
 /// Login of the web UI.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerAuth {
-/// Stores a random password in the Secret `<repository>-kopia-ui-auth`.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub generate: Option<GeneratedLogin>,
-/// Reads the login from a Secret in the UI's namespace.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub secret_ref: Option<LoginSecretRef>,
-/// Requires no login.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub insecure: Option<NoLogin>,
+    /// Stores a random password in the Secret `<repository>-kopia-ui-auth`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generate: Option<GeneratedLogin>,
+    /// Reads the login from a Secret in the UI's namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secret_ref: Option<LoginSecretRef>,
+    /// Requires no login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub insecure: Option<NoLogin>,
 }
 
 /// A login with a generated password.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GeneratedLogin {
-/// Defaults to `kopia`.
-#[schemars(length(min = 1, max = 253))]
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub username: Option<String>,
+    /// Defaults to `kopia`.
+    #[schemars(length(min = 1, max = 253))]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub username: Option<String>,
 }
 
 /// A login stored in a Secret.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LoginSecretRef {
-/// Name of the Secret.
-#[schemars(length(min = 1, max = 253))]
-pub name: String,
-/// Defaults to `username`.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub username_key: Option<String>,
-/// Defaults to `password`.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub password_key: Option<String>,
+    /// Name of the Secret.
+    #[schemars(length(min = 1, max = 253))]
+    pub name: String,
+    /// Defaults to `username`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub username_key: Option<String>,
+    /// Defaults to `password`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_key: Option<String>,
 }
 
 /// Access without a login.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NoLogin {
-/// Must be true: every client that reaches the Service can read all backups.
-#[serde(default)]
-pub acknowledge_insecure: bool,
+    /// Must be true: every client that reaches the Service can read all backups.
+    #[serde(default)]
+    pub acknowledge_insecure: bool,
 }
 
 /// The Service of the web UI.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerService {
-/// ClusterIP (default), NodePort or LoadBalancer.
-#[serde(rename = "type")]
-#[schemars(regex(pattern = r"^(ClusterIP|NodePort|LoadBalancer)$"))]
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub type_: Option<String>,
-/// Defaults to 51515.
-#[schemars(range(min = 1, max = 65_535))]
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub port: Option<u16>,
-/// Annotations of the Service.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub annotations: Option<BTreeMap<String, String>>,
+    /// ClusterIP (default), NodePort or LoadBalancer.
+    #[serde(rename = "type")]
+    #[schemars(regex(pattern = r"^(ClusterIP|NodePort|LoadBalancer)$"))]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub type_: Option<String>,
+    /// Defaults to 51515.
+    #[schemars(range(min = 1, max = 65_535))]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
+    /// Annotations of the Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotations: Option<BTreeMap<String, String>>,
 }
 
 /// Location of the web UI.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerStatus {
-/// `host:port` of the Service.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub endpoint: Option<String>,
-/// Namespace of the Deployment and Service.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub namespace: Option<String>,
-/// Generate, SecretRef or Insecure.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub auth_mode: Option<String>,
-/// Secret with the generated login.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-pub generated_secret_ref: Option<LocalRef>,
+    /// `host:port` of the Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
+    /// Namespace of the Deployment and Service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// Generate, SecretRef or Insecure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth_mode: Option<String>,
+    /// Secret with the generated login.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generated_secret_ref: Option<LocalRef>,
 }

@@ -271,25 +271,50 @@ const DESTINATION: &str = "use spec.destination.filesystem or spec.destination.s
 
 /// Unsupported fields of RepositoryReplication.
 pub const REPLICATION: &[Unsupported] = with_mover!(
-"spec.mover",
-object("spec.mover", "scratch", SCRATCH),
-object("spec.mover", "cache", "remove the field; replication reads each object once"),
-object("spec.mover", "inheritSecurityContextFrom", BACKUPS_ONLY),
-object("spec.mover", "sourceColocation", BACKUPS_ONLY),
-typed(Shape::Boolean, "spec.mover", "privilegedMode", REMOVE),
-typed(Shape::Integer, "spec.mover", "ttlSecondsAfterFinished", REMOVE),
-object("spec", "destinationEncryption", "remove the field; the copy has the source's password"),
-typed(Shape::Integer, "spec.sync", "maxDownloadSpeedBytesPerSecond", REMOVE),
-typed(Shape::Integer, "spec.sync", "maxUploadSpeedBytesPerSecond", REMOVE),
-typed(Shape::String, "spec.destination.s3", "pointInTime", REMOVE),
-object("spec.destination.s3.auth", "workloadIdentity", "use auth.secretRef"),
-object("spec.destination", "azure", DESTINATION),
-object("spec.destination", "gcs", DESTINATION),
-object("spec.destination", "b2", DESTINATION),
-object("spec.destination", "sftp", DESTINATION),
-object("spec.destination", "webDav", DESTINATION),
-object("spec.destination", "rclone", DESTINATION),
-object("spec.destination", "gdrive", DESTINATION),
+    "spec.mover",
+    object("spec.mover", "scratch", SCRATCH),
+    object(
+        "spec.mover",
+        "cache",
+        "remove the field; replication reads each object once"
+    ),
+    object("spec.mover", "inheritSecurityContextFrom", BACKUPS_ONLY),
+    object("spec.mover", "sourceColocation", BACKUPS_ONLY),
+    typed(Shape::Boolean, "spec.mover", "privilegedMode", REMOVE),
+    typed(Shape::Integer, "spec.mover", "ttlSecondsAfterFinished", REMOVE),
+    object(
+        "spec",
+        "destinationEncryption",
+        "remove the field; the copy has the source's password"
+    ),
+    typed(
+        Shape::Integer,
+        "spec.sync",
+        "maxDownloadSpeedBytesPerSecond",
+        REMOVE
+    ),
+    typed(
+        Shape::Integer,
+        "spec.sync",
+        "maxUploadSpeedBytesPerSecond",
+        REMOVE
+    ),
+    typed(Shape::Boolean, "spec.sync", "mustExist", REMOVE),
+    typed(Shape::Boolean, "spec.sync", "times", REMOVE),
+    typed(Shape::Boolean, "spec.sync", "update", REMOVE),
+    typed(Shape::String, "spec.destination.s3", "pointInTime", REMOVE),
+    object(
+        "spec.destination.s3.auth",
+        "workloadIdentity",
+        "use auth.secretRef"
+    ),
+    object("spec.destination", "azure", DESTINATION),
+    object("spec.destination", "gcs", DESTINATION),
+    object("spec.destination", "b2", DESTINATION),
+    object("spec.destination", "sftp", DESTINATION),
+    object("spec.destination", "webDav", DESTINATION),
+    object("spec.destination", "rclone", DESTINATION),
+    object("spec.destination", "gdrive", DESTINATION),
 );
 
 /// Unsupported fields of Restore.

@@ -49,8 +49,8 @@ pub enum Dirty {
     Restore(ObjectKey),
     /// A Maintenance.
     Maintenance(ObjectKey),
-/// A RepositoryReplication.
-Replication(ObjectKey),
+    /// A RepositoryReplication.
+    Replication(ObjectKey),
     /// The pending Snapshot deletions of one repository.
     DeletionQueue(QueueKey),
 }
@@ -128,7 +128,7 @@ impl Cache {
             Dirty::Snapshot(key) => &state.snapshots.get(key)?.metadata,
             Dirty::Restore(key) => &state.restores.get(key)?.metadata,
             Dirty::Maintenance(key) => &state.maintenances.get(key)?.metadata,
-Dirty::Replication(key) => &state.replications.get(key)?.metadata,
+            Dirty::Replication(key) => &state.replications.get(key)?.metadata,
             Dirty::DeletionQueue(_) => return None,
         };
         Some(metadata.clone())
@@ -198,9 +198,11 @@ Dirty::Replication(key) => &state.replications.get(key)?.metadata,
         self.read().maintenances.get(key).cloned()
     }
 
-/// A RepositoryReplication.
-#[must_use]
-pub fn replication(&self, key: &ObjectKey) -> Option<Arc<RepositoryReplication>> { self.read().replications.get(key).cloned() }
+    /// A RepositoryReplication.
+    #[must_use]
+    pub fn replication(&self, key: &ObjectKey) -> Option<Arc<RepositoryReplication>> {
+        self.read().replications.get(key).cloned()
+    }
 
     /// The Maintenances that satisfy a predicate, in no order.
     #[must_use]

@@ -5,7 +5,9 @@ use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
 use super::{Dirty, Pending, ResolvedTo, targets};
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names};
+use holdfast_api::{
+    Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names,
+};
 use jiff::Timestamp;
 use kube::core::ObjectMeta;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -29,8 +31,8 @@ pub enum Kind {
     Restore,
     /// Maintenance.
     Maintenance,
-/// RepositoryReplication.
-Replication,
+    /// RepositoryReplication.
+    Replication,
     /// Jobs labelled as managed by Holdfast.
     Job,
     /// Namespace.
@@ -47,7 +49,7 @@ impl Kind {
         Kind::Snapshot,
         Kind::Restore,
         Kind::Maintenance,
-Kind::Replication,
+        Kind::Replication,
         Kind::Job,
         Kind::Namespace,
     ];
@@ -68,8 +70,8 @@ pub enum Observed {
     Restore(Box<Restore>),
     /// A Maintenance.
     Maintenance(Box<Maintenance>),
-/// A RepositoryReplication.
-Replication(Box<RepositoryReplication>),
+    /// A RepositoryReplication.
+    Replication(Box<RepositoryReplication>),
     /// A Job managed by Holdfast.
     Job(Box<JobView>),
     /// A namespace by name.
@@ -112,7 +114,7 @@ enum AnyKey {
     Snapshot(ObjectKey),
     Restore(ObjectKey),
     Maintenance(ObjectKey),
-Replication(ObjectKey),
+    Replication(ObjectKey),
     Job(ObjectKey),
     Namespace(String),
 }
@@ -127,7 +129,7 @@ pub struct State {
     pub(super) snapshots: BTreeMap<ObjectKey, Arc<SnapshotView>>,
     pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
-pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
+    pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
     pub(super) namespaces: HashMap<String, NamespaceView>,
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
@@ -248,7 +250,7 @@ impl State {
             Observed::Restore(r) => (Kind::Restore, AnyKey::Restore(ObjectKey::of(r.as_ref()))),
             Observed::Maintenance(m) => (Kind::Maintenance, AnyKey::Maintenance(ObjectKey::of(m.as_ref()))),
             Observed::Replication(r) => (Kind::Replication, AnyKey::Replication(ObjectKey::of(r.as_ref()))),
-Observed::Job(j) => (Kind::Job, AnyKey::Job(j.key())),
+            Observed::Job(j) => (Kind::Job, AnyKey::Job(j.key())),
             Observed::Namespace(name, _) => (Kind::Namespace, AnyKey::Namespace(name.clone())),
         }
     }
@@ -264,7 +266,7 @@ Observed::Job(j) => (Kind::Job, AnyKey::Job(j.key())),
             Kind::Restore => AnyKey::Restore(key),
             Kind::Maintenance => AnyKey::Maintenance(key),
             Kind::Replication => AnyKey::Replication(key),
-Kind::Job => AnyKey::Job(key),
+            Kind::Job => AnyKey::Job(key),
             Kind::Namespace => AnyKey::Namespace(name),
         }
     }
@@ -296,8 +298,13 @@ Kind::Job => AnyKey::Job(key),
                 .cloned()
                 .map(AnyKey::Maintenance)
                 .collect(),
-            Kind::Replication => self.replications.keys().cloned().map(AnyKey::Replication).collect(),
-Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
+            Kind::Replication => self
+                .replications
+                .keys()
+                .cloned()
+                .map(AnyKey::Replication)
+                .collect(),
+            Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
             Kind::Namespace => self.namespaces.keys().cloned().map(AnyKey::Namespace).collect(),
         }
     }
@@ -314,8 +321,12 @@ Kind::Job => self.jobs.keys().cloned().map(AnyKey::Job).collect(),
                 dirty.insert(Dirty::Restore(key));
             }
             Observed::Maintenance(new) => self.set_maintenance(Arc::new(*new), dirty),
-            Observed::Replication(new) => { let key = ObjectKey::of(new.as_ref()); self.replications.insert(key.clone(), Arc::new(*new)); dirty.insert(Dirty::Replication(key)); }
-Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
+            Observed::Replication(new) => {
+                let key = ObjectKey::of(new.as_ref());
+                self.replications.insert(key.clone(), Arc::new(*new));
+                dirty.insert(Dirty::Replication(key));
+            }
+            Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
             Observed::Namespace(name, view) => {
                 let before = self.namespaces.insert(name.clone(), view.clone());
                 if before.as_ref() != Some(&view) {
@@ -361,8 +372,11 @@ Observed::Job(new) => self.set_job(Arc::new(*new), dirty),
                     self.maintenance_changed(key, &old, dirty);
                 }
             }
-            AnyKey::Replication(key) => { self.replications.remove(key); dirty.insert(Dirty::Replication(key.clone())); }
-AnyKey::Job(key) => {
+            AnyKey::Replication(key) => {
+                self.replications.remove(key);
+                dirty.insert(Dirty::Replication(key.clone()));
+            }
+            AnyKey::Job(key) => {
                 if let Some(old) = self.jobs.remove(key) {
                     self.unlink_job(&old);
                     self.job_changed(&old, dirty);
@@ -713,8 +727,10 @@ AnyKey::Job(key) => {
                     dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
                 }
             }
-            Some(names::OP_REPLICATE) => { dirty.insert(Dirty::Replication(ObjectKey::new(&key.namespace, named))); }
-Some(names::OP_VERIFY) => {
+            Some(names::OP_REPLICATE) => {
+                dirty.insert(Dirty::Replication(ObjectKey::new(&key.namespace, named)));
+            }
+            Some(names::OP_VERIFY) => {
                 dirty.insert(Dirty::Policy(ObjectKey::new(&key.namespace, named)));
             }
             Some(names::OP_RESTORE | names::OP_RESOLVE) => {
@@ -982,7 +998,7 @@ Some(names::OP_VERIFY) => {
         dirty.extend(live.map(|s| Dirty::Snapshot(s.key())));
         dirty.extend(self.restores.keys().cloned().map(Dirty::Restore));
         dirty.extend(self.replications.keys().cloned().map(Dirty::Replication));
-dirty.extend(self.maintenances.keys().cloned().map(Dirty::Maintenance));
+        dirty.extend(self.maintenances.keys().cloned().map(Dirty::Maintenance));
         dirty
     }
 }

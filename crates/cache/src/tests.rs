@@ -121,7 +121,8 @@ fn cache() -> std::sync::Arc<Cache> {
             Kind::ClusterRepository
             | Kind::Snapshot
             | Kind::Restore
-            | Kind::Maintenance | Kind::Replication
+            | Kind::Maintenance
+            | Kind::Replication
             | Kind::Job
             | Kind::Namespace => None,
         };

@@ -186,6 +186,21 @@ pub fn schedule(namespace: &str, name: &str, policy: &str, now: bool, on_delete:
     })
 }
 
+/// A RepositoryReplication, named like its source Repository, that runs only on request.
+#[must_use]
+pub fn replication(namespace: &str, source: &str, destination: Value) -> Value {
+    json!({
+        "apiVersion": names::API_VERSION, "kind": "RepositoryReplication",
+        "metadata": { "name": source, "namespace": namespace },
+        "spec": {
+            "sourceRef": { "name": source },
+            "destination": destination,
+            "schedule": { "cron": ONCE_A_YEAR },
+            "sync": { "deleteExtra": true, "parallel": 4 },
+        },
+    })
+}
+
 /// A manual Snapshot.
 #[must_use]
 pub fn snapshot(namespace: &str, name: &str, policy: &str) -> Value {

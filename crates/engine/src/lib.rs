@@ -383,11 +383,15 @@ pub trait Repository: Send {
         Ok(Vec::new())
     }
 
-/// The operations that only kopia has. `None` for other engines.
-fn as_kopia(&mut self) -> Option<&mut kopia::Connection> { None }
+    /// The operations that only kopia has. `None` for other engines.
+    fn as_kopia(&mut self) -> Option<&mut kopia::Connection> {
+        None
+    }
 
-/// The number of active index blobs, each of which a new client has to download. `None` for Restic.
-fn index_blobs(&self) -> Result<Option<u64>, EngineError> { Ok(None) }
+    /// The number of active index blobs, each of which a new client has to download. `None` for Restic.
+    fn index_blobs(&self) -> Result<Option<u64>, EngineError> {
+        Ok(None)
+    }
 
     /// Bytes that the repository occupies in storage.
     fn stored_bytes(&self) -> Result<u64, EngineError>;

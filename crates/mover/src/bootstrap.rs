@@ -30,7 +30,7 @@ pub(crate) fn run(
         created,
         snapshots,
         expiring: log_error(expiring(repository, &spec.cluster, &listing)).ok(),
-index_blobs: log_error(repository.index_blobs()).ok().flatten(),
+        index_blobs: log_error(repository.index_blobs()).ok().flatten(),
         protected_until: result.clone().ok().flatten(),
         parameters_refused: result.err().map(|error| shortened(&error.to_string())),
     })

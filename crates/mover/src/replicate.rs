@@ -14,74 +14,111 @@ use holdfast_protocol::replication::{DeleteExtra, Replicated, Replication, diges
 use std::collections::BTreeSet;
 use std::path::Path;
 
-pub(crate) fn run(source: &Connection, request: &Replication, password: &Password) -> Result<OperationResult, Failed> {
-let mount = Path::new(&request.mount);
-let at = match request.destination.bucket {
-Some(_) => location::resolve(&request.destination, mount)?,
-None => Location::Directory(location::directory(&request.destination, mount)),
-};
-let replica = Replica::open(source, &at, password)?;
-let (previous, before) = (replica.snapshots()?, source.list()?);
-// kopia records a deletion in new blobs, so copying alone would hide these snapshots in the destination.
-if let (Some(rules), Some(previous)) = (&request.delete_extra, &previous) && let Some(missing) = unexplained(previous, &before, rules) {
-return Ok(OperationResult::Replicated(missing));
-}
-log(&format!("copying to {at}"));
-replica.copy(request.parallel)?;
-let mut added = replica.repository.blobs()?;
-added.retain(|id, _| !replica.existing.contains_key(id));
+pub(crate) fn run(
+    source: &Connection,
+    request: &Replication,
+    password: &Password,
+) -> Result<OperationResult, Failed> {
+    let mount = Path::new(&request.mount);
+    let at = match request.destination.bucket {
+        Some(_) => location::resolve(&request.destination, mount)?,
+        None => Location::Directory(location::directory(&request.destination, mount)),
+    };
+    let replica = Replica::open(source, &at, password)?;
+    let (previous, before) = (replica.snapshots()?, source.list()?);
+    // kopia records a deletion in new blobs, so copying alone would hide these snapshots in the destination.
+    if let (Some(rules), Some(previous)) = (&request.delete_extra, &previous)
+        && let Some(missing) = unexplained(previous, &before, rules)
+    {
+        return Ok(OperationResult::Replicated(missing));
+    }
+    log(&format!("copying to {at}"));
+    replica.copy(request.parallel)?;
+    let mut added = replica.repository.blobs()?;
+    added.retain(|id, _| !replica.existing.contains_key(id));
 
-let (intact, damaged) = check_source(source)?;
-let copied = replica.repository.list()?;
-// A backup that finished during the run need not be in the copy, but must be complete if it is.
-let expected: Vec<_> = intact.into_iter().filter(|s| before.contains(&s.id) || copied.contains(&s.id)).collect();
-check_copy(&replica, &copied, &expected)?;
-let mut deleted = 0;
-if let Some(rules) = &request.delete_extra && !rules.withheld && damaged == 0 && !replica.extra.is_empty() {
-if previous.is_none() {
-let message = "completed an interrupted copy; the next run applies deleteExtra";
-return Err(failure(FailureClass::OperationFailed, message).into());
-}
-check_copy(&replica, &replica.delete_extra()?, &expected)?;
-deleted = replica.extra.len() as u64;
-}
-Ok(OperationResult::Replicated(Replicated::Copied { blobs: added.len() as u64, bytes: added.values().sum(), deleted, damaged }))
+    let (intact, damaged) = check_source(source)?;
+    let copied = replica.repository.list()?;
+    // A backup that finished during the run need not be in the copy, but must be complete if it is.
+    let expected: Vec<_> = intact
+        .into_iter()
+        .filter(|s| before.contains(&s.id) || copied.contains(&s.id))
+        .collect();
+    check_copy(&replica, &copied, &expected)?;
+    let mut deleted = 0;
+    if let Some(rules) = &request.delete_extra
+        && !rules.withheld
+        && damaged == 0
+        && !replica.extra.is_empty()
+    {
+        if previous.is_none() {
+            let message = "completed an interrupted copy; the next run applies deleteExtra";
+            return Err(failure(FailureClass::OperationFailed, message).into());
+        }
+        check_copy(&replica, &replica.delete_extra()?, &expected)?;
+        deleted = replica.extra.len() as u64;
+    }
+    Ok(OperationResult::Replicated(Replicated::Copied {
+        blobs: added.len() as u64,
+        bytes: added.values().sum(),
+        deleted,
+        damaged,
+    }))
 }
 
 /// Reports the snapshots that only the copy has, unless Holdfast deleted them or a user approved their loss.
 fn unexplained(copy: &Listing, source: &Listing, rules: &DeleteExtra) -> Option<Replicated> {
-// Pinning changes only the ID.
-let identity = |s: &SnapshotInfo| (s.source.clone(), s.start, s.root.clone());
-let present: BTreeSet<_> = source.snapshots.iter().map(identity).collect();
-let mut ids = Vec::new();
-for snapshot in &copy.snapshots {
-let keys = [snapshot_key(&source_of(snapshot), snapshot.start), digest(&snapshot.id)];
-if !present.contains(&identity(snapshot)) && !keys.iter().any(|key| rules.deleted.contains(key)) {
-log(&format!("snapshot {} of {} is missing from the source", snapshot.id, snapshot.source));
-ids.push(snapshot.id.clone());
-}
-}
-let (first, token) = (ids.first()?.clone(), digest(&ids.join(",")));
-(rules.approved.as_ref() != Some(&token)).then_some(Replicated::Missing { count: ids.len() as u64, first, token })
+    // Pinning changes only the ID.
+    let identity = |s: &SnapshotInfo| (s.source.clone(), s.start, s.root.clone());
+    let present: BTreeSet<_> = source.snapshots.iter().map(identity).collect();
+    let mut ids = Vec::new();
+    for snapshot in &copy.snapshots {
+        let keys = [
+            snapshot_key(&source_of(snapshot), snapshot.start),
+            digest(&snapshot.id),
+        ];
+        if !present.contains(&identity(snapshot)) && !keys.iter().any(|key| rules.deleted.contains(key)) {
+            log(&format!(
+                "snapshot {} of {} is missing from the source",
+                snapshot.id, snapshot.source
+            ));
+            ids.push(snapshot.id.clone());
+        }
+    }
+    let (first, token) = (ids.first()?.clone(), digest(&ids.join(",")));
+    (rules.approved.as_ref() != Some(&token)).then_some(Replicated::Missing {
+        count: ids.len() as u64,
+        first,
+        token,
+    })
 }
 
 /// Returns the intact snapshots and the number of damaged ones. File contents are not read.
 fn check_source(source: &Connection) -> Result<(Vec<SnapshotInfo>, u64), Failed> {
-let Listing { mut snapshots, unreadable } = source.list()?;
-let damaged: BTreeSet<_> = source.verify(&snapshots, 0)?.into_iter().map(|damage| damage.id).collect();
-snapshots.retain(|snapshot| !damaged.contains(&snapshot.id));
-Ok((snapshots, (damaged.len() + unreadable.len()) as u64))
+    let Listing {
+        mut snapshots,
+        unreadable,
+    } = source.list()?;
+    let damaged: BTreeSet<_> = source
+        .verify(&snapshots, 0)?
+        .into_iter()
+        .map(|damage| damage.id)
+        .collect();
+    snapshots.retain(|snapshot| !damaged.contains(&snapshot.id));
+    Ok((snapshots, (damaged.len() + unreadable.len()) as u64))
 }
 
 fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo]) -> Result<(), Failed> {
-let problem = match expected.iter().find(|snapshot| !listing.contains(&snapshot.id)) {
-Some(absent) => format!("snapshot {} is not listed", absent.id),
-None => match replica.repository.verify(expected, 0)?.first() {
-Some(damage) => format!("snapshot {}: {}", damage.id, damage.reason),
-None => return Ok(()),
-},
-};
-let message = format!("the copy is incomplete ({problem}). A concurrent backup can cause this once. If it persists, \
-         replicate to an empty destination");
-Err(failure(FailureClass::OperationFailed, message).into())
+    let problem = match expected.iter().find(|snapshot| !listing.contains(&snapshot.id)) {
+        Some(absent) => format!("snapshot {} is not listed", absent.id),
+        None => match replica.repository.verify(expected, 0)?.first() {
+            Some(damage) => format!("snapshot {}: {}", damage.id, damage.reason),
+            None => return Ok(()),
+        },
+    };
+    let message = format!(
+        "the copy is incomplete ({problem}). A concurrent backup can cause this once. If it persists, \
+         replicate to an empty destination"
+    );
+    Err(failure(FailureClass::OperationFailed, message).into())
 }

@@ -5,7 +5,9 @@
 
 use crate::plan::IdStability;
 use crate::settings::Settings;
-use crate::{backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve, verify};
+use crate::{
+    backup, bootstrap, delete, list, location, maintain, pin, replicate, resolve, restore, serve, verify,
+};
 use holdfast_engine::kopia::{Cache, CacheLimits, Connection, Format, Kopia};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{Engine, EngineError, ErrorClass, Password, Repository};
@@ -88,7 +90,7 @@ pub(crate) fn confirmed(outcome: &Outcome) -> bool {
         | OperationResult::Pinned { .. }
         | OperationResult::Verified(_)
         | OperationResult::Replicated(_)
-| OperationResult::NotOwner { .. } => true,
+        | OperationResult::NotOwner { .. } => true,
     };
     let is_final = matches!(
         outcome.result,
@@ -224,11 +226,15 @@ fn dispatch(
             read_percent,
             restore_to,
         } => verify::run(repository, source, *read_percent, restore_to.as_deref()),
-Operation::Replicate(request) => {
-let password = read_password(&settings.secrets, &spec.repository.password_key)?;
-replicate::run(require_kopia(repository)?, request, &password)
-}
-Operation::Serve { address, read_only, login } => serve::run(require_kopia(repository)?, address, *read_only, login.as_deref()),
+        Operation::Replicate(request) => {
+            let password = read_password(&settings.secrets, &spec.repository.password_key)?;
+            replicate::run(require_kopia(repository)?, request, &password)
+        }
+        Operation::Serve {
+            address,
+            read_only,
+            login,
+        } => serve::run(require_kopia(repository)?, address, *read_only, login.as_deref()),
         Operation::List {} => list::run(repository, spec.results.as_ref(), settings),
         Operation::Resolve { wanted } => resolve::run(repository, &spec.cluster, wanted),
         Operation::Restore { item } => {
@@ -240,8 +246,10 @@ Operation::Serve { address, read_only, login } => serve::run(require_kopia(repos
 }
 
 fn require_kopia(repository: &mut dyn Repository) -> Result<&mut Connection, Failure> {
-let message = "invalid job spec: the operation requires engine Kopia";
-repository.as_kopia().ok_or_else(|| failure(FailureClass::InvalidWork, message))
+    let message = "invalid job spec: the operation requires engine Kopia";
+    repository
+        .as_kopia()
+        .ok_or_else(|| failure(FailureClass::InvalidWork, message))
 }
 
 fn ids_of(spec: &MoverJobSpec, settings: &Settings) -> IdStability {
@@ -263,8 +271,8 @@ fn may_create(spec: &MoverJobSpec) -> bool {
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
         | Operation::Replicate(_)
-| Operation::Serve { .. }
-| Operation::Verify { .. }
+        | Operation::Serve { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. } => false,
     }
 }
@@ -291,8 +299,8 @@ fn replaced(operation: &Operation, recorded: &str, repository: &dyn Repository) 
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
         | Operation::Replicate(_)
-| Operation::Serve { .. }
-| Operation::Verify { .. }
+        | Operation::Serve { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. } => OperationResult::None,
     };
     Failed {
@@ -327,8 +335,8 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
         | Operation::Replicate(_)
-| Operation::Serve { .. }
-| Operation::Verify { .. }
+        | Operation::Serve { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. }
             if !identified =>
         {
@@ -345,8 +353,8 @@ pub(crate) fn read_spec(path: &Path) -> Result<MoverJobSpec, Failure> {
         | Operation::Resolve { .. }
         | Operation::Restore { .. }
         | Operation::Replicate(_)
-| Operation::Serve { .. }
-| Operation::Verify { .. }
+        | Operation::Serve { .. }
+        | Operation::Verify { .. }
         | Operation::Maintain { .. } => Ok(spec),
     }
 }

@@ -69,7 +69,7 @@ fn report(mut result: Verification, damage: &[Damage]) -> Failed {
         .map(|found| found.id.clone())
         .collect();
     let message = format!(
-        "{} of {} snapshots are damaged; the pod's log lists them all. In the newest: {}",
+        "{} of {} snapshots are damaged. In the newest: {}",
         result.damaged,
         result.snapshots,
         damage.first().map_or("", |found| found.reason.as_str())

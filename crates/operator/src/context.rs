@@ -136,8 +136,8 @@ pub struct Queues {
     pub restores: Arc<Queue<ObjectKey>>,
     /// Maintenances.
     pub maintenances: Arc<Queue<ObjectKey>>,
-/// RepositoryReplications.
-pub replications: Arc<Queue<ObjectKey>>,
+    /// RepositoryReplications.
+    pub replications: Arc<Queue<ObjectKey>>,
     /// Repositories with pending deletions.
     pub deletions: Arc<Queue<QueueKey>>,
 }
@@ -152,7 +152,7 @@ impl Queues {
                 Dirty::Schedule(key) => self.schedules.add_after(key, Duration::from_millis(500)),
                 Dirty::Snapshot(key) => self.snapshots.add(key),
                 Dirty::Replication(key) => self.replications.add(key),
-Dirty::Restore(key) => self.restores.add(key),
+                Dirty::Restore(key) => self.restores.add(key),
                 Dirty::Maintenance(key) => self.maintenances.add_after(key, Duration::from_millis(200)),
                 Dirty::DeletionQueue(key) => self.deletions.add_after(key, Duration::from_millis(200)),
             }

@@ -45,9 +45,9 @@ pub struct Settings {
     /// Stops every deletion from every repository (for use after restoring etcd or a bucket).
     #[arg(long, env = "HOLDFAST_DELETIONS_PAUSED", default_value_t = false, action = clap::ArgAction::Set)]
     pub deletions_paused: bool,
-/// Runs kopia's web UI for repositories with `spec.server`. Requires the matching RBAC permissions.
-#[arg(long, env = "HOLDFAST_KOPIA_UI", default_value_t = false, action = clap::ArgAction::Set)]
-pub kopia_ui: bool,
+    /// Runs kopia's web UI for repositories with `spec.server`. Requires the matching RBAC permissions.
+    #[arg(long, env = "HOLDFAST_KOPIA_UI", default_value_t = false, action = clap::ArgAction::Set)]
+    pub kopia_ui: bool,
     /// Allows copying repository Secrets to the namespaces where Jobs run. Requires the matching RBAC
     /// permissions.
     #[arg(long, env = "HOLDFAST_CREDENTIAL_PROJECTION", default_value_t = false, action = clap::ArgAction::Set)]

@@ -50,7 +50,7 @@ fn exported() -> Exported {
     metrics.prune_held("a", "b", true);
     metrics.last_backup("a", "b", Some(jiff::Timestamp::UNIX_EPOCH));
     metrics.scheduled();
-metrics.replication("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);
+    metrics.replication("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);
     metrics.verification("a", "b", Some(jiff::Timestamp::UNIX_EPOCH), true);
     metrics.schedule_stalled(
         &holdfast_operator::cache::keys::ObjectKey::new("a", "b"),

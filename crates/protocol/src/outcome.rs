@@ -102,9 +102,9 @@ pub enum OperationResult {
         /// Time until which this run locked all data. Absent unless an extension was requested and succeeded.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         protected_until: Option<Timestamp>,
-/// Number of active kopia index blobs, if known.
-#[serde(default, skip_serializing_if = "Option::is_none")]
-index_blobs: Option<u64>,
+        /// Number of active kopia index blobs, if known.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        index_blobs: Option<u64>,
     },
     /// Snapshots were taken. Only the first is included; all are logged as JSON lines.
     BackedUp {
@@ -131,8 +131,8 @@ index_blobs: Option<u64>,
     Restore(RestoreResult),
     /// Verification finished. If it found damage, the outcome also has an error.
     Verified(Verification),
-/// Replication finished.
-Replicated(crate::replication::Replicated),
+    /// Replication finished.
+    Replicated(crate::replication::Replicated),
     /// Maintenance ran.
     #[serde(rename_all = "camelCase")]
     Maintained {
@@ -290,7 +290,7 @@ impl Outcome {
             | OperationResult::Pinned { .. }
             | OperationResult::Verified(_)
             | OperationResult::Replicated(_)
-| OperationResult::NotOwner { .. } => None,
+            | OperationResult::NotOwner { .. } => None,
         }
     }
 }
@@ -346,7 +346,7 @@ mod tests {
                 }),
                 parameters_refused: Some("€".repeat(REASON_LIMIT)),
                 protected_until: Some(Timestamp::MAX),
-index_blobs: Some(u64::MAX),
+                index_blobs: Some(u64::MAX),
             },
         };
         let text = outcome.encode();

@@ -16,63 +16,71 @@ pub const DELETED_LIMIT: usize = 8_000;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Replication {
-/// The destination. Only its path or bucket differs from the source.
-pub destination: RepositoryAccess,
-/// Directory with the destination's volume or credentials, normally [`DESTINATION_DIR`].
-pub mount: String,
-/// Number of blobs copied at the same time.
-pub parallel: u32,
-/// Set if the destination follows the source's deletions.
-pub delete_extra: Option<DeleteExtra>,
+    /// The destination. Only its path or bucket differs from the source.
+    pub destination: RepositoryAccess,
+    /// Directory with the destination's volume or credentials, normally [`DESTINATION_DIR`].
+    pub mount: String,
+    /// Number of blobs copied at the same time.
+    pub parallel: u32,
+    /// Set if the destination follows the source's deletions.
+    pub delete_extra: Option<DeleteExtra>,
 }
 
 /// The deletions that may reach the destination.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct DeleteExtra {
-/// Delete no blob in this run.
-pub withheld: bool,
-/// The snapshots that Holdfast deleted, each as its [`snapshot_key`] or the [`digest`] of its ID.
-pub deleted: BTreeSet<String>,
-/// The token of a [`Replicated::Missing`] result that a user approved.
-pub approved: Option<String>,
+    /// Delete no blob in this run.
+    pub withheld: bool,
+    /// The snapshots that Holdfast deleted, each as its [`snapshot_key`] or the [`digest`] of its ID.
+    pub deleted: BTreeSet<String>,
+    /// The token of a [`Replicated::Missing`] result that a user approved.
+    pub approved: Option<String>,
 }
 
 /// The result of a replication run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Replicated {
-/// The destination has every intact snapshot of the source.
-Copied {
-/// Blobs added to the destination.
-blobs: u64,
-/// Their size in bytes.
-bytes: u64,
-/// Blobs removed from the destination.
-deleted: u64,
-/// Snapshots that are damaged in the source. If there are any, no blob was removed.
-damaged: u64,
-},
-/// The destination was not changed, because the source lost snapshots that Holdfast did not delete.
-Missing {
-/// Number of such snapshots.
-count: u64,
-/// ID of the first.
-first: String,
-/// Identifies exactly this set of snapshots.
-token: String,
-},
+    /// The destination has every intact snapshot of the source.
+    Copied {
+        /// Blobs added to the destination.
+        blobs: u64,
+        /// Their size in bytes.
+        bytes: u64,
+        /// Blobs removed from the destination.
+        deleted: u64,
+        /// Snapshots that are damaged in the source. If there are any, no blob was removed.
+        damaged: u64,
+    },
+    /// The destination was not changed, because the source lost snapshots that Holdfast did not delete.
+    Missing {
+        /// Number of such snapshots.
+        count: u64,
+        /// ID of the first.
+        first: String,
+        /// Identifies exactly this set of snapshots.
+        token: String,
+    },
 }
 
 /// Identifies a snapshot even after pinning has changed its ID.
 #[must_use]
 pub fn snapshot_key(source: &Source, start: Timestamp) -> String {
-let Source { username, hostname, path } = source;
-digest(&format!("{username}\0{hostname}\0{path}\0{}", start.as_second()))
+    let Source {
+        username,
+        hostname,
+        path,
+    } = source;
+    digest(&format!("{username}\0{hostname}\0{path}\0{}", start.as_second()))
 }
 
 /// The first 12 hex digits of the SHA-256 of `text`.
 #[must_use]
 pub fn digest(text: &str) -> String {
-Sha256::digest(text).iter().take(6).map(|b| format!("{b:02x}")).collect()
+    Sha256::digest(text)
+        .iter()
+        .take(6)
+        .map(|b| format!("{b:02x}"))
+        .collect()
 }

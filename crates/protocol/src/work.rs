@@ -196,18 +196,18 @@ pub enum Operation {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore_to: Option<String>,
     },
-/// Copy the repository to a second location. The repository is only read.
-Replicate(Box<crate::replication::Replication>),
-/// Run kopia's web UI until the container is stopped.
-#[serde(rename_all = "camelCase")]
-Serve {
-/// `host:port` to listen on.
-address: String,
-/// Open the repository read-only.
-read_only: bool,
-/// Directory with the files `username` and `password`. If absent, no login is required.
-login: Option<String>,
-},
+    /// Copy the repository to a second location. The repository is only read.
+    Replicate(Box<crate::replication::Replication>),
+    /// Run kopia's web UI until the container is stopped.
+    #[serde(rename_all = "camelCase")]
+    Serve {
+        /// `host:port` to listen on.
+        address: String,
+        /// Open the repository read-only.
+        read_only: bool,
+        /// Directory with the files `username` and `password`. If absent, no login is required.
+        login: Option<String>,
+    },
     /// Run maintenance to free unreferenced data.
     Maintain {
         /// Quick or full maintenance.

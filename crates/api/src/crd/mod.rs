@@ -8,8 +8,8 @@ pub mod rules;
 use crate::strategies::{Altinity, CNPG, Etcd, FoundationDB, Job, MariaDB, MongoDB, Velero};
 use crate::unsupported::{self, Shape, Unsupported};
 use crate::{
-    Artifact, Backup, BackupClass, BackupJob, BackupStore, ClusterRepository, Maintenance, Plan, Repository, RepositoryReplication,
-    Restore, RestoreJob, Snapshot, SnapshotPolicy, SnapshotSchedule,
+    Artifact, Backup, BackupClass, BackupJob, BackupStore, ClusterRepository, Maintenance, Plan, Repository,
+    RepositoryReplication, Restore, RestoreJob, Snapshot, SnapshotPolicy, SnapshotSchedule,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt;
@@ -41,7 +41,7 @@ pub fn all() -> Vec<CustomResourceDefinition> {
         snapshot(),
         restore(),
         maintenance(),
-replication(),
+        replication(),
         with_validations(Artifact::crd(), &[], rules::ARTIFACT),
         with_validations(BackupStore::crd(), &[], rules::STORE),
     ]
@@ -84,7 +84,11 @@ pub(crate) fn maintenance() -> CustomResourceDefinition {
 }
 
 pub(crate) fn replication() -> CustomResourceDefinition {
-with_validations(RepositoryReplication::crd(), unsupported::REPLICATION, rules::REPLICATION)
+    with_validations(
+        RepositoryReplication::crd(),
+        unsupported::REPLICATION,
+        rules::REPLICATION,
+    )
 }
 
 /// Cozystack's CRDs, for development and for clusters without Cozystack.
@@ -181,7 +185,7 @@ fn with_validations(
         bound_maps(schema);
         if crd.spec.group == crate::names::GROUP {
             bound_scalars(&mut schema["properties"]["spec"]);
-drop_repeated_descriptions(schema);
+            drop_repeated_descriptions(schema);
         }
         compact_security_contexts(schema);
         drop_unknown_formats(schema);
@@ -245,9 +249,18 @@ fn compact_security_contexts(schema: &mut Value) {
 
 /// Keeps each CRD under 100 KB. Kubernetes or another field documents the children of these fields.
 fn drop_repeated_descriptions(schema: &mut Value) {
-for path in ["spec.maintenance.mover", "spec.maintenance.schedule.full", "spec.mover.tolerations[]", "spec.moverDefaults.tolerations[]", "spec.server.resources", "status.conditions[]"] {
-if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) { drop_descriptions(children); }
-}
+    for path in [
+        "spec.maintenance.mover",
+        "spec.maintenance.schedule.full",
+        "spec.mover.tolerations[]",
+        "spec.moverDefaults.tolerations[]",
+        "spec.server.resources",
+        "status.conditions[]",
+    ] {
+        if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) {
+            drop_descriptions(children);
+        }
+    }
 }
 
 fn drop_descriptions(schema: &mut Value) {
@@ -335,7 +348,7 @@ mod tests {
             ("snapshots", unsupported::SNAPSHOT.to_vec()),
             ("restores", unsupported::RESTORE.to_vec()),
             ("maintenances", unsupported::MAINTENANCE.to_vec()),
-("repositoryreplications", unsupported::REPLICATION.to_vec()),
+            ("repositoryreplications", unsupported::REPLICATION.to_vec()),
             ("artifacts", Vec::new()),
             ("backupstores", Vec::new()),
         ];

@@ -163,10 +163,26 @@ pub const REPOSITORY: &[Rule] = with_mover!(
         "!has(self.cluster) || self.cluster.matches('^[a-z0-9]([-a-z0-9]*[a-z0-9])?$')",
         CLUSTER,
     ),
-rule("spec", "self.engine == 'Kopia' || !has(self.server)", "spec.server requires engine Kopia: remove the field"),
-rule("spec", "self.engine == 'Kopia' || !has(self.health) || !has(self.health.indexBlobWarnThreshold)", "spec.health.indexBlobWarnThreshold requires engine Kopia: remove the field"),
-rule("spec.server.auth", "(has(self.generate) ? 1 : 0) + (has(self.secretRef) ? 1 : 0) + (has(self.insecure) ? 1 : 0) <= 1", "spec.server.auth accepts at most one of generate, secretRef and insecure"),
-rule("spec.server.auth.insecure", "self.acknowledgeInsecure", "spec.server.auth.insecure exposes all backups without a login: set acknowledgeInsecure: true"),
+    rule(
+        "spec",
+        "self.engine == 'Kopia' || !has(self.server)",
+        "spec.server requires engine Kopia: remove the field"
+    ),
+    rule(
+        "spec",
+        "self.engine == 'Kopia' || !has(self.health) || !has(self.health.indexBlobWarnThreshold)",
+        "spec.health.indexBlobWarnThreshold requires engine Kopia: remove the field"
+    ),
+    rule(
+        "spec.server.auth",
+        "(has(self.generate) ? 1 : 0) + (has(self.secretRef) ? 1 : 0) + (has(self.insecure) ? 1 : 0) <= 1",
+        "spec.server.auth accepts at most one of generate, secretRef and insecure"
+    ),
+    rule(
+        "spec.server.auth.insecure",
+        "self.acknowledgeInsecure",
+        "spec.server.auth.insecure exposes all backups without a login: set acknowledgeInsecure: true"
+    ),
     rule(
         "spec.health.probe",
         r"!has(self.interval) || (self.interval.matches('^([0-9]+(h|m|s))+$') && duration(self.interval) >= duration('30s'))",
@@ -292,7 +308,11 @@ rule("spec.server.auth.insecure", "self.acknowledgeInsecure", "spec.server.auth.
 
 /// Additional rules for Repository.
 pub const NAMESPACED_REPOSITORY: &[Rule] = &[
-rule("spec.server", "!has(self.__namespace__)", "spec.server.namespace is only for a ClusterRepository: remove the field"),
+    rule(
+        "spec.server",
+        "!has(self.__namespace__)",
+        "spec.server.namespace is only for a ClusterRepository: remove the field",
+    ),
     rule(
         "spec.catalog",
         "!has(self.fallbackNamespace)",
@@ -683,17 +703,61 @@ pub const MAINTENANCE: &[Rule] = with_mover!(
 
 /// Rules for RepositoryReplication.
 pub const REPLICATION: &[Rule] = &[
-rule("spec.destination", ONE_BACKEND, "spec.destination needs exactly one key: set spec.destination.filesystem or spec.destination.s3"),
-rule("spec.destination.s3.auth", HAS_S3_CREDENTIALS, "spec.destination.s3.auth.secretRef is required: name the Secret that holds the S3 credentials"),
-rule("spec.destination.s3", BARE_ENDPOINT, "spec.destination.s3.endpoint must be host or host:port, without a scheme or path"),
-rule("spec.destination.s3", CLEAN_PREFIX, "spec.destination.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment"),
-rule("spec.destination.s3.tls", ONE_TLS_OPTION, "spec.destination.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef"),
-rule("spec.destination.filesystem.volume", ONE_VOLUME, "spec.destination.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs"),
-rule("spec.mover", no_reserved_keys!("podLabels"), concat!("spec.mover.podLabels ", reserved_key_message!())),
-rule("spec.mover", no_reserved_keys!("podAnnotations"), concat!("spec.mover.podAnnotations ", reserved_key_message!())),
-rule("spec.sourceRef", "self.kind != 'ClusterRepository' || !has(self.__namespace__)", "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it"),
-rule("spec.schedule", r"self.cron.matches('^\\S+( +\\S+){4}$')", "spec.schedule.cron needs five fields: minute hour day month weekday"),
-rule("spec.schedule", JITTER, "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m"),
+    rule(
+        "spec.destination",
+        ONE_BACKEND,
+        "spec.destination needs exactly one key: set spec.destination.filesystem or spec.destination.s3",
+    ),
+    rule(
+        "spec.destination.s3.auth",
+        HAS_S3_CREDENTIALS,
+        "spec.destination.s3.auth.secretRef is required: name the Secret that holds the S3 credentials",
+    ),
+    rule(
+        "spec.destination.s3",
+        BARE_ENDPOINT,
+        "spec.destination.s3.endpoint must be host or host:port, without a scheme or path",
+    ),
+    rule(
+        "spec.destination.s3",
+        CLEAN_PREFIX,
+        "spec.destination.s3.prefix must not start with '/' or contain an empty, '.' or '..' segment",
+    ),
+    rule(
+        "spec.destination.s3.tls",
+        ONE_TLS_OPTION,
+        "spec.destination.s3.tls accepts at most one of disableTls, insecureSkipVerify and caBundleRef",
+    ),
+    rule(
+        "spec.destination.filesystem.volume",
+        ONE_VOLUME,
+        "spec.destination.filesystem.volume needs exactly one key: set volume.pvc.name or volume.nfs",
+    ),
+    rule(
+        "spec.mover",
+        no_reserved_keys!("podLabels"),
+        concat!("spec.mover.podLabels ", reserved_key_message!()),
+    ),
+    rule(
+        "spec.mover",
+        no_reserved_keys!("podAnnotations"),
+        concat!("spec.mover.podAnnotations ", reserved_key_message!()),
+    ),
+    rule(
+        "spec.sourceRef",
+        "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
+        "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it",
+    ),
+    rule(
+        "spec.schedule",
+        r"self.cron.matches('^\\S+( +\\S+){4}$')",
+        "spec.schedule.cron needs five fields: minute hour day month weekday",
+    ),
+    rule(
+        "spec.schedule",
+        JITTER,
+        "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+    ),
 ];
 
 /// Rules for Snapshot.

@@ -12,8 +12,8 @@ use crate::mover::MoverDefaults;
 use crate::repository::{Backend, IdentityDefaults};
 use crate::shared::duration;
 use crate::{
-    ClusterRepositorySpec, MaintenanceSpec, RepositoryReplicationSpec, RepositorySpec, RestoreSpec, SnapshotPolicySpec,
-    SnapshotScheduleSpec, SnapshotSpec,
+    ClusterRepositorySpec, MaintenanceSpec, RepositoryReplicationSpec, RepositorySpec, RestoreSpec,
+    SnapshotPolicySpec, SnapshotScheduleSpec, SnapshotSpec,
 };
 use holdfast_core::identity;
 use std::sync::LazyLock;
@@ -148,16 +148,25 @@ pub fn maintenance(spec: &MaintenanceSpec) -> Vec<Violation> {
 /// Validates a RepositoryReplication in `namespace`, if known.
 #[must_use]
 pub fn replication(spec: &RepositoryReplicationSpec, namespace: Option<&str>) -> Vec<Violation> {
-static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::replication()));
-let mut violations = Violations(SCHEMA.check(spec));
-violations.check_unprivileged("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
-violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
-violations.check_backend("spec.destination", &spec.destination);
-violations.check_namespace("spec.sourceRef", spec.source_ref.namespace.as_deref(), namespace);
-if let Some(secret) = spec.destination.s3.as_ref().and_then(|s3| s3.auth.secret_ref.as_ref()) {
-violations.check_namespace("spec.destination.s3.auth.secretRef", secret.namespace.as_deref(), namespace);
-}
-violations.0
+    static SCHEMA: LazyLock<SpecSchema> = LazyLock::new(|| SpecSchema::compile(&crd::replication()));
+    let mut violations = Violations(SCHEMA.check(spec));
+    violations.check_unprivileged("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    violations.check_affinity("spec.mover", spec.mover.as_ref().map(|mover| &mover.own));
+    violations.check_backend("spec.destination", &spec.destination);
+    violations.check_namespace("spec.sourceRef", spec.source_ref.namespace.as_deref(), namespace);
+    if let Some(secret) = spec
+        .destination
+        .s3
+        .as_ref()
+        .and_then(|s3| s3.auth.secret_ref.as_ref())
+    {
+        violations.check_namespace(
+            "spec.destination.s3.auth.secretRef",
+            secret.namespace.as_deref(),
+            namespace,
+        );
+    }
+    violations.0
 }
 
 struct Violations(Vec<Violation>);
@@ -181,8 +190,8 @@ impl Violations {
             self.check_unprivileged(path, settings);
         }
         self.check_backend("spec.backend", &spec.backend);
-let server = spec.server.as_ref().map(|server| server.pod_settings());
-self.check_unprivileged("spec.server", server.as_ref());
+        let server = spec.server.as_ref().map(|server| server.pod_settings());
+        self.check_unprivileged("spec.server", server.as_ref());
         let refresh = spec
             .catalog
             .as_ref()
@@ -218,11 +227,15 @@ self.check_unprivileged("spec.server", server.as_ref());
         }
     }
 
-fn check_backend(&mut self, path: &str, backend: &Backend) {
-if let Some(filesystem) = &backend.filesystem && (!filesystem.path.starts_with('/') || filesystem.path.split('/').any(|part| part == "..")) {
-self.add(format!("{path}.filesystem.path must be absolute and without '..'"));
-}
-}
+    fn check_backend(&mut self, path: &str, backend: &Backend) {
+        if let Some(filesystem) = &backend.filesystem
+            && (!filesystem.path.starts_with('/') || filesystem.path.split('/').any(|part| part == ".."))
+        {
+            self.add(format!(
+                "{path}.filesystem.path must be absolute and without '..'"
+            ));
+        }
+    }
 
     /// In process, a CEL rule without an upper bound accepts a duration that overflows.
     fn check_duration(&mut self, path: &str, text: Option<&str>) {

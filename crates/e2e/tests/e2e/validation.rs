@@ -67,6 +67,15 @@ fn kinds() -> Vec<(Value, Vec<Unsupported>, Vec<Rule>)> {
             unsupported::MAINTENANCE.to_vec(),
             new(rules::MAINTENANCE.to_vec()),
         ),
+        (
+            objects::replication(
+                NS,
+                "r",
+                json!({ "filesystem": { "volume": { "pvc": { "name": "copy" } } } }),
+            ),
+            unsupported::REPLICATION.to_vec(),
+            rules::REPLICATION.to_vec(),
+        ),
     ]
 }
 
@@ -157,6 +166,9 @@ async fn unsupported_fields_are_rejected_by_name() -> Result<()> {
             let mut good = good.clone();
             if field.parent.starts_with("spec.backend.s3") {
                 good["spec"]["backend"] = json!({ "s3": { "bucket": "b", "auth": {} } });
+            }
+            if field.parent.starts_with("spec.destination.s3") {
+                good["spec"]["destination"] = bucket("Repository", json!({}));
             }
             // CEL rules run only on objects that satisfy the schema.
             match field.parent {
@@ -282,6 +294,34 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
         ] {
             list.push((kind, "spec.maintenance", Some(maintenance)));
         }
+    }
+    for kind in ["Repository", "ClusterRepository"] {
+        list.push((kind, "spec.health.indexBlobWarnThreshold", Some(json!(5))));
+        let server = json!({ "namespace": "x", "auth": { "generate": {}, "insecure": {} } });
+        list.push((kind, "spec.server", Some(server)));
+    }
+    let tls = json!({ "disableTls": true, "insecureSkipVerify": true });
+    for (path, value) in [
+        ("spec.destination", json!({})),
+        ("spec.destination.filesystem.volume", json!({})),
+        (
+            "spec.destination",
+            bucket(
+                "",
+                json!({ "auth": {}, "endpoint": "a/b", "prefix": "/", "tls": tls }),
+            ),
+        ),
+        (
+            "spec.mover",
+            json!({ "podLabels": { "job-name": "x" }, "podAnnotations": { "job-name": "x" } }),
+        ),
+        (
+            "spec.sourceRef",
+            json!({ "kind": "ClusterRepository", "name": "r", "namespace": "x" }),
+        ),
+        ("spec.schedule", json!({ "cron": "0 3 * *", "jitter": "25h" })),
+    ] {
+        list.push(("RepositoryReplication", path, Some(value)));
     }
     let of_restore = |path, value| ("Restore", path, Some(value));
     list.extend([

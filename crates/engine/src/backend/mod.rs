@@ -71,8 +71,8 @@ impl Bucket {
         }
     }
 
-pub(crate) fn store(&self) -> Result<AmazonS3, String> {
-let options = self.client_options()?;
+    pub(crate) fn store(&self) -> Result<AmazonS3, String> {
+        let options = self.client_options()?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(&self.name)
             .with_region(self.signing_region())
@@ -89,22 +89,30 @@ let options = self.client_options()?;
         if let Some(session) = &self.keys.session {
             builder = builder.with_token(session.expose());
         }
-builder.build().map_err(|cause| cause.to_string())
-}
+        builder.build().map_err(|cause| cause.to_string())
+    }
 
-/// The key of any object under the exact prefix, other than the prefix's own directory marker.
-pub(crate) fn any_key(&self) -> Result<Option<String>, Box<dyn std::error::Error>> {
-let (store, mut page_token) = (self.store()?, None);
-let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-loop {
-let options = PaginatedListOptions { page_token, ..PaginatedListOptions::default() };
-let page = runtime.block_on(store.list_paginated(Some(&self.prefix), options))?;
-let mut objects = page.result.objects.into_iter();
-let found = objects.find(|o| o.size > 0 || o.location.as_ref() != self.prefix.trim_end_matches('/'));
-page_token = page.page_token;
-if found.is_some() || page_token.is_none() { return Ok(found.map(|object| object.location.to_string())); }
-}
-}
+    /// The key of any object under the exact prefix, other than the prefix's own directory marker.
+    pub(crate) fn any_key(&self) -> Result<Option<String>, Box<dyn std::error::Error>> {
+        let (store, mut page_token) = (self.store()?, None);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        loop {
+            let options = PaginatedListOptions {
+                page_token,
+                ..PaginatedListOptions::default()
+            };
+            let page = runtime.block_on(store.list_paginated(Some(&self.prefix), options))?;
+            let mut objects = page.result.objects.into_iter();
+            let found =
+                objects.find(|o| o.size > 0 || o.location.as_ref() != self.prefix.trim_end_matches('/'));
+            page_token = page.page_token;
+            if found.is_some() || page_token.is_none() {
+                return Ok(found.map(|object| object.location.to_string()));
+            }
+        }
+    }
 
     pub(crate) fn client_options(&self) -> Result<ClientOptions, String> {
         let options = ClientOptions::new()

@@ -237,15 +237,17 @@ impl Session {
         arguments
     }
 
-/// The flag with which another session uses this session's connection.
-pub(super) fn config_flag(&self, access: Access) -> OsString {
-let mut flag = OsString::from("--config-file=");
-flag.push(self.home.path().join(access.config()));
-flag
-}
+    /// The flag with which another session uses this session's connection.
+    pub(super) fn config_flag(&self, access: Access) -> OsString {
+        let mut flag = OsString::from("--config-file=");
+        flag.push(self.home.path().join(access.config()));
+        flag
+    }
 
-/// Passes another secret environment variable to every later command.
-pub(super) fn add_secret(&mut self, name: &'static str, value: Password) { self.secrets.push((name, value)); }
+    /// Passes another secret environment variable to every later command.
+    pub(super) fn add_secret(&mut self, name: &'static str, value: Password) {
+        self.secrets.push((name, value));
+    }
 
     pub(super) fn connected(&self, access: Access) -> bool {
         self.home.path().join(access.config()).exists()

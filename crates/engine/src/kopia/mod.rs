@@ -237,13 +237,13 @@ impl Connection {
 
     /// Arguments of `repository connect` and `repository create`.
     fn storage(&self, verb: &str) -> Vec<OsString> {
-let mut arguments = self.location_arguments(verb);
+        let mut arguments = self.location_arguments(verb);
         arguments.extend(CONNECTION.map(Into::into));
         arguments.extend(self.cache.iter().flat_map(Cache::arguments));
-arguments
-}
+        arguments
+    }
 
-fn location_arguments(&self, verb: &str) -> Vec<OsString> {
+    fn location_arguments(&self, verb: &str) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = ["repository", verb].map(Into::into).into();
         match &self.at {
             Location::Directory(root) => {
@@ -665,11 +665,15 @@ impl Repository for Connection {
         policy::expiring(&self.session, sources)
     }
 
-fn as_kopia(&mut self) -> Option<&mut Connection> { Some(self) }
+    fn as_kopia(&mut self) -> Option<&mut Connection> {
+        Some(self)
+    }
 
-fn index_blobs(&self) -> Result<Option<u64>, EngineError> {
-Ok(Some(self.ids("cannot count the index blobs", "index")?.len() as u64))
-}
+    fn index_blobs(&self) -> Result<Option<u64>, EngineError> {
+        Ok(Some(
+            self.ids("cannot count the index blobs", "index")?.len() as u64
+        ))
+    }
 
     fn stored_bytes(&self) -> Result<u64, EngineError> {
         self.blob_bytes()

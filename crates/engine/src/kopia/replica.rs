@@ -20,142 +20,213 @@ const CONTEXT: &str = "cannot replicate to the destination";
 pub type Blobs = BTreeMap<String, u64>;
 
 impl Connection {
-/// Lists all blobs. Fails if the storage cannot be listed completely.
-pub fn blobs(&self) -> Result<Blobs, EngineError> {
-#[derive(Deserialize)]
-struct Blob { id: String, length: u64 }
-let (context, mut blobs) = (format!("cannot list {}", self.at), Blobs::new());
-for prefix in layout::listings(&self.at) {
-let arguments = ["blob", "list", "--json"].into_iter().chain(prefix);
-let listed = self.run_checked(&Call::new(&context, Access::ReadOnly, arguments))?;
-let rows: Vec<Blob> = output::parse(&context, &listed.stdout)?;
-blobs.extend(rows.into_iter().map(|blob| (blob.id, blob.length)));
-}
-Ok(blobs)
-}
+    /// Lists all blobs. Fails if the storage cannot be listed completely.
+    pub fn blobs(&self) -> Result<Blobs, EngineError> {
+        #[derive(Deserialize)]
+        struct Blob {
+            id: String,
+            length: u64,
+        }
+        let (context, mut blobs) = (format!("cannot list {}", self.at), Blobs::new());
+        for prefix in layout::listings(&self.at) {
+            let arguments = ["blob", "list", "--json"].into_iter().chain(prefix);
+            let listed = self.run_checked(&Call::new(&context, Access::ReadOnly, arguments))?;
+            let rows: Vec<Blob> = output::parse(&context, &listed.stdout)?;
+            blobs.extend(rows.into_iter().map(|blob| (blob.id, blob.length)));
+        }
+        Ok(blobs)
+    }
 }
 
 /// A location that is empty or holds a copy of the source repository.
 pub struct Replica<'a> {
-source: &'a Connection,
-/// Runs `sync-to` with the replica's credentials and its own cache, so that checks of the replica never see
-/// data cached from the source.
-copier: Connection,
-/// The copy. Readable after [`Replica::copy`].
-pub repository: Connection,
-/// The blobs that the replica had when it was opened.
-pub existing: Blobs,
-/// The IDs in `existing` that the source did not have at that time.
-pub extra: Vec<String>,
+    source: &'a Connection,
+    /// Runs `sync-to` with the replica's credentials and its own cache, so that checks of the replica never see
+    /// data cached from the source.
+    copier: Connection,
+    /// The copy. Readable after [`Replica::copy`].
+    pub repository: Connection,
+    /// The blobs that the replica had when it was opened.
+    pub existing: Blobs,
+    /// The IDs in `existing` that the source did not have at that time.
+    pub extra: Vec<String>,
 }
 
 impl<'a> Replica<'a> {
-/// Inspects the location without writing to it.
-///
-/// # Errors
-/// If the location is unreadable, or holds another repository or unrelated objects.
-pub fn open(source: &'a Connection, at: &Location, password: &Password) -> Result<Self, EngineError> {
-let cache = source.cache.clone().map(|cache| super::Cache { directory: None, ..cache });
-let engine = Kopia { cache, ..Kopia::default() };
-let mut replica = Self { source, copier: Connection::new(&engine, at, password)?, repository: Connection::new(&engine, at, password)?, existing: Blobs::new(), extra: Vec::new() };
-replica.repository.unique_id.clone_from(&source.unique_id);
-let exists = replica.connect()?;
-let foreign = match at {
-Location::Directory(root) => foreign_entry(root, exists).map_err(|cause| EngineError::unreadable(root, &cause))?,
-Location::Bucket(_) if exists => None,
-Location::Bucket(bucket) => bucket.any_key().map_err(|cause| EngineError::new(ErrorClass::Unreachable, CONTEXT, cause, "Check spec.destination.s3, including the region"))?,
-};
-if exists {
-replica.existing = replica.repository.blobs()?;
-let wanted = source.blobs()?;
-// An empty ID is the directory marker of the prefix.
-let extra = replica.existing.keys().filter(|id| !id.is_empty() && !wanted.contains_key(*id));
-replica.extra = extra.cloned().collect();
-}
-match foreign.as_ref().or(replica.extra.iter().find(|id| !is_repository_blob(id))) {
-Some(name) => Err(occupied(at, &format!("`{name}`, which is not part of the repository"))),
-None => Ok(replica),
-}
-}
+    /// Inspects the location without writing to it.
+    ///
+    /// # Errors
+    /// If the location is unreadable, or holds another repository or unrelated objects.
+    pub fn open(source: &'a Connection, at: &Location, password: &Password) -> Result<Self, EngineError> {
+        let cache = source.cache.clone().map(|cache| super::Cache {
+            directory: None,
+            ..cache
+        });
+        let engine = Kopia {
+            cache,
+            ..Kopia::default()
+        };
+        let mut replica = Self {
+            source,
+            copier: Connection::new(&engine, at, password)?,
+            repository: Connection::new(&engine, at, password)?,
+            existing: Blobs::new(),
+            extra: Vec::new(),
+        };
+        replica.repository.unique_id.clone_from(&source.unique_id);
+        let exists = replica.connect()?;
+        let foreign = match at {
+            Location::Directory(root) => {
+                foreign_entry(root, exists).map_err(|cause| EngineError::unreadable(root, &cause))?
+            }
+            Location::Bucket(_) if exists => None,
+            Location::Bucket(bucket) => bucket.any_key().map_err(|cause| {
+                EngineError::new(
+                    ErrorClass::Unreachable,
+                    CONTEXT,
+                    cause,
+                    "Check spec.destination.s3, including the region",
+                )
+            })?,
+        };
+        if exists {
+            replica.existing = replica.repository.blobs()?;
+            let wanted = source.blobs()?;
+            // An empty ID is the directory marker of the prefix.
+            let extra = replica
+                .existing
+                .keys()
+                .filter(|id| !id.is_empty() && !wanted.contains_key(*id));
+            replica.extra = extra.cloned().collect();
+        }
+        match foreign
+            .as_ref()
+            .or(replica.extra.iter().find(|id| !is_repository_blob(id)))
+        {
+            Some(name) => Err(occupied(
+                at,
+                &format!("`{name}`, which is not part of the repository"),
+            )),
+            None => Ok(replica),
+        }
+    }
 
-/// Returns whether the location has a repository.
-fn connect(&self) -> Result<bool, EngineError> {
-let copy = &self.repository;
-let connect = || {
-if let Location::Directory(root) = &copy.at { check_directory(CONTEXT, root)?; }
-copy.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
-copy.verify_identity(CONTEXT)
-};
-match connect() {
-Ok(()) => Ok(true),
-Err(error) if error.class() == ErrorClass::NotInitialized => Ok(false),
-Err(error) if matches!(error.class(), ErrorClass::InvalidPassword | ErrorClass::Replaced) => Err(occupied(&copy.at, "another repository")),
-Err(error) => Err(error),
-}
-}
+    /// Returns whether the location has a repository.
+    fn connect(&self) -> Result<bool, EngineError> {
+        let copy = &self.repository;
+        let connect = || {
+            if let Location::Directory(root) = &copy.at {
+                check_directory(CONTEXT, root)?;
+            }
+            copy.open(CONTEXT, Access::ReadOnly, Phase::Connecting)?;
+            copy.verify_identity(CONTEXT)
+        };
+        match connect() {
+            Ok(()) => Ok(true),
+            Err(error) if error.class() == ErrorClass::NotInitialized => Ok(false),
+            Err(error) if matches!(error.class(), ErrorClass::InvalidPassword | ErrorClass::Replaced) => {
+                Err(occupied(&copy.at, "another repository"))
+            }
+            Err(error) => Err(error),
+        }
+    }
 
-/// Lists the snapshots before the copy. `None` if an interrupted copy left indexes without their data, which
-/// only another copy can repair. Fails if the replica is unreadable for any other reason.
-pub fn snapshots(&self) -> Result<Option<Listing>, EngineError> {
-if self.existing.is_empty() { return Ok(Some(Listing::default())); }
-match self.repository.list_snapshots(CONTEXT, &["--all"]) {
-Err(error) if error.to_string().contains("BLOB not found") => Ok(None),
-listing => listing.map(Some),
-}
-}
+    /// Lists the snapshots before the copy. `None` if an interrupted copy left indexes without their data, which
+    /// only another copy can repair. Fails if the replica is unreadable for any other reason.
+    pub fn snapshots(&self) -> Result<Option<Listing>, EngineError> {
+        if self.existing.is_empty() {
+            return Ok(Some(Listing::default()));
+        }
+        match self.repository.list_snapshots(CONTEXT, &["--all"]) {
+            Err(error) if error.to_string().contains("BLOB not found") => Ok(None),
+            listing => listing.map(Some),
+        }
+    }
 
-/// Copies the blobs that the replica lacks. After an error, the next call continues where this one stopped.
-pub fn copy(&self, parallel: u32) -> Result<(), EngineError> {
-if let Location::Directory(root) = &self.copier.at {
-fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
-}
-let mut arguments = self.copier.location_arguments("sync-to");
-// The config file has the source's S3 credentials, and the environment has the replica's.
-arguments.push(self.source.session.config_flag(Access::ReadOnly));
-arguments.extend(["--no-update".into(), format!("--parallel={}", parallel.max(1)).into()]);
-self.copier.run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
-if self.existing.is_empty() { self.repository.open(CONTEXT, Access::ReadOnly, Phase::Working)?; }
-Ok(())
-}
+    /// Copies the blobs that the replica lacks. After an error, the next call continues where this one stopped.
+    pub fn copy(&self, parallel: u32) -> Result<(), EngineError> {
+        if let Location::Directory(root) = &self.copier.at {
+            fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
+        }
+        let mut arguments = self.copier.location_arguments("sync-to");
+        // The config file has the source's S3 credentials, and the environment has the replica's.
+        arguments.push(self.source.session.config_flag(Access::ReadOnly));
+        arguments.extend([
+            "--no-update".into(),
+            format!("--parallel={}", parallel.max(1)).into(),
+        ]);
+        self.copier
+            .run_checked(&Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout())?;
+        if self.existing.is_empty() {
+            self.repository.open(CONTEXT, Access::ReadOnly, Phase::Working)?;
+        }
+        Ok(())
+    }
 
-/// Deletes the blobs in [`Replica::extra`] and returns the remaining snapshots. After an error, any subset of
-/// those blobs may be gone.
-pub fn delete_extra(&self) -> Result<Listing, EngineError> {
-// Indexes sort last and go first, so that an interruption leaves no index without its data.
-for chunk in self.extra.rchunks(IDS_PER_CALL) {
-self.repository.writable(CONTEXT)?;
-let fixed = ["blob", "delete", "--dangerous-commands=enabled", "--disable-repository-log"];
-let arguments = fixed.into_iter().chain(chunk.iter().rev().map(String::as_str));
-self.repository.run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
-}
-self.repository.list()
-}
+    /// Deletes the blobs in [`Replica::extra`] and returns the remaining snapshots. After an error, any subset of
+    /// those blobs may be gone.
+    pub fn delete_extra(&self) -> Result<Listing, EngineError> {
+        // Indexes sort last and go first, so that an interruption leaves no index without its data.
+        for chunk in self.extra.rchunks(IDS_PER_CALL) {
+            self.repository.writable(CONTEXT)?;
+            let fixed = [
+                "blob",
+                "delete",
+                "--dangerous-commands=enabled",
+                "--disable-repository-log",
+            ];
+            let arguments = fixed.into_iter().chain(chunk.iter().rev().map(String::as_str));
+            self.repository
+                .run_checked(&Call::new(CONTEXT, Access::ReadWrite, arguments))?;
+        }
+        self.repository.list()
+    }
 }
 
 fn occupied(at: &Location, content: &str) -> EngineError {
-let advice = "Nothing was changed. Set spec.destination to an empty directory or prefix";
-EngineError::new(ErrorClass::Failed, CONTEXT, format!("{at} contains {content}"), advice)
+    let advice = "Nothing was changed. Set spec.destination to an empty directory or prefix";
+    EngineError::new(
+        ErrorClass::Failed,
+        CONTEXT,
+        format!("{at} contains {content}"),
+        advice,
+    )
 }
 
 /// A top-level entry that kopia did not create. kopia's own listing shows only files that end in `.f`.
 fn foreign_entry(root: &Path, has_repository: bool) -> io::Result<Option<String>> {
-if !root.try_exists()? { return Ok(None); }
-for entry in fs::read_dir(root)? {
-let entry = entry?;
-let name = entry.file_name().to_string_lossy().into_owned();
-let is_ignored = SYSTEM_DIRECTORIES.contains(&name.as_str()) || name.starts_with(".shards") || name.contains(".f.tmp");
-let holds_blobs = if entry.file_type()?.is_dir() { name.len() <= 3 } else { name.ends_with(".f") };
-if !(is_ignored || (has_repository && holds_blobs)) { return Ok(Some(name)); }
-}
-Ok(None)
+    if !root.try_exists()? {
+        return Ok(None);
+    }
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        let is_ignored = SYSTEM_DIRECTORIES.contains(&name.as_str())
+            || name.starts_with(".shards")
+            || name.contains(".f.tmp");
+        let holds_blobs = if entry.file_type()?.is_dir() {
+            name.len() <= 3
+        } else {
+            name.ends_with(".f")
+        };
+        if !(is_ignored || (has_repository && holds_blobs)) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
 }
 
 /// Whether the ID names a pack, session, log, format blob, epoch marker or index.
 fn is_repository_blob(id: &str) -> bool {
-let consists_of = |rest: &str, others: &[u8]| rest.bytes().all(|b| b.is_ascii_hexdigit() || others.contains(&b));
-let marker = id.strip_prefix("xe").or(id.strip_prefix("xw"));
-is_kopia_blob(id)
-|| ["kopia.repository", "kopia.blobcfg", "kopia.maintenance"].iter().any(|name| id.starts_with(name))
-|| marker.is_some_and(|number| number.parse::<u64>().is_ok())
-|| id.strip_prefix(['x', 'n', 'm', 'l']).is_some_and(|rest| rest.len() >= 32 && consists_of(rest, b"-_nrs"))
+    let consists_of =
+        |rest: &str, others: &[u8]| rest.bytes().all(|b| b.is_ascii_hexdigit() || others.contains(&b));
+    let marker = id.strip_prefix("xe").or(id.strip_prefix("xw"));
+    is_kopia_blob(id)
+        || ["kopia.repository", "kopia.blobcfg", "kopia.maintenance"]
+            .iter()
+            .any(|name| id.starts_with(name))
+        || marker.is_some_and(|number| number.parse::<u64>().is_ok())
+        || id
+            .strip_prefix(['x', 'n', 'm', 'l'])
+            .is_some_and(|rest| rest.len() >= 32 && consists_of(rest, b"-_nrs"))
 }

@@ -10,11 +10,9 @@ use crate::{Bucket, EngineError, ErrorClass, backend::auth};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use jiff::{SignedDuration, Timestamp};
-use object_store::aws::{AmazonS3};
+use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{
-    Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
-};
+use object_store::{Error, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload};
 use rustic_core::{BytesList, ErrorKind, FileType, Id, ReadBackend, RusticError, RusticResult, WriteBackend};
 use std::fmt;
 use std::sync::Arc;
@@ -44,7 +42,7 @@ impl Client {
             let advice = "Check the repository's spec.backend.s3 and the Secret and ConfigMap it references";
             EngineError::new(ErrorClass::Failed, context, why, advice)
         };
-let store = bucket.store().map_err(unusable)?;
+        let store = bucket.store().map_err(unusable)?;
         let directory = Path::parse(bucket.prefix.trim_matches('/'))
             .map_err(|cause| unusable(format!("invalid prefix: {cause}")))?;
         let runtime = Builder::new_multi_thread()

@@ -86,8 +86,8 @@ fn creates_backs_up_and_deletes() {
         expiring: Some(Expiring::default()),
         parameters_refused: None,
         protected_until: None,
-index_blobs: Some(1),
-};
+        index_blobs: Some(1),
+    };
     assert_eq!((again.code, &again.outcome().result), (Some(0), &empty));
     assert_eq!(again.outcome().unique_id, fixture.unique_id);
     let taken = fixture.back_up(0..3);
@@ -167,8 +167,8 @@ fn bootstrap_survives_parameter_and_policy_errors() {
         expiring: None,
         parameters_refused: Some(why),
         protected_until: None,
-index_blobs: _,
-} = &run.outcome().result
+        index_blobs: _,
+    } = &run.outcome().result
     else {
         panic!("{}", run.message);
     };

@@ -8,6 +8,7 @@ mod object_lock;
 mod operations;
 mod pins;
 mod privileged;
+mod replication;
 mod restores;
 mod support;
 mod verify;

@@ -40,7 +40,7 @@ fn bootstrap_creates_once_then_connects() {
         expiring: Some(Expiring::default()),
         parameters_refused: None,
         protected_until: None,
-index_blobs: None,
+        index_blobs: None,
     };
     assert_eq!((first.code, &first.outcome().result), (Some(0), &created));
     fixture.back_up_all(&first.outcome().unique_id);
@@ -51,7 +51,7 @@ index_blobs: None,
         expiring: Some(Expiring::default()),
         parameters_refused: None,
         protected_until: None,
-index_blobs: None,
+        index_blobs: None,
     };
     assert_eq!((second.code, &second.outcome().result), (Some(0), &connected));
     assert_eq!(first.outcome().unique_id, second.outcome().unique_id);

@@ -39,7 +39,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> JoinSet<()> {
     set.spawn(feed(Kind::Snapshot).run(Observed::Snapshot));
     set.spawn(feed(Kind::Restore).run(Observed::Restore));
     set.spawn(feed(Kind::Maintenance).run(Observed::Maintenance));
-set.spawn(feed(Kind::Replication).run(Observed::Replication));
+    set.spawn(feed(Kind::Replication).run(Observed::Replication));
     set.spawn(feed(Kind::Job).run(Observed::Job));
     set.spawn(feed(Kind::Namespace).run::<PartialObjectMeta<Namespace>>(|o| {
         let view = NamespaceView {

@@ -41,7 +41,7 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> JoinSet<()> {
     }
     for _ in 0..ctx.settings.reconcile_concurrency.max(1) {
         spawn!(
-reconcile_repository,
+            reconcile_repository,
             repositories,
             Kind::Repository,
             Dirty::Repository
@@ -54,7 +54,12 @@ reconcile_repository,
             Dirty::Schedule
         );
         spawn!(reconcile_snapshot, snapshots, Kind::Snapshot, Dirty::Snapshot);
-spawn!(replication::reconcile, replications, Kind::Replication, Dirty::Replication);
+        spawn!(
+            replication::reconcile,
+            replications,
+            Kind::Replication,
+            Dirty::Replication
+        );
         spawn!(restore::reconcile, restores, Kind::Restore, Dirty::Restore);
         spawn!(
             maintenance::reconcile,
@@ -190,18 +195,18 @@ pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, 
 async fn reconcile_policy(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let retention = Box::pin(policy::reconcile(ctx, key)).await;
     let verification = Box::pin(super::verification::reconcile(ctx, key)).await;
-Ok(sooner(retention?, verification?))
+    Ok(sooner(retention?, verification?))
 }
 
 /// Reconciles a repository's connection and web UI. A failure of one does not skip the other.
 async fn reconcile_repository(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error> {
-let connection = Box::pin(repository::reconcile(ctx, key)).await;
-let server = Box::pin(super::server::reconcile(ctx, key)).await;
-Ok(sooner(connection?, server?))
+    let connection = Box::pin(repository::reconcile(ctx, key)).await;
+    let server = Box::pin(super::server::reconcile(ctx, key)).await;
+    Ok(sooner(connection?, server?))
 }
 
 fn sooner(first: Next, second: Next) -> Next {
-match (first, second) {
+    match (first, second) {
         (Next::After(a), Next::After(b)) => Next::After(a.min(b)),
         (Next::Settled, next) | (next, _) => next,
     }

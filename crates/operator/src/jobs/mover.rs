@@ -46,8 +46,8 @@ pub struct Mover {
     pub scratch: Option<Value>,
     /// PVCs to mount read-only, each with its mount path.
     pub(super) sources: Vec<(String, String)>,
-/// Further volumes, each with its mount.
-pub(super) extra_volumes: Vec<(Value, Value)>,
+    /// Further volumes, each with its mount.
+    pub(super) extra_volumes: Vec<(Value, Value)>,
     /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
     pub(super) mirror: Option<String>,
     pub(super) name: String,
@@ -72,8 +72,8 @@ fn classify(operation: &Operation) -> (&'static str, Option<lock::Operation>) {
     match operation {
         Operation::Bootstrap { .. } => (names::OP_BOOTSTRAP, None),
         Operation::Verify { .. } => (names::OP_VERIFY, None),
-Operation::Replicate(_) => (names::OP_REPLICATE, None),
-Operation::Serve { .. } => (names::SERVER_COMPONENT, None),
+        Operation::Replicate(_) => (names::OP_REPLICATE, None),
+        Operation::Serve { .. } => (names::SERVER_COMPONENT, None),
         Operation::List {} => (names::OP_LIST, None),
         Operation::Resolve { .. } => (names::OP_RESOLVE, None),
         Operation::Restore { .. } => (names::OP_RESTORE, None),
@@ -147,7 +147,7 @@ impl Mover {
             target: None,
             scratch: None,
             sources: Vec::new(),
-extra_volumes: Vec::new(),
+            extra_volumes: Vec::new(),
             mirror: None,
             name,
             owner,
@@ -296,7 +296,12 @@ extra_volumes: Vec::new(),
     }
 
     fn pod(&self) -> Value {
-        let all = [self.runtime_volumes(), self.data_volumes(), self.extra_volumes.clone()].concat();
+        let all = [
+            self.runtime_volumes(),
+            self.data_volumes(),
+            self.extra_volumes.clone(),
+        ]
+        .concat();
         let (volumes, mounts): (Vec<_>, Vec<_>) = all.into_iter().unzip();
         let mut container = self.container.clone();
         container["name"] = json!("mover");
@@ -365,8 +370,11 @@ extra_volumes: Vec::new(),
             remote.secret = name;
         }
         let mut repository = backend.volume();
-        let only_reads = matches!(self.document.operation, Operation::Replicate(_) | Operation::Serve { read_only: true, .. });
-if only_reads || self.target.is_some() || matches!(self.op, names::OP_RESOLVE | names::OP_VERIFY) {
+        let only_reads = matches!(
+            self.document.operation,
+            Operation::Replicate(_) | Operation::Serve { read_only: true, .. }
+        );
+        if only_reads || self.target.is_some() || matches!(self.op, names::OP_RESOLVE | names::OP_VERIFY) {
             repository = read_only(repository);
         }
         let mut volumes = vec![repository];

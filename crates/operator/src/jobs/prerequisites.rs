@@ -37,20 +37,30 @@ async fn check(
     }
     let version = Credentials::read(ctx, repository, secret_namespace)
         .await?
-.version;
-check_volume(ctx, Backend::of(repository), namespace, version).await
+        .version;
+    check_volume(ctx, Backend::of(repository), namespace, version).await
 }
 
 /// Checks that a Secret has a value for each key, and returns its resourceVersion.
-pub(super) async fn require_secret(ctx: &Context, namespace: &str, name: &str, keys: &[&str]) -> Result<String, StartError> {
-let mut credentials = Credentials::default();
-credentials.load(&ctx.api(namespace), name, keys).await?;
-Ok(credentials.version)
+pub(super) async fn require_secret(
+    ctx: &Context,
+    namespace: &str,
+    name: &str,
+    keys: &[&str],
+) -> Result<String, StartError> {
+    let mut credentials = Credentials::default();
+    credentials.load(&ctx.api(namespace), name, keys).await?;
+    Ok(credentials.version)
 }
 
 /// Checks a backend's PVC or CA bundle, and appends the bundle's resourceVersion to `version`.
-pub(super) async fn check_volume(ctx: &Context, backend: Backend, namespace: &str, version: String) -> Result<String, StartError> {
-match backend {
+pub(super) async fn check_volume(
+    ctx: &Context,
+    backend: Backend,
+    namespace: &str,
+    version: String,
+) -> Result<String, StartError> {
+    match backend {
         // The name is empty if the spec is invalid, which validation reports.
         Backend::Pvc(name) if !name.is_empty() => {
             require_pvc(ctx, namespace, &name, BlockReason::MissingRepositoryClaim).await?;

@@ -15,30 +15,42 @@ use serde_json::json;
 const DEADLINE_SECONDS: i64 = 48 * 3600;
 
 /// Checks the Secrets and volumes of both sides, and describes the Job.
-pub async fn mover(ctx: &Context, replication: &RepositoryReplication, source: &RepositoryView, delete_extra: Option<DeleteExtra>) -> Result<Mover, StartError> {
-let (owner, spec) = (Owner::of(replication), &replication.spec);
-let mut copy = Box::new(source.clone());
-copy.spec.backend = spec.destination.clone();
-let (storage, namespace) = (Backend::of(&copy), &owner.key.namespace);
-let (mut volume, mut mount) = storage.volume();
-check_prerequisites(ctx, source, namespace, false).await??;
-if let Backend::Remote(remote) = &storage { require_secret(ctx, namespace, &remote.secret, remote.required_keys).await?; }
-check_volume(ctx, storage, namespace, String::new()).await?;
+pub async fn mover(
+    ctx: &Context,
+    replication: &RepositoryReplication,
+    source: &RepositoryView,
+    delete_extra: Option<DeleteExtra>,
+) -> Result<Mover, StartError> {
+    let (owner, spec) = (Owner::of(replication), &replication.spec);
+    let mut copy = Box::new(source.clone());
+    copy.spec.backend = spec.destination.clone();
+    let (storage, namespace) = (Backend::of(&copy), &owner.key.namespace);
+    let (mut volume, mut mount) = storage.volume();
+    check_prerequisites(ctx, source, namespace, false).await??;
+    if let Backend::Remote(remote) = &storage {
+        require_secret(ctx, namespace, &remote.secret, remote.required_keys).await?;
+    }
+    check_volume(ctx, storage, namespace, String::new()).await?;
 
-let mut destination = backend::access(&copy);
-destination.path = destination.path.replacen(REPOSITORY_DIR, DESTINATION_DIR, 1);
-let operation = Operation::Replicate(Box::new(Replication { destination, mount: DESTINATION_DIR.to_owned(), parallel: spec.sync.as_ref().and_then(|sync| sync.parallel).unwrap_or(1), delete_extra }));
-let name = job_name(&format!("{}-repl-{}", owner.key.name, short_hash(&owner.uid)));
-let mut mover = Mover::new(ctx, source, owner, name, operation);
-mover.configure(spec.mover.as_ref(), None, DEADLINE_SECONDS);
-// The operator retries with an up-to-date list of deletions.
-mover.run_once();
-mover.startup_seconds = Some(super::stuck::DEFAULT_STARTUP_SECONDS);
-mover.settings.cache = None;
-mover.annotate(names::READS_FROM, source.unique_id().unwrap_or_default());
-volume["name"] = json!("destination");
-mount["name"] = json!("destination");
-mount["mountPath"] = json!(DESTINATION_DIR);
-mover.extra_volumes.push((volume, mount));
-Ok(mover)
+    let mut destination = backend::access(&copy);
+    destination.path = destination.path.replacen(REPOSITORY_DIR, DESTINATION_DIR, 1);
+    let operation = Operation::Replicate(Box::new(Replication {
+        destination,
+        mount: DESTINATION_DIR.to_owned(),
+        parallel: spec.sync.as_ref().and_then(|sync| sync.parallel).unwrap_or(1),
+        delete_extra,
+    }));
+    let name = job_name(&format!("{}-repl-{}", owner.key.name, short_hash(&owner.uid)));
+    let mut mover = Mover::new(ctx, source, owner, name, operation);
+    mover.configure(spec.mover.as_ref(), None, DEADLINE_SECONDS);
+    // The operator retries with an up-to-date list of deletions.
+    mover.run_once();
+    mover.startup_seconds = Some(super::stuck::DEFAULT_STARTUP_SECONDS);
+    mover.settings.cache = None;
+    mover.annotate(names::READS_FROM, source.unique_id().unwrap_or_default());
+    volume["name"] = json!("destination");
+    mount["name"] = json!("destination");
+    mount["mountPath"] = json!(DESTINATION_DIR);
+    mover.extra_volumes.push((volume, mount));
+    Ok(mover)
 }

@@ -95,7 +95,10 @@ struct MaintenanceRun {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct ByName { namespace: String, name: String }
+struct ByName {
+    namespace: String,
+    name: String,
+}
 
 /// Upper bounds of a restore's duration in seconds.
 const RESTORE_SECONDS: [f64; 8] = [5.0, 15.0, 60.0, 300.0, 900.0, 3600.0, 14_400.0, 86_400.0];
@@ -132,8 +135,8 @@ pub struct BackupMetrics {
     maintenance_runs: Family<MaintenanceRun, Counter>,
     maintenance_reclaimed: Family<ByRepository, Gauge>,
     maintenance_configured: Family<ByRepository, Gauge>,
-last_replicated: Family<ByName, Gauge>,
-replication_failed: Family<ByName, Gauge>,
+    last_replicated: Family<ByName, Gauge>,
+    replication_failed: Family<ByName, Gauge>,
     locked_until: Family<ByRepository, Gauge>,
     lock_period: Family<ByRepository, Gauge>,
 }
@@ -447,13 +450,22 @@ maintenance_configured: runtime.leader_gauge(
         }
     }
 
-/// Sets a RepositoryReplication's gauges. `None` and `false` remove the respective series.
-pub fn replication(&self, namespace: &str, name: &str, at: Option<jiff::Timestamp>, failed: bool) {
-let labels = ByName { namespace: namespace.to_owned(), name: name.to_owned() };
-for (gauge, value) in [(&self.last_replicated, at.map(|at| at.as_second())), (&self.replication_failed, failed.then_some(1))] {
-match value { Some(value) => _ = gauge.get_or_create(&labels).set(value), None => _ = gauge.remove(&labels), }
-}
-}
+    /// Sets a RepositoryReplication's gauges. `None` and `false` remove the respective series.
+    pub fn replication(&self, namespace: &str, name: &str, at: Option<jiff::Timestamp>, failed: bool) {
+        let labels = ByName {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        };
+        for (gauge, value) in [
+            (&self.last_replicated, at.map(|at| at.as_second())),
+            (&self.replication_failed, failed.then_some(1)),
+        ] {
+            match value {
+                Some(value) => _ = gauge.get_or_create(&labels).set(value),
+                None => _ = gauge.remove(&labels),
+            }
+        }
+    }
 
     /// A schedule created a Snapshot.
     pub fn scheduled(&self) {

@@ -140,13 +140,15 @@ impl BatchLog {
         entries.map(|entry| entry.snapshot.clone()).collect()
     }
 
-/// The snapshots that were deleted, or are in a Job without a result yet, each with the time of its batch.
-pub fn submitted(&self) -> impl Iterator<Item = (&LogEntry, Timestamp)> {
-self.batches().flat_map(|record| {
-let entries = record.entries.iter();
-entries.filter(|entry| record.confirmed_at.is_none() || record.confirmed.contains(&entry.uid)).filter_map(|entry| Some((entry, record.written_at?)))
-})
-}
+    /// The snapshots that were deleted, or are in a Job without a result yet, each with the time of its batch.
+    pub fn submitted(&self) -> impl Iterator<Item = (&LogEntry, Timestamp)> {
+        self.batches().flat_map(|record| {
+            let entries = record.entries.iter();
+            entries
+                .filter(|entry| record.confirmed_at.is_none() || record.confirmed.contains(&entry.uid))
+                .filter_map(|entry| Some((entry, record.written_at?)))
+        })
+    }
 
     /// IDs whose deletion was confirmed, including those that have reappeared.
     #[must_use]

@@ -340,3 +340,33 @@ async fn point_in_time_is_passed_to_mover_and_disables_maintenance() {
         "MaintenanceDisabled"
     );
 }
+
+#[tokio::test]
+async fn index_blobs_above_the_threshold_warn_once_without_blocking() {
+    for (threshold, count, expected) in [
+        (None, 1000, Some("True")),
+        (None, 1001, Some("False")),
+        (Some(5), 6, Some("False")),
+        (Some(0), 5000, None),
+    ] {
+        let fixture = kopia_on_s3();
+        fixture.server.edit(&repository_path(), |r| {
+            r["spec"]["health"]["indexBlobWarnThreshold"] = json!(threshold)
+        });
+        fixture
+            .connects_with(json!({ "created": false, "snapshots": 0, "indexBlobs": count }))
+            .await;
+        fixture.reconcile_repository().await;
+        let status = fixture.nas()["status"].take();
+        assert_eq!(status["storageStats"]["indexBlobCount"], count);
+        let condition = status["conditions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|c| c["type"] == "IndexBlobHealth");
+        assert_eq!(condition.and_then(|c| c["status"].as_str()), expected);
+        let events = fixture.server.writes(&Method::POST, "/events");
+        let warnings = events.iter().filter(|e| e.body["reason"] == "TooManyIndexBlobs");
+        assert_eq!(warnings.count(), usize::from(expected == Some("False")));
+    }
+}

@@ -38,6 +38,7 @@ mod prunes;
 mod quota;
 mod reappeared;
 mod regressions;
+mod replication;
 mod restores;
 mod schedule_deleted;
 mod schedules;
@@ -50,6 +51,7 @@ mod tenant_faults;
 mod uninstalled;
 mod upgrade;
 mod verification;
+mod web_ui;
 
 use axum::http::{Method, StatusCode};
 use fixture::{Fixture, JOBS, repository_path, snapshot_path};

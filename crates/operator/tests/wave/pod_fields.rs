@@ -28,7 +28,7 @@ pub fn mover_settings() -> Value {
 }
 
 /// Asserts that the Job's pod has every setting of [`mover_settings`].
-fn assert_mover_settings(job: &Value) {
+pub fn assert_mover_settings(job: &Value) {
     let pod = &job["spec"]["template"]["spec"];
     let container = &pod["containers"][0];
     for (path, expected) in [

@@ -245,3 +245,14 @@ async fn scratch_volume_uses_policy_then_repository_settings() {
         }
     }
 }
+
+#[tokio::test]
+async fn scratch_class_without_a_size_warns_and_still_verifies() {
+    let mut deep = yearly();
+    deep["storageClassName"] = json!("fast");
+    let fixture = verifying(json!({ "deep": deep }));
+    let job = run(&fixture, &checked(1, &[])).await;
+    assert!(named(&job["spec"]["template"]["spec"]["volumes"], "target")["emptyDir"].is_object());
+    let events = fixture.server.writes(&axum::http::Method::POST, "/events");
+    assert_eq!(events[0].body["reason"], "StorageClassIgnored");
+}

@@ -28,7 +28,11 @@ const KINDS: &[(&str, &str, &[&[Unsupported]])] = &[
     ("SnapshotSchedule", "snapshotschedules", &[unsupported::SCHEDULE]),
     ("Snapshot", "snapshots", &[unsupported::SNAPSHOT]),
     ("Restore", "restores", &[unsupported::RESTORE]),
-("RepositoryReplication", "repositoryreplications", &[unsupported::REPLICATION]),
+    (
+        "RepositoryReplication",
+        "repositoryreplications",
+        &[unsupported::REPLICATION],
+    ),
     ("Maintenance", "maintenances", &[unsupported::MAINTENANCE]),
 ];
 

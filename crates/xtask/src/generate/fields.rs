@@ -33,7 +33,7 @@ error that names the field.
         ("Snapshot", "", unsupported::SNAPSHOT),
         ("Restore", "", unsupported::RESTORE),
         ("Maintenance", "", unsupported::MAINTENANCE),
-("RepositoryReplication", "", unsupported::REPLICATION),
+        ("RepositoryReplication", "", unsupported::REPLICATION),
     ];
     for (kind, before, fields) in kinds {
         text.push_str(&format!("\n## {kind}\n\n{before}"));
@@ -68,7 +68,7 @@ fn rules() -> Vec<(&'static str, &'static str)> {
         ("Snapshot", rules::SNAPSHOT),
         ("Restore", rules::RESTORE),
         ("Maintenance", rules::MAINTENANCE),
-("RepositoryReplication", rules::REPLICATION),
+        ("RepositoryReplication", rules::REPLICATION),
         ("Artifact", rules::ARTIFACT),
         ("BackupStore", rules::STORE),
     ];

@@ -139,6 +139,21 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
          unmanaged snapshots or a user runs the command in the message.",
     ),
     (
+        conditions::INDEX_BLOB_HEALTH,
+        REPOSITORIES,
+        "False (TooManyIndexBlobs) above `spec.health.indexBlobWarnThreshold`. Backups continue.",
+    ),
+    (
+        conditions::SERVER_READY,
+        REPOSITORIES,
+        "kopia's web UI is running. If False, the message names the cause.",
+    ),
+    (
+        conditions::SERVER_UNPROTECTED,
+        REPOSITORIES,
+        "kopia's web UI is writable (ServerWritable) or has no login (ServerUnauthenticated).",
+    ),
+    (
         conditions::STORAGE_AT_RISK,
         REPOSITORIES,
         "The repository's PersistentVolume has the reclaim policy Delete (ReclaimPolicyDelete), so deleting \

@@ -262,7 +262,7 @@ fn install(context: &Context) -> Result<Outcome> {
     }
     let mut set = vec![
         "quota.enforcement=true".to_owned(),
-"features.kopiaUi.enabled=true".to_owned(),
+        "features.kopiaUi.enabled=true".to_owned(),
         "features.credentialProjection.enabled=true".to_owned(),
         "features.hooks.enabled=true".to_owned(),
     ];

@@ -28,7 +28,7 @@ fn api(client: &Client, kind: &str, namespace: Option<&str>) -> Api<DynamicObjec
         "Job" => ("batch", "v1"),
         "Deployment" => ("apps", "v1"),
         "Pod" => ("", "v1"),
-        "Namespace" | "Secret" => ("", "v1"),
+        "Namespace" | "Service" | "Secret" => ("", "v1"),
         "Role" | "RoleBinding" | "ClusterRole" | "ClusterRoleBinding" => ("rbac.authorization.k8s.io", "v1"),
         "ValidatingAdmissionPolicy" | "ValidatingAdmissionPolicyBinding" => {
             ("admissionregistration.k8s.io", "v1")

@@ -5,6 +5,7 @@
 mod fixture;
 mod hooks;
 mod ledger;
+mod repositories;
 mod secrets;
 mod tenants;
 

@@ -2,6 +2,7 @@
 
 mod backup_store;
 mod data;
+mod repositories;
 mod tenants;
 
 mod sources;

@@ -23,62 +23,112 @@ const OVERLAP_SECONDS: i64 = 3_600;
 
 /// Why nothing may be deleted from a copy of this repository now.
 pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
-if ctx.settings.deletions_paused { return Some("the Helm value deletions.paused is set".to_owned()); }
-let queue = ctx.cache.queue_of(&source.key);
-for view in ctx.cache.repositories_of(&queue) {
-if view.protection().held_through.is_some() || conditions::is_true(&view.status.conditions, conditions::MASS_DELETION_HELD) {
-return Some(format!("a mass deletion in {} awaits approval", view.key));
-}
-}
-for policy in ctx.cache.policies_of(&queue) {
-let key = ObjectKey::of(&*policy);
-let verified = policy.status.as_ref().and_then(|s| conditions::get(&s.conditions, conditions::VERIFIED));
-if verified.is_some_and(|c| c.reason == "SnapshotsDamaged") { return Some(format!("verification of SnapshotPolicy {key} found damage")); }
-let snapshots = ctx.cache.snapshots_of_policy(&key);
-if let Some(view) = snapshots.iter().find(|s| s.is_vanished() && ctx.cache.could_belong_to(s, &queue)) {
-return Some(format!("the data of Snapshot {} is missing from the source", view.key()));
-}
-}
-None
+    if ctx.settings.deletions_paused {
+        return Some("the Helm value deletions.paused is set".to_owned());
+    }
+    let queue = ctx.cache.queue_of(&source.key);
+    for view in ctx.cache.repositories_of(&queue) {
+        if view.protection().held_through.is_some()
+            || conditions::is_true(&view.status.conditions, conditions::MASS_DELETION_HELD)
+        {
+            return Some(format!("a mass deletion in {} awaits approval", view.key));
+        }
+    }
+    for policy in ctx.cache.policies_of(&queue) {
+        let key = ObjectKey::of(&*policy);
+        let verified = policy
+            .status
+            .as_ref()
+            .and_then(|s| conditions::get(&s.conditions, conditions::VERIFIED));
+        if verified.is_some_and(|c| c.reason == "SnapshotsDamaged") {
+            return Some(format!("verification of SnapshotPolicy {key} found damage"));
+        }
+        let snapshots = ctx.cache.snapshots_of_policy(&key);
+        if let Some(view) = snapshots
+            .iter()
+            .find(|s| s.is_vanished() && ctx.cache.could_belong_to(s, &queue))
+        {
+            return Some(format!(
+                "the data of Snapshot {} is missing from the source",
+                view.key()
+            ));
+        }
+    }
+    None
 }
 
 /// Stores Holdfast's recent deletions and returns all that the copy may still lack. `None` without `deleteExtra`.
-pub async fn remember(ctx: &Context, replication: &RepositoryReplication, source: &RepositoryView) -> Result<Option<DeleteExtra>, Error> {
-if !replication.spec.sync.iter().any(|sync| sync.delete_extra) { return Ok(None); }
-let (api, name) = (ctx.api::<ConfigMap>(&ctx.settings.namespace), name(&ObjectKey::of(replication)));
-let map = api.get_opt(&name).await?;
-let text = map.as_ref().and_then(|map| map.data.as_ref()?.get("deleted"));
-// The Unix time of each deletion.
-let stored: BTreeMap<String, i64> = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
-let mut deleted = stored.clone();
-let log = BatchLog::load(ctx, source.unique_id().unwrap_or_default()).await?;
-for (entry, at) in log.submitted() {
-let key = entry.start_time.map_or_else(|| digest(&entry.snapshot), |start| snapshot_key(&entry.source, start));
-let latest = deleted.entry(key).or_default();
-*latest = at.as_second().max(*latest);
-}
-let applied = replication.status.as_ref().and_then(|s| s.last_pruned_at).map_or(0, Timestamp::as_second);
-deleted.retain(|_, at| *at > applied - OVERLAP_SECONDS);
-let deleted: BTreeMap<_, _> = deleted.into_iter().take(DELETED_LIMIT).collect();
-if deleted != stored {
-let data = json!({ "deleted": serde_json::to_string(&deleted)? });
-let object = json!({ "metadata": managed_metadata(&ctx.settings.namespace, &name), "data": data });
-match &map {
-Some(map) => ctx.writer.update(map, object).await?,
-None => ctx.writer.create(&api, &serde_json::from_value(object)?).await?,
-};
-}
-Ok(Some(DeleteExtra { withheld: false, deleted: deleted.into_keys().collect(), approved: replication.annotations().get(names::ALLOW_MISSING_SNAPSHOTS).cloned() }))
+pub async fn remember(
+    ctx: &Context,
+    replication: &RepositoryReplication,
+    source: &RepositoryView,
+) -> Result<Option<DeleteExtra>, Error> {
+    if !replication.spec.sync.iter().any(|sync| sync.delete_extra) {
+        return Ok(None);
+    }
+    let (api, name) = (
+        ctx.api::<ConfigMap>(&ctx.settings.namespace),
+        name(&ObjectKey::of(replication)),
+    );
+    let map = api.get_opt(&name).await?;
+    let text = map.as_ref().and_then(|map| map.data.as_ref()?.get("deleted"));
+    // The Unix time of each deletion.
+    let stored: BTreeMap<String, i64> = text
+        .and_then(|text| serde_json::from_str(text).ok())
+        .unwrap_or_default();
+    let mut deleted = stored.clone();
+    let log = BatchLog::load(ctx, source.unique_id().unwrap_or_default()).await?;
+    for (entry, at) in log.submitted() {
+        let key = entry.start_time.map_or_else(
+            || digest(&entry.snapshot),
+            |start| snapshot_key(&entry.source, start),
+        );
+        let latest = deleted.entry(key).or_default();
+        *latest = at.as_second().max(*latest);
+    }
+    let applied = replication
+        .status
+        .as_ref()
+        .and_then(|s| s.last_pruned_at)
+        .map_or(0, Timestamp::as_second);
+    deleted.retain(|_, at| *at > applied - OVERLAP_SECONDS);
+    let deleted: BTreeMap<_, _> = deleted.into_iter().take(DELETED_LIMIT).collect();
+    if deleted != stored {
+        let data = json!({ "deleted": serde_json::to_string(&deleted)? });
+        let object = json!({ "metadata": managed_metadata(&ctx.settings.namespace, &name), "data": data });
+        match &map {
+            Some(map) => ctx.writer.update(map, object).await?,
+            None => ctx.writer.create(&api, &serde_json::from_value(object)?).await?,
+        };
+    }
+    Ok(Some(DeleteExtra {
+        withheld: false,
+        deleted: deleted.into_keys().collect(),
+        approved: replication
+            .annotations()
+            .get(names::ALLOW_MISSING_SNAPSHOTS)
+            .cloned(),
+    }))
 }
 
 /// Deletes the ConfigMap of a deleted RepositoryReplication.
 pub async fn forget(ctx: &Context, key: &ObjectKey) -> Result<(), Error> {
-if let Some(map) = ctx.api::<ConfigMap>(&ctx.settings.namespace).get_opt(&name(key)).await? { ctx.writer.delete_unchanged(&map).await?; }
-Ok(())
+    if let Some(map) = ctx
+        .api::<ConfigMap>(&ctx.settings.namespace)
+        .get_opt(&name(key))
+        .await?
+    {
+        ctx.writer.delete_unchanged(&map).await?;
+    }
+    Ok(())
 }
 
 /// Tenants choose the key, so the hash must resist collisions.
 fn name(key: &ObjectKey) -> String {
-let hash: String = Sha256::digest(key.to_string()).iter().take(16).map(|b| format!("{b:02x}")).collect();
-format!("holdfast-replication-{hash}")
+    let hash: String = Sha256::digest(key.to_string())
+        .iter()
+        .take(16)
+        .map(|b| format!("{b:02x}"))
+        .collect();
+    format!("holdfast-replication-{hash}")
 }

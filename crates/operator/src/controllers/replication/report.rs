@@ -15,89 +15,180 @@ const REPLICATED: &str = "Replicated";
 
 /// The current state of a replication.
 pub enum Activity {
-/// Waiting for the run at this time.
-Scheduled(Timestamp),
-/// A Job exists. Holds a description of its progress.
-Running(String),
-Blocked(Blocked<&'static str>),
-Suspended,
+    /// Waiting for the run at this time.
+    Scheduled(Timestamp),
+    /// A Job exists. Holds a description of its progress.
+    Running(String),
+    Blocked(Blocked<&'static str>),
+    Suspended,
 }
 
 /// Records a finished Job, unless that was already done.
 pub async fn record(ctx: &Context, replication: &RepositoryReplication, job: &MoverJob) -> Result<(), Error> {
-let (mut status, now) = (replication.status.clone().unwrap_or_default(), ctx.clock.now());
-let previous = status.last_run.take().unwrap_or_default();
-if previous.job_uid == job.job.uid() { return Ok(()); }
-let (result, mut failures) = (parse_result(job), previous.failures.saturating_add(1));
-let (reason, message) = describe(&ObjectKey::of(replication), &result, job.job.annotation(names::DELETE_EXTRA_WITHHELD));
-if let Ok(Replicated::Copied { blobs, bytes, damaged: 0, .. }) = result {
-failures = 0;
-status.last_replicated = Some(now);
-(status.last_replicated_blobs, status.last_replicated_bytes) = (Some(blobs), Some(bytes));
-}
-if reason == REPLICATED && replication.spec.sync.iter().any(|sync| sync.delete_extra) {
-status.last_pruned_at = job.job.metadata.creation_timestamp.as_ref().map(|t| t.0);
-}
-status.last_run = Some(ReplicationRun { finished_at: now, job_uid: job.job.uid().to_owned(), request: job.job.annotation(names::RUN_REQUESTED).unwrap_or_default().to_owned(), failures, reason: reason.to_owned(), message: message.clone() });
-update(ctx, replication, &status).await?;
-if reason != REPLICATED { ctx.events.warn(replication, reason, &message, "CheckRepository").await; }
-Ok(())
+    let (mut status, now) = (replication.status.clone().unwrap_or_default(), ctx.clock.now());
+    let previous = status.last_run.take().unwrap_or_default();
+    if previous.job_uid == job.job.uid() {
+        return Ok(());
+    }
+    let (result, mut failures) = (parse_result(job), previous.failures.saturating_add(1));
+    let (reason, message) = describe(
+        &ObjectKey::of(replication),
+        &result,
+        job.job.annotation(names::DELETE_EXTRA_WITHHELD),
+    );
+    if let Ok(Replicated::Copied {
+        blobs,
+        bytes,
+        damaged: 0,
+        ..
+    }) = result
+    {
+        failures = 0;
+        status.last_replicated = Some(now);
+        (status.last_replicated_blobs, status.last_replicated_bytes) = (Some(blobs), Some(bytes));
+    }
+    if reason == REPLICATED && replication.spec.sync.iter().any(|sync| sync.delete_extra) {
+        status.last_pruned_at = job.job.metadata.creation_timestamp.as_ref().map(|t| t.0);
+    }
+    status.last_run = Some(ReplicationRun {
+        finished_at: now,
+        job_uid: job.job.uid().to_owned(),
+        request: job
+            .job
+            .annotation(names::RUN_REQUESTED)
+            .unwrap_or_default()
+            .to_owned(),
+        failures,
+        reason: reason.to_owned(),
+        message: message.clone(),
+    });
+    update(ctx, replication, &status).await?;
+    if reason != REPLICATED {
+        ctx.events
+            .warn(replication, reason, &message, "CheckRepository")
+            .await;
+    }
+    Ok(())
 }
 
 fn parse_result(job: &MoverJob) -> Result<Replicated, String> {
-let outcome = job.output.outcome().map_err(ToString::to_string)?;
-match (&outcome.error, &outcome.result) {
-(Some(failure), _) => Err(failure.message.clone()),
-(None, OperationResult::Replicated(result)) => Ok(result.clone()),
-(None, _) => Err(UNEXPECTED_RESULT.to_owned()),
-}
+    let outcome = job.output.outcome().map_err(ToString::to_string)?;
+    match (&outcome.error, &outcome.result) {
+        (Some(failure), _) => Err(failure.message.clone()),
+        (None, OperationResult::Replicated(result)) => Ok(result.clone()),
+        (None, _) => Err(UNEXPECTED_RESULT.to_owned()),
+    }
 }
 
-fn describe(key: &ObjectKey, result: &Result<Replicated, String>, withheld: Option<&str>) -> (&'static str, String) {
-match (result, withheld) {
-(Err(error), _) => ("ReplicationFailed", format!("Replication failed and will be retried: {error}")),
-(Ok(Replicated::Missing { count, first, token }), _) => ("SnapshotsMissing", format!(
-"Replication is stopped, because the source lost {count} snapshots that Holdfast did not \
+fn describe(
+    key: &ObjectKey,
+    result: &Result<Replicated, String>,
+    withheld: Option<&str>,
+) -> (&'static str, String) {
+    match (result, withheld) {
+        (Err(error), _) => (
+            "ReplicationFailed",
+            format!("Replication failed and will be retried: {error}"),
+        ),
+        (Ok(Replicated::Missing { count, first, token }), _) => (
+            "SnapshotsMissing",
+            format!(
+                "Replication is stopped, because the source lost {count} snapshots that Holdfast did not \
                  delete, including ID {first}. The destination still has them. To remove them there too and \
-                 resume: kubectl -n {} annotate repositoryreplication/{} {}={token} --overwrite", key.namespace, key.name, names::ALLOW_MISSING_SNAPSHOTS)),
-(Ok(Replicated::Copied { damaged: damaged @ 1.., .. }), _) => ("SourceDamaged", format!(
-"{damaged} snapshots are damaged in the source. New data was copied, and no object was \
-                 deleted from the destination. Run verification to find the snapshots.")),
-(Ok(Replicated::Copied { blobs, .. }), Some(cause)) => ("DeleteExtraWithheld", format!("Copied {blobs} objects and deleted none, because {cause}.")),
-(Ok(Replicated::Copied { blobs, deleted, .. }), None) => (REPLICATED, format!("Copied {blobs} objects and deleted {deleted}.")),
-}
+                 resume: kubectl -n {} annotate repositoryreplication/{} {}={token} --overwrite",
+                key.namespace,
+                key.name,
+                names::ALLOW_MISSING_SNAPSHOTS
+            ),
+        ),
+        (
+            Ok(Replicated::Copied {
+                damaged: damaged @ 1..,
+                ..
+            }),
+            _,
+        ) => (
+            "SourceDamaged",
+            format!(
+                "{damaged} snapshots are damaged in the source. New data was copied, and no object was \
+                 deleted from the destination. Run verification to find the snapshots."
+            ),
+        ),
+        (Ok(Replicated::Copied { blobs, .. }), Some(cause)) => (
+            "DeleteExtraWithheld",
+            format!("Copied {blobs} objects and deleted none, because {cause}."),
+        ),
+        (Ok(Replicated::Copied { blobs, deleted, .. }), None) => (
+            REPLICATED,
+            format!("Copied {blobs} objects and deleted {deleted}."),
+        ),
+    }
 }
 
 /// Derives the phase, conditions and metrics from the activity and the last run.
-pub async fn write(ctx: &Context, replication: &RepositoryReplication, activity: &Activity) -> Result<(), Error> {
-let mut status = replication.status.clone().unwrap_or_default();
-let (phase, state, reason, message): (_, _, &str, &str) = match (activity, &status.last_run) {
-(Activity::Suspended, _) => ("Suspended", State::Suspended, "Suspended", "spec.suspend is set."),
-(Activity::Blocked(Blocked { reason, message }), _) => match *reason {
-"InvalidSpec" | "InvalidSchedule" | "NamespaceNotAllowed" => ("Failed", State::Stalled, *reason, message),
-_ => ("Pending", State::Reconciling, *reason, message),
-},
-(Activity::Running(message), _) => ("Replicating", State::Reconciling, "Replicating", message),
-(Activity::Scheduled(_), None) => ("Pending", State::Ready, "Scheduled", "Waiting for the scheduled time."),
-(Activity::Scheduled(_), Some(run)) if run.failures > 0 => ("Failed", State::Stalled, &run.reason, &run.message),
-(Activity::Scheduled(_), Some(run)) => ("Succeeded", State::Ready, &run.reason, &run.message),
-};
-ConditionSet::new(&mut status.conditions, &replication.metadata, ctx.clock.now()).set_state(state, reason, message);
-status.phase = Some(phase.to_owned());
-status.observed_generation = replication.metadata.generation;
-status.destination_backend = Some(replication.spec.destination.s3.as_ref().map_or("filesystem", |_| "s3").to_owned());
-match activity {
-Activity::Scheduled(at) => status.next_scheduled_at = Some(*at),
-Activity::Suspended => status.next_scheduled_at = None,
-Activity::Running(_) | Activity::Blocked(_) => {}
-}
-let failed = matches!(activity, Activity::Blocked(_)) || status.last_run.iter().any(|run| run.failures > 0);
-let key = ObjectKey::of(replication);
-ctx.metrics.replication(&key.namespace, &key.name, status.last_replicated, failed && !replication.spec.suspend);
-update(ctx, replication, &status).await
+pub async fn write(
+    ctx: &Context,
+    replication: &RepositoryReplication,
+    activity: &Activity,
+) -> Result<(), Error> {
+    let mut status = replication.status.clone().unwrap_or_default();
+    let (phase, state, reason, message): (_, _, &str, &str) = match (activity, &status.last_run) {
+        (Activity::Suspended, _) => ("Suspended", State::Suspended, "Suspended", "spec.suspend is set."),
+        (Activity::Blocked(Blocked { reason, message }), _) => match *reason {
+            "InvalidSpec" | "InvalidSchedule" | "NamespaceNotAllowed" => {
+                ("Failed", State::Stalled, *reason, message)
+            }
+            _ => ("Pending", State::Reconciling, *reason, message),
+        },
+        (Activity::Running(message), _) => ("Replicating", State::Reconciling, "Replicating", message),
+        (Activity::Scheduled(_), None) => (
+            "Pending",
+            State::Ready,
+            "Scheduled",
+            "Waiting for the scheduled time.",
+        ),
+        (Activity::Scheduled(_), Some(run)) if run.failures > 0 => {
+            ("Failed", State::Stalled, &run.reason, &run.message)
+        }
+        (Activity::Scheduled(_), Some(run)) => ("Succeeded", State::Ready, &run.reason, &run.message),
+    };
+    ConditionSet::new(&mut status.conditions, &replication.metadata, ctx.clock.now())
+        .set_state(state, reason, message);
+    status.phase = Some(phase.to_owned());
+    status.observed_generation = replication.metadata.generation;
+    status.destination_backend = Some(
+        replication
+            .spec
+            .destination
+            .s3
+            .as_ref()
+            .map_or("filesystem", |_| "s3")
+            .to_owned(),
+    );
+    match activity {
+        Activity::Scheduled(at) => status.next_scheduled_at = Some(*at),
+        Activity::Suspended => status.next_scheduled_at = None,
+        Activity::Running(_) | Activity::Blocked(_) => {}
+    }
+    let failed =
+        matches!(activity, Activity::Blocked(_)) || status.last_run.iter().any(|run| run.failures > 0);
+    let key = ObjectKey::of(replication);
+    ctx.metrics.replication(
+        &key.namespace,
+        &key.name,
+        status.last_replicated,
+        failed && !replication.spec.suspend,
+    );
+    update(ctx, replication, &status).await
 }
 
-async fn update(ctx: &Context, replication: &RepositoryReplication, status: &ReplicationStatus) -> Result<(), Error> {
-if let Some(patch) = diff::merge_patch(&replication.status.clone().unwrap_or_default(), status) { ctx.writer.update_status(replication, patch).await?; }
-Ok(())
+async fn update(
+    ctx: &Context,
+    replication: &RepositoryReplication,
+    status: &ReplicationStatus,
+) -> Result<(), Error> {
+    if let Some(patch) = diff::merge_patch(&replication.status.clone().unwrap_or_default(), status) {
+        ctx.writer.update_status(replication, patch).await?;
+    }
+    Ok(())
 }

@@ -12,37 +12,56 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub fn resolve(ctx: &Context, replication: &RepositoryReplication) -> Checked<Arc<RepositoryView>> {
-let (spec, namespace) = (&replication.spec, replication.metadata.namespace.as_deref().unwrap_or_default());
-if let Some(error) = validate::replication(spec, Some(namespace)).first() { return Err(blocked("InvalidSpec", error.to_string())); }
-let source = access::find(&ctx.cache, keys::resolve(&spec.source_ref, namespace).as_ref()).map_err(|message| blocked("RepositoryNotFound", message))?;
-if namespace != source.job_namespace(&ctx.settings.namespace) {
-access::check_namespace(&ctx.cache, &source, namespace).map_err(|message| blocked("NamespaceNotAllowed", message))?;
-}
-let problem = if source.spec.engine != Engine::Kopia {
-"spec.sourceRef: RepositoryReplication requires engine Kopia. Use spec.repositories in the \
+    let (spec, namespace) = (
+        &replication.spec,
+        replication.metadata.namespace.as_deref().unwrap_or_default(),
+    );
+    if let Some(error) = validate::replication(spec, Some(namespace)).first() {
+        return Err(blocked("InvalidSpec", error.to_string()));
+    }
+    let source = access::find(&ctx.cache, keys::resolve(&spec.source_ref, namespace).as_ref())
+        .map_err(|message| blocked("RepositoryNotFound", message))?;
+    if namespace != source.job_namespace(&ctx.settings.namespace) {
+        access::check_namespace(&ctx.cache, &source, namespace)
+            .map_err(|message| blocked("NamespaceNotAllowed", message))?;
+    }
+    let problem = if source.spec.engine != Engine::Kopia {
+        "spec.sourceRef: RepositoryReplication requires engine Kopia. Use spec.repositories in the \
          SnapshotPolicy for a second Restic repository."
-} else if source.s3().is_some_and(|s3| s3.point_in_time.is_some()) {
-"spec.sourceRef: a repository with pointInTime cannot be replicated. Name the live repository."
-} else if overlap(&source.spec.backend, &spec.destination) {
-"spec.destination overlaps with the source. Use another volume, bucket or prefix."
-} else { return Ok(source); };
-Err(blocked("InvalidSpec", problem))
+    } else if source.s3().is_some_and(|s3| s3.point_in_time.is_some()) {
+        "spec.sourceRef: a repository with pointInTime cannot be replicated. Name the live repository."
+    } else if overlap(&source.spec.backend, &spec.destination) {
+        "spec.destination overlaps with the source. Use another volume, bucket or prefix."
+    } else {
+        return Ok(source);
+    };
+    Err(blocked("InvalidSpec", problem))
 }
 
 pub fn check_ready(source: &RepositoryView) -> Checked<()> {
-let is_ready = source.status.phase == Some(RepositoryPhase::Ready);
-if is_ready && access::is_initialized(source) && !source.spec.suspend { return Ok(()); }
-Err(blocked("RepositoryNotReady", format!("Waiting for {} to become Ready.", source.key)))
+    let is_ready = source.status.phase == Some(RepositoryPhase::Ready);
+    if is_ready && access::is_initialized(source) && !source.spec.suspend {
+        return Ok(());
+    }
+    Err(blocked(
+        "RepositoryNotReady",
+        format!("Waiting for {} to become Ready.", source.key),
+    ))
 }
 
 fn overlap(first: &Backend, second: &Backend) -> bool {
-if let (Some(a), Some(b)) = (&first.s3, &second.s3) {
-let nested = a.prefix.starts_with(&b.prefix) || b.prefix.starts_with(&a.prefix);
-return nested && a.bucket == b.bucket && a.endpoint == b.endpoint;
-}
-let (Some(a), Some(b)) = (&first.filesystem, &second.filesystem) else { return false; };
-match (&a.volume.nfs, &b.volume.nfs) {
-(Some(a), Some(b)) => a.server == b.server && (Path::new(&a.path).starts_with(&b.path) || Path::new(&b.path).starts_with(&a.path)),
-_ => a.volume == b.volume,
-}
+    if let (Some(a), Some(b)) = (&first.s3, &second.s3) {
+        let nested = a.prefix.starts_with(&b.prefix) || b.prefix.starts_with(&a.prefix);
+        return nested && a.bucket == b.bucket && a.endpoint == b.endpoint;
+    }
+    let (Some(a), Some(b)) = (&first.filesystem, &second.filesystem) else {
+        return false;
+    };
+    match (&a.volume.nfs, &b.volume.nfs) {
+        (Some(a), Some(b)) => {
+            a.server == b.server
+                && (Path::new(&a.path).starts_with(&b.path) || Path::new(&b.path).starts_with(&a.path))
+        }
+        _ => a.volume == b.volume,
+    }
 }

@@ -137,7 +137,7 @@ async fn record_connection(
         report::expiring(status, connection.expiring.as_ref(), generation, now);
         report::parameters(status, connection.parameters_error.as_deref(), generation, now);
         status.storage_stats = Some(StorageStats {
-index_blob_count: connection.index_blobs,
+            index_blob_count: connection.index_blobs,
             snapshot_count: i64::try_from(snapshots).ok(),
             last_observed_at: Some(now),
             total_size: status.storage_stats.as_ref().and_then(|s| s.total_size),

@@ -83,7 +83,7 @@ pub struct Connection {
     pub parameters_error: Option<String>,
     /// Set if the Job extended the object locks.
     pub protected_until: Option<Timestamp>,
-pub index_blobs: Option<u64>,
+    pub index_blobs: Option<u64>,
 }
 
 pub const CONNECTED: &str = "The repository is connected.";
@@ -219,7 +219,7 @@ fn bootstrap_result(facts: &Facts, job: &MoverJob, retry_at: Timestamp) -> Step 
             expiring,
             parameters_refused,
             protected_until,
-index_blobs,
+            index_blobs,
         },
         Some(unique_id),
     ) = (outcome.result, outcome.unique_id)
@@ -240,7 +240,7 @@ index_blobs,
         expiring,
         parameters_error: parameters_refused,
         protected_until,
-index_blobs,
+        index_blobs,
     })
 }
 

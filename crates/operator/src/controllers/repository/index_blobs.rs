@@ -11,24 +11,44 @@ const DEFAULT_THRESHOLD: u32 = 1_000;
 const TOO_MANY: &str = "TooManyIndexBlobs";
 
 pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: Timestamp) {
-let configured = view.spec.health.as_ref().and_then(|health| health.index_blob_warn_threshold);
-let threshold = u64::from(configured.unwrap_or(DEFAULT_THRESHOLD));
-let count = status.storage_stats.as_ref().and_then(|stats| stats.index_blob_count);
-let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
-match count.filter(|_| threshold > 0) {
-None => list.clear(INDEX_BLOB_HEALTH),
-Some(count) if count > threshold => {
-let message = format!("The repository has {count} index blobs, more than spec.health.indexBlobWarnThreshold \
+    let configured = view
+        .spec
+        .health
+        .as_ref()
+        .and_then(|health| health.index_blob_warn_threshold);
+    let threshold = u64::from(configured.unwrap_or(DEFAULT_THRESHOLD));
+    let count = status
+        .storage_stats
+        .as_ref()
+        .and_then(|stats| stats.index_blob_count);
+    let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
+    match count.filter(|_| threshold > 0) {
+        None => list.clear(INDEX_BLOB_HEALTH),
+        Some(count) if count > threshold => {
+            let message = format!(
+                "The repository has {count} index blobs, more than spec.health.indexBlobWarnThreshold \
                  ({threshold}), which slows down every Job. Check that maintenance runs, or lower \
-                 spec.parameters.epoch.minDuration.");
-list.set(INDEX_BLOB_HEALTH, false, TOO_MANY, &message);
-}
-Some(_) => list.set(INDEX_BLOB_HEALTH, true, "BelowThreshold", &format!("The repository has at most {threshold} index blobs.")),
-}
+                 spec.parameters.epoch.minDuration."
+            );
+            list.set(INDEX_BLOB_HEALTH, false, TOO_MANY, &message);
+        }
+        Some(_) => list.set(
+            INDEX_BLOB_HEALTH,
+            true,
+            "BelowThreshold",
+            &format!("The repository has at most {threshold} index blobs."),
+        ),
+    }
 }
 
 /// Emits an event if the count has just crossed the threshold.
 pub async fn warn_once(ctx: &Context, before: &RepositoryView, after: &RepositoryStatus) {
-let exceeded = [&before.status, after].map(|status| conditions::get(&status.conditions, INDEX_BLOB_HEALTH).filter(|c| c.reason == TOO_MANY));
-if let [None, Some(condition)] = exceeded { ctx.events.warn(before, TOO_MANY, &condition.message, "CheckMaintenance").await; }
+    let exceeded = [&before.status, after].map(|status| {
+        conditions::get(&status.conditions, INDEX_BLOB_HEALTH).filter(|c| c.reason == TOO_MANY)
+    });
+    if let [None, Some(condition)] = exceeded {
+        ctx.events
+            .warn(before, TOO_MANY, &condition.message, "CheckMaintenance")
+            .await;
+    }
 }

@@ -23,10 +23,10 @@ pub async fn write(
     let updated = status::update(ctx, view, |status| {
         change(status);
         fill(status, facts, reason, message, now);
-super::index_blobs::set_condition(status, view, now);
+        super::index_blobs::set_condition(status, view, now);
     })
     .await?;
-super::index_blobs::warn_once(ctx, view, &updated.status).await;
+    super::index_blobs::warn_once(ctx, view, &updated.status).await;
     let action = match updated.status.phase.filter(|p| Some(*p) != view.status.phase) {
         Some(RepositoryPhase::Degraded) => "CheckBackend",
         Some(RepositoryPhase::Failed) => "FixSpec",

@@ -72,7 +72,7 @@ fn outcome(unique_id: Option<&str>, error: Option<FailureClass>) -> Output {
             expiring: None,
             parameters_refused: None,
             protected_until: None,
-index_blobs: None,
+            index_blobs: None,
         },
         Some(_) => OperationResult::None,
     };

@@ -68,7 +68,7 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
         mover.annotate(names::RUN_REQUESTED, request);
     }
     if deep {
-        mover.scratch = Some(scratch_volume(spec, &repository)?);
+        mover.scratch = Some(scratch_volume(ctx, policy, spec, &repository).await);
     }
     jobs::start_if(ctx, mover, is_current(ctx, policy, &key)).await??;
     Ok(())
@@ -103,22 +103,32 @@ fn usable_repository(
 }
 
 /// The volume source for a test restore. Kubernetes deletes the volume with the pod.
-fn scratch_volume(spec: &Verification, repository: &RepositoryView) -> Checked<Value> {
+async fn scratch_volume(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    spec: &Verification,
+    repository: &RepositoryView,
+) -> Value {
     let own = spec.deep.clone().unwrap_or_default();
     let defaults = repository.mover_defaults().scratch.unwrap_or_default();
     match (
         own.capacity.or(defaults.capacity),
         own.storage_class_name.or(defaults.storage_class_name),
     ) {
-        (None, None) => Ok(json!({ "emptyDir": {} })),
-        (None, Some(_)) => Err(blocked(
-            "InvalidSpec",
-            "A scratch StorageClass needs a size. Set spec.verification.deep.capacity.",
-        )),
-        (Some(capacity), class) => Ok(json!({ "ephemeral": { "volumeClaimTemplate": { "spec": {
+        (None, class) => {
+            if class.is_some() {
+                let note = "The test restore uses an emptyDir, because its StorageClass has no size. Set \
+                    spec.verification.deep.capacity.";
+                ctx.events
+                    .warn(policy, "StorageClassIgnored", note, "FixSpec")
+                    .await;
+            }
+            json!({ "emptyDir": {} })
+        }
+        (Some(capacity), class) => json!({ "ephemeral": { "volumeClaimTemplate": { "spec": {
             "accessModes": ["ReadWriteOnce"],
             "storageClassName": class,
             "resources": { "requests": { "storage": capacity } },
-        } } } })),
+        } } } }),
     }
 }

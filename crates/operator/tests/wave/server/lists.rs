@@ -144,7 +144,7 @@ fn list_kind(plural: &str) -> String {
         "snapshotschedules" => "SnapshotSchedule",
         "restores" => "Restore",
         "repositoryreplications" => "RepositoryReplication",
-"maintenances" => "Maintenance",
+        "maintenances" => "Maintenance",
         "snapshots" => "Snapshot",
         "configmaps" => "ConfigMap",
         "namespaces" => "Namespace",

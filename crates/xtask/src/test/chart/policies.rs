@@ -73,9 +73,18 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
             "holdfast-secret-references",
             vec![quoted(names::OPERATOR_NAMESPACE), "check('get')".to_owned()],
         ),
-("holdfast-replications", vec![quoted(names::ALLOW_MISSING_SNAPSHOTS), "check('update')".to_owned()]),
-("holdfast-ui-authors", vec!["check('create')".to_owned()]),
-("holdfast-ui-objects", vec![operator.clone(), quoted(names::SERVER_COMPONENT)]),
+        (
+            "holdfast-replications",
+            vec![
+                quoted(names::ALLOW_MISSING_SNAPSHOTS),
+                "check('update')".to_owned(),
+            ],
+        ),
+        ("holdfast-ui-authors", vec!["check('create')".to_owned()]),
+        (
+            "holdfast-ui-objects",
+            vec![operator.clone(), quoted(names::SERVER_COMPONENT)],
+        ),
         ("holdfast-artifact-deletion", vec![operator.clone()]),
         (
             "holdfast-backup-stores",
@@ -206,7 +215,10 @@ fn check_policy(policy: &Value) -> Result<()> {
         let name = &policy["metadata"]["name"];
         let records_alone = name == DELETION_POLICY && rule["resources"] == json!(["artifacts"]);
         let secrets = name == SECRETS_POLICY && rule["resources"] == json!(["secrets"]);
-        let of_the_operator = (secrets || name == "holdfast-staging" || name == "holdfast-staged-contents" || name == "holdfast-ui-objects")
+        let of_the_operator = (secrets
+            || name == "holdfast-staging"
+            || name == "holdfast-staged-contents"
+            || name == "holdfast-ui-objects")
             && list(&spec["matchConditions"]).iter().any(|condition| {
                 let expression = condition["expression"].as_str().unwrap_or_default();
                 expression.starts_with("request.userInfo.username == '") && !expression.contains("||")

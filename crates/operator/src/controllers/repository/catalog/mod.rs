@@ -143,7 +143,10 @@ fn record_scan(
 fn storage_stats(status: &RepositoryStatus, listing: &[ListedSnapshot], now: Timestamp) -> StorageStats {
     let sizes = listing.iter().filter_map(|listed| listed.size_bytes);
     StorageStats {
-index_blob_count: status.storage_stats.as_ref().and_then(|stats| stats.index_blob_count),
+        index_blob_count: status
+            .storage_stats
+            .as_ref()
+            .and_then(|stats| stats.index_blob_count),
         snapshot_count: i64::try_from(listing.len()).ok(),
         total_size: i64::try_from(sizes.fold(0, u64::saturating_add)).ok(),
         last_observed_at: Some(now),

@@ -1,0 +1,233 @@
+//! Tests copying a repository with the real kopia. Requires `KOPIA_BIN`.
+
+use crate::privileged::walk;
+use crate::restores::restore_item;
+use crate::support::{Fixture, Run, batch, member, source};
+use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
+use holdfast_protocol::replication::{DeleteExtra, Replicated, Replication, snapshot_key};
+use holdfast_protocol::restore::Existing;
+use holdfast_protocol::work::{EngineKind, Operation, PinItem};
+use std::fs;
+use std::path::PathBuf;
+
+/// A blob that only the destination has.
+const EXTRA: &str = "copy/p/000/00000000000000000000000000000-s0.f";
+
+fn with_backup() -> Option<(Fixture, TakenSnapshot)> {
+    let fixture = crate::kopia::is_available().then(|| Fixture::with(EngineKind::Kopia))?;
+    let taken = fixture.back_up(0..1).remove(0);
+    Some((fixture, taken))
+}
+
+fn run(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Run {
+    let mut destination = fixture.spec(Operation::List {}).repository;
+    destination.path = fixture.path("copy").display().to_string();
+    let mount = destination.path.clone();
+    fixture.run(Operation::Replicate(Box::new(Replication {
+        destination,
+        mount,
+        parallel: 4,
+        delete_extra,
+    })))
+}
+
+fn replicate(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Replicated {
+    let run = run(fixture, delete_extra);
+    let OperationResult::Replicated(result) = &run.outcome().result else {
+        panic!("{}", run.message)
+    };
+    result.clone()
+}
+
+fn write(fixture: &Fixture, name: &str) {
+    fs::create_dir_all(fixture.path(name).parent().unwrap()).unwrap();
+    fs::write(fixture.path(name), "x").unwrap();
+}
+
+fn files(fixture: &Fixture, directory: &str) -> Vec<PathBuf> {
+    let mut files = walk(&fixture.path(directory));
+    files.retain(|path| path.is_file());
+    files.sort();
+    files
+}
+
+fn assert_copy_restores(fixture: &Fixture, taken: &TakenSnapshot) {
+    fixture.directory("target", 0o755);
+    let mut spec = fixture.spec(Operation::Restore {
+        item: restore_item(fixture, taken, Existing::Reject),
+    });
+    spec.repository.path = fixture.path("copy").display().to_string();
+    let run = fixture.run_spec(&spec);
+    assert_eq!(run.class(), None, "{}", run.message);
+    assert_eq!(
+        fs::read_to_string(fixture.path("target/sub/b")).unwrap(),
+        "b".repeat(500)
+    );
+}
+
+#[test]
+fn kopia_extra_blobs_are_deleted_only_on_request() {
+    let Some((fixture, taken)) = with_backup() else {
+        return;
+    };
+    let result = replicate(&fixture, None);
+    assert!(
+        matches!(
+            result,
+            Replicated::Copied {
+                blobs: 4..,
+                bytes: 1..,
+                ..
+            }
+        ),
+        "{result:?}"
+    );
+    write(&fixture, EXTRA);
+    for (withheld, deleted) in [(None, 0), (Some(true), 0), (Some(false), 1)] {
+        let rules = withheld.map(|withheld| DeleteExtra {
+            withheld,
+            ..DeleteExtra::default()
+        });
+        assert_eq!(
+            replicate(&fixture, rules),
+            Replicated::Copied {
+                blobs: 0,
+                bytes: 0,
+                deleted,
+                damaged: 0
+            }
+        );
+        assert_eq!(fixture.path(EXTRA).exists(), deleted == 0);
+    }
+    assert_copy_restores(&fixture, &taken);
+}
+
+#[test]
+fn kopia_unexplained_deletion_leaves_the_copy_unchanged() {
+    for approve in [false, true] {
+        let Some((fixture, taken)) = with_backup() else {
+            return;
+        };
+        replicate(&fixture, None);
+        write(&fixture, EXTRA);
+        let before = files(&fixture, "copy");
+        assert_eq!(fixture.run(batch(vec![member(&taken)])).result_codes(), "D");
+        let mut rules = DeleteExtra {
+            approved: Some("stale".to_owned()),
+            ..DeleteExtra::default()
+        };
+        let Replicated::Missing {
+            count: 1,
+            first,
+            token,
+        } = replicate(&fixture, Some(rules.clone()))
+        else {
+            panic!("the deletion was replicated")
+        };
+        assert_eq!((&first, files(&fixture, "copy")), (&taken.snapshot_id, before));
+        assert_copy_restores(&fixture, &taken);
+        if approve {
+            rules.approved = Some(token);
+        } else {
+            rules.deleted.insert(snapshot_key(&source(), taken.start_time));
+        }
+        assert!(matches!(
+            replicate(&fixture, Some(rules)),
+            Replicated::Copied { deleted: 1, .. }
+        ));
+    }
+}
+
+#[test]
+fn kopia_pinned_snapshot_does_not_count_as_missing() {
+    let Some((fixture, taken)) = with_backup() else {
+        return;
+    };
+    replicate(&fixture, None);
+    let item = PinItem {
+        uid: taken.uid,
+        snapshot_id: taken.snapshot_id,
+        source: source(),
+        start_time: Some(taken.start_time),
+        on: true,
+    };
+    assert_eq!(fixture.run(Operation::Pin { item }).class(), None);
+    assert!(matches!(
+        replicate(&fixture, Some(DeleteExtra::default())),
+        Replicated::Copied { .. }
+    ));
+}
+
+#[test]
+fn kopia_damage_in_the_source_does_not_reach_the_copy() {
+    let Some((fixture, taken)) = with_backup() else {
+        return;
+    };
+    replicate(&fixture, None);
+    let pack = files(&fixture, "repository/p").remove(0);
+    fs::write(&pack, "ransom").unwrap();
+    replicate(&fixture, Some(DeleteExtra::default()));
+    fs::remove_file(pack).unwrap();
+    let result = replicate(&fixture, Some(DeleteExtra::default()));
+    assert!(
+        matches!(
+            result,
+            Replicated::Copied {
+                deleted: 0,
+                damaged: 1,
+                ..
+            }
+        ),
+        "{result:?}"
+    );
+    assert_copy_restores(&fixture, &taken);
+}
+
+#[test]
+fn kopia_interrupted_copy_is_completed() {
+    let Some((fixture, taken)) = with_backup() else {
+        return;
+    };
+    replicate(&fixture, None);
+    for lost in ["copy/q", "copy/x", "copy"] {
+        for file in files(&fixture, lost) {
+            if !file.ends_with("kopia.repository.f") {
+                fs::remove_file(file).unwrap();
+            }
+        }
+        assert!(matches!(
+            replicate(&fixture, Some(DeleteExtra::default())),
+            Replicated::Copied { blobs: 1.., .. }
+        ));
+    }
+    assert_copy_restores(&fixture, &taken);
+}
+
+#[test]
+fn kopia_occupied_destination_is_rejected_unchanged() {
+    let Some((fixture, _)) = with_backup() else { return };
+    let assert_rejected = |expected: &str| {
+        let before = files(&fixture, "copy");
+        let run = run(&fixture, Some(DeleteExtra::default()));
+        assert!(
+            run.class().is_some() && run.message.contains(expected),
+            "{}",
+            run.message
+        );
+        assert_eq!(files(&fixture, "copy"), before);
+        fs::remove_dir_all(fixture.path("copy")).unwrap();
+    };
+    write(&fixture, "copy/photo.jpg");
+    assert_rejected("photo.jpg");
+    for name in ["copy/notes.f", "copy/notes/a.txt"] {
+        replicate(&fixture, None);
+        write(&fixture, name);
+        assert_rejected("`notes`");
+    }
+    fs::rename(
+        Fixture::with(EngineKind::Kopia).path("repository"),
+        fixture.path("copy"),
+    )
+    .unwrap();
+    assert_rejected("another repository");
+}

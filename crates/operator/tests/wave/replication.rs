@@ -1,0 +1,302 @@
+//! Tests scheduling, Jobs and reporting of RepositoryReplication.
+
+use crate::cluster_repository::{SHARED, shared};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
+use crate::pod_fields::{assert_mover_settings, kopia_fixture, merge, mover_settings, policy_path, work};
+use holdfast_api::names;
+use holdfast_core::schedule::Timetable;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::replication;
+use holdfast_operator::repository::batch_log;
+use holdfast_protocol::replication::digest;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::{Value, json};
+
+const PATH: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup/repositoryreplications/copy";
+
+/// Creates a replication of `nas` with `deleteExtra` whose run is due. Each field of `spec` replaces the default.
+fn create(fixture: &Fixture, spec: Value) {
+    let mut object = json!({
+        "apiVersion": names::API_VERSION, "kind": "RepositoryReplication",
+        "metadata": { "name": "copy", "namespace": "backup", "uid": "copy" },
+        "spec": {
+            "sourceRef": { "name": "nas" },
+            "destination": { "filesystem": { "volume": { "nfs": { "server": "far", "path": "/tank" } } } },
+            "schedule": { "cron": "0 3 1 1 *" },
+            "sync": { "deleteExtra": true, "parallel": 6 },
+        },
+    });
+    for (field, value) in spec.as_object().unwrap() {
+        object["spec"][field] = value.clone();
+    }
+    fixture.server.put(PATH, object);
+    fixture
+        .server
+        .set_created(PATH, Timestamp::now() - SignedDuration::from_hours(730 * 24));
+}
+
+/// Returns the reason of the Ready condition.
+async fn reconcile(fixture: &Fixture) -> String {
+    Box::pin(replication::reconcile(
+        &fixture.ctx,
+        &ObjectKey::new("backup", "copy"),
+    ))
+    .await
+    .unwrap();
+    fixture
+        .server
+        .get(PATH)
+        .map(|object| fixture.condition(&object, "Ready").1)
+        .unwrap_or_default()
+}
+
+async fn finish(fixture: &Fixture, result: Value) -> String {
+    let message = json!({ "version": 1, "uniqueId": "id", "result": { "replicated": result } });
+    fixture.end(&fixture.only_job().0, &message.to_string(), true);
+    reconcile(fixture).await;
+    let reason = reconcile(fixture).await;
+    assert!(fixture.server.under(JOBS).is_empty());
+    reason
+}
+
+fn copied(damaged: u64) -> Value {
+    json!({ "copied": { "blobs": 3, "bytes": 70, "deleted": 0, "damaged": damaged } })
+}
+
+fn input(fixture: &Fixture) -> Value {
+    work(&fixture.only_job().1)["operation"]["replicate"].take()
+}
+
+fn status(fixture: &Fixture) -> Value {
+    fixture.server.get(PATH).unwrap()["status"].take()
+}
+
+fn destination_volume(fixture: &Fixture) -> Value {
+    let volumes = fixture.only_job().1["spec"]["template"]["spec"]["volumes"].take();
+    volumes
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|v| v["name"] == "destination")
+        .unwrap()
+        .clone()
+}
+
+#[tokio::test]
+async fn due_run_copies_once_and_schedules_the_next() {
+    let fixture = kopia_fixture();
+    let schedule = json!({ "cron": "0 3 1 1 *", "timezone": "Asia/Kolkata", "jitter": "6h" });
+    create(
+        &fixture,
+        json!({ "mover": mover_settings(), "schedule": schedule }),
+    );
+    assert_eq!(reconcile(&fixture).await, "Replicating");
+    let job = fixture.only_job().1;
+    assert_mover_settings(&job);
+    let mounts = job["spec"]["template"]["spec"]["containers"][0]["volumeMounts"]
+        .as_array()
+        .unwrap();
+    assert!(
+        mounts
+            .iter()
+            .any(|m| m["name"] == "repository" && m["readOnly"] == true)
+    );
+    assert_eq!(input(&fixture)["parallel"], 6);
+    assert_eq!(finish(&fixture, copied(0)).await, "Replicated");
+    let status = status(&fixture);
+    let timetable = Timetable::new(
+        "0 3 1 1 *",
+        Some("Asia/Kolkata"),
+        SignedDuration::from_hours(6),
+        "copy",
+    );
+    assert_eq!(
+        status["nextScheduledAt"],
+        json!(timetable.unwrap().next_after(Timestamp::now()).unwrap())
+    );
+    assert_eq!(status["phase"], "Succeeded");
+    assert_eq!(status["lastReplicatedBytes"], 70);
+}
+
+#[tokio::test]
+async fn volume_destination_is_mounted() {
+    let nfs = json!({ "nfs": { "server": "far", "path": "/tank" } });
+    for (volume, mut expected) in [
+        (nfs.clone(), nfs),
+        (
+            json!({ "pvc": { "name": "data" } }),
+            json!({ "persistentVolumeClaim": { "claimName": "data" } }),
+        ),
+    ] {
+        let fixture = kopia_fixture();
+        fixture.run("a");
+        create(
+            &fixture,
+            json!({ "sync": {}, "destination": { "filesystem": { "path": "/a", "volume": volume } } }),
+        );
+        reconcile(&fixture).await;
+        expected["name"] = json!("destination");
+        assert_eq!(destination_volume(&fixture), expected);
+        assert_eq!(input(&fixture)["destination"]["path"], "/destination/a");
+        assert!(input(&fixture)["deleteExtra"].is_null());
+    }
+}
+
+#[tokio::test]
+async fn bucket_destination_has_its_own_credentials() {
+    for (tls, flag) in [
+        (json!({ "disableTls": true }), "disableTls"),
+        (json!({ "insecureSkipVerify": true }), "insecureSkipVerify"),
+        (
+            json!({ "caBundleRef": { "configMapName": "ca", "key": "root.pem" } }),
+            "privateCa",
+        ),
+    ] {
+        let fixture = kopia_fixture();
+        let s3 = json!({ "bucket": "b", "prefix": "p", "endpoint": "e", "region": "r", "tls": tls,
+            "auth": { "secretRef": { "name": "far" } } });
+        create(&fixture, json!({ "destination": { "s3": s3 } }));
+        assert_eq!(reconcile(&fixture).await, "MissingCredentialsSecret");
+        let data =
+            json!({ "AWS_ACCESS_KEY_ID": "eA==", "AWS_SECRET_ACCESS_KEY": "eA==", "root.pem": "eA==" });
+        for (plural, name) in [("secrets", "far"), ("configmaps", "ca")] {
+            fixture.server.put(
+                &format!("/api/v1/namespaces/backup/{plural}/{name}"),
+                json!({ "metadata": { "name": name }, "data": data }),
+            );
+        }
+        assert_eq!(reconcile(&fixture).await, "Replicating");
+        let bucket = input(&fixture)["destination"]["bucket"].take();
+        assert_eq!(
+            json!(["name", "prefix", "endpoint", "region", flag].map(|key| &bucket[key])),
+            json!(["b", "p", "e", "r", true])
+        );
+        let volume = destination_volume(&fixture);
+        assert_eq!(volume["projected"]["sources"][0]["secret"]["name"], "far");
+        assert_eq!(volume.to_string().contains("root.pem"), flag == "privateCa");
+    }
+}
+
+#[tokio::test]
+async fn unusable_source_or_destination_starts_no_job() {
+    let same = json!({ "filesystem": { "volume": { "pvc": { "name": "store" } } } });
+    let foreign =
+        json!({ "s3": { "bucket": "b", "auth": { "secretRef": { "name": "s", "namespace": "x" } } } });
+    let (restricted, degraded) = (shared(10), kopia_fixture());
+    restricted
+        .server
+        .edit(SHARED, |r| r["spec"]["allowedNamespaces"] = json!({ "list": [] }));
+    degraded
+        .server
+        .edit(&repository_path(), |r| r["status"]["phase"] = json!("Degraded"));
+    for (fixture, spec, reason) in [
+        (Fixture::new(10), json!({}), "InvalidSpec"),
+        (degraded, json!({}), "RepositoryNotReady"),
+        (
+            restricted,
+            json!({ "sourceRef": { "kind": "ClusterRepository", "name": "shared" } }),
+            "NamespaceNotAllowed",
+        ),
+        (
+            kopia_fixture(),
+            json!({ "sourceRef": { "name": "other" } }),
+            "RepositoryNotFound",
+        ),
+        (
+            kopia_fixture(),
+            json!({ "sourceRef": { "name": "nas", "namespace": "x" } }),
+            "InvalidSpec",
+        ),
+        (kopia_fixture(), json!({ "destination": same }), "InvalidSpec"),
+        (kopia_fixture(), json!({ "destination": foreign }), "InvalidSpec"),
+        (kopia_fixture(), json!({ "suspend": true }), "Suspended"),
+    ] {
+        create(&fixture, spec.clone());
+        assert_eq!(reconcile(&fixture).await, reason, "{spec}");
+        assert!(fixture.server.under(JOBS).is_empty());
+    }
+}
+
+#[tokio::test]
+async fn hold_damage_or_vanished_snapshot_withholds_delete_extra() {
+    let condition = |kind, status, reason| {
+        json!({ "conditions": [{ "type": kind, "status": status, "reason": reason,
+        "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" }] })
+    };
+    for (path, change) in [
+        (
+            repository_path(),
+            json!({ "deletionProtection": { "heldThrough": Timestamp::now() } }),
+        ),
+        (policy_path(), condition("Verified", "False", "SnapshotsDamaged")),
+        (snapshot_path("a"), condition("Vanished", "True", "NotListed")),
+    ] {
+        let fixture = kopia_fixture();
+        fixture.run("a");
+        create(&fixture, json!({}));
+        reconcile(&fixture).await;
+        reconcile(&fixture).await;
+        assert_eq!(input(&fixture)["deleteExtra"]["withheld"], false);
+        // The running Job is replaced.
+        fixture
+            .server
+            .edit(&path, |object| merge(&mut object["status"], &change));
+        reconcile(&fixture).await;
+        reconcile(&fixture).await;
+        assert_eq!(input(&fixture)["deleteExtra"]["withheld"], true, "{path}");
+        assert_eq!(finish(&fixture, copied(0)).await, "DeleteExtraWithheld");
+        assert!(status(&fixture)["lastPrunedAt"].is_null());
+    }
+}
+
+#[tokio::test]
+async fn own_deletions_are_remembered_after_the_log_expires() {
+    let fixture = kopia_fixture();
+    fixture.snapshot("a", Value::Null);
+    fixture.reconcile().await;
+    fixture.finish(&fixture.only_job().0, Some("D"), None);
+    fixture.reconcile().await;
+    create(&fixture, json!({ "suspend": true }));
+    reconcile(&fixture).await;
+    batch_log::expire(&fixture.ctx, Timestamp::now() + SignedDuration::from_hours(48))
+        .await
+        .unwrap();
+    fixture.server.edit(PATH, |r| r["spec"]["suspend"] = json!(false));
+    reconcile(&fixture).await;
+    assert_eq!(input(&fixture)["deleteExtra"]["deleted"], json!([digest("id-a")]));
+    fixture.server.remove(PATH);
+    reconcile(&fixture).await;
+    assert!(fixture.journals().is_empty());
+}
+
+#[tokio::test]
+async fn missing_snapshots_and_damage_alert_until_a_run_succeeds() {
+    let fixture = kopia_fixture();
+    create(&fixture, json!({}));
+    let missing = json!({ "missing": { "count": 2, "first": "id", "token": "abc" } });
+    for (result, reason) in [
+        (missing, "SnapshotsMissing"),
+        (copied(1), "SourceDamaged"),
+        (json!("garbled"), "ReplicationFailed"),
+        (copied(0), "Replicated"),
+    ] {
+        fixture.server.edit(PATH, |r| {
+            r["metadata"]["annotations"][names::ALLOW_MISSING_SNAPSHOTS] = json!(reason)
+        });
+        reconcile(&fixture).await;
+        assert_eq!(input(&fixture)["deleteExtra"]["approved"], reason);
+        assert_eq!(finish(&fixture, result).await, reason);
+        let (status, failed) = (status(&fixture), reason != "Replicated");
+        assert_eq!(
+            status.to_string().contains("allow-missing-snapshots=abc"),
+            reason == "SnapshotsMissing"
+        );
+        assert_eq!(status["lastReplicated"].is_null(), failed);
+        assert_eq!(
+            fixture.ctx.metrics.runtime.text().contains("replication_failed{"),
+            failed
+        );
+        let next: Timestamp = status["nextScheduledAt"].as_str().unwrap().parse().unwrap();
+        assert!(!failed || next.duration_since(Timestamp::now()).as_mins() < 5);
+    }
+}
