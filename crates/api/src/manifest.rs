@@ -62,20 +62,41 @@ pub fn violations(object: &Value) -> Result<Vec<Violation>, ManifestError> {
     }
 }
 
-/// Validates `object` as a `K`, and reports the first spec field that deserialization drops.
-fn read<K: DeserializeOwned + serde::Serialize>(
+/// Validates `object` as a `K`, and reports the spec fields that its schema does not have.
+fn read<K: DeserializeOwned + kube::CustomResourceExt>(
     object: &Value,
     validate: impl Fn(&K) -> Vec<Violation>,
 ) -> Result<Vec<Violation>, ManifestError> {
     let shape = |error: serde_json::Error| ManifestError::Malformed(error.to_string());
     let typed: K = serde_json::from_value(object.clone()).map_err(shape)?;
-    let round_trip = serde_json::to_value(&typed).map_err(shape)?;
+    let schema = serde_json::to_value(&K::crd().spec.versions[0].schema).map_err(shape)?;
     let mut violations = validate(&typed);
-    if let Some(path) = first_lost_path(&object["spec"], &round_trip["spec"], "spec") {
+    for path in unknown_fields(
+        &object["spec"],
+        &schema["openAPIV3Schema"]["properties"]["spec"],
+        "spec",
+    ) {
         let kind = object["kind"].as_str().unwrap_or_default();
         violations.push(Violation(format!("{path} is not a field of {kind}")));
     }
     Ok(violations)
+}
+
+fn unknown_fields(value: &Value, schema: &Value, path: &str) -> Vec<String> {
+    let mut unknown = Vec::new();
+    if let (Some(fields), Some(known)) = (value.as_object(), schema["properties"].as_object()) {
+        for (name, field) in fields {
+            let path = format!("{path}.{name}");
+            match known.get(name) {
+                Some(schema) => unknown.extend(unknown_fields(field, schema, &path)),
+                None => unknown.push(path),
+            }
+        }
+    }
+    for (n, item) in value.as_array().into_iter().flatten().enumerate() {
+        unknown.extend(unknown_fields(item, &schema["items"], &format!("{path}[{n}]")));
+    }
+    unknown
 }
 
 /// The first path in `original` that is missing or different in `round_trip`.

@@ -31,7 +31,7 @@ use serde::{Deserialize, Serialize};
 pub struct RestoreSpec {
     /// Snapshot to restore. Set exactly one of `snapshotRef`, `fromPolicy` and `identity`.
     pub source: RestoreSource,
-    /// Destination. Set exactly one of `pvc`, `pvcRef` and `populator`.
+    /// Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `listing`.
     pub target: RestoreTarget,
     /// Restores only these files or directories. By default, the whole snapshot is restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -148,9 +148,24 @@ pub struct RestoreTarget {
     /// Populate each PVC whose `dataSourceRef` names this Restore, before the PVC is bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub populator: Option<Populator>,
+    /// Restore nothing, and write a list of the files to the Job's log. Used by `kubectl holdfast ls`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listing: Option<FileListing>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stream: Option<UnsupportedValue>,
+}
+
+/// The files of a snapshot to list.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct FileListing {
+    /// Directory or file, relative to the volume's root. Defaults to the root.
+    #[serde(default)]
+    #[schemars(length(max = 1024))]
+    pub path: String,
+    /// Also list the contents of subdirectories.
+    #[serde(default)]
+    pub recursive: bool,
 }
 
 /// A PVC to create.

@@ -1,6 +1,7 @@
 //! The Snapshot resource, which requests one backup and then represents its data in the repository.
 
 use crate::shared::{CascadePolicy, DeletionPolicy, Identity, LocalRef, Origin, PolicyRef, RepositoryRef};
+use holdfast_core::units;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::CustomResource;
@@ -20,10 +21,14 @@ use std::collections::BTreeMap;
     namespaced,
     status = "SnapshotStatus",
     derive = "PartialEq",
+    printcolumn = r#"{"name":"Policy","type":"string","jsonPath":".spec.policyRef.name"}"#,
     printcolumn = r#"{"name":"Phase","type":"string","jsonPath":".status.phase"}"#,
     printcolumn = r#"{"name":"Origin","type":"string","jsonPath":".status.origin"}"#,
-    printcolumn = r#"{"name":"Snapshot","type":"string","jsonPath":".status.snapshot.kopiaSnapshotID"}"#,
-    printcolumn = r#"{"name":"Size","type":"integer","priority":1,"jsonPath":".status.stats.sizeBytes"}"#,
+    printcolumn = r#"{"name":"Size","type":"string","jsonPath":".status.display.size"}"#,
+    printcolumn = r#"{"name":"Duration","type":"string","jsonPath":".status.display.duration"}"#,
+    printcolumn = r#"{"name":"ID","type":"string","jsonPath":".status.display.id"}"#,
+    printcolumn = r#"{"name":"Snapshot","type":"string","priority":1,"jsonPath":".status.snapshot.kopiaSnapshotID"}"#,
+    printcolumn = r#"{"name":"Bytes","type":"integer","priority":1,"jsonPath":".status.stats.sizeBytes"}"#,
     printcolumn = r#"{"name":"Held","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type=='DeletionHeld')].status"}"#,
     printcolumn = r#"{"name":"Age","type":"date","jsonPath":".metadata.creationTimestamp"}"#
 )]
@@ -100,6 +105,9 @@ pub struct SnapshotStatus {
     /// Size and file counts of the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stats: Option<Stats>,
+    /// Values formatted for `kubectl get`. Do not parse them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub display: Option<DisplayValues>,
     /// Job that runs the backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub job: Option<JobStatus>,
@@ -211,6 +219,34 @@ pub struct Stats {
     /// Files and directories that could not be read and are not in the snapshot, as the policy's `errorHandling` allows.
     #[serde(default)]
     pub files_failed: i64,
+}
+
+/// Formatted copies of status fields, because a CRD's printer columns cannot format values.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
+pub struct DisplayValues {
+    /// First eight characters of the snapshot ID.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// Size of the source, such as `1.4 GiB`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size: Option<String>,
+    /// Duration of the backup, such as `2m5s`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub duration: Option<String>,
+}
+
+impl DisplayValues {
+    /// Formats the values that are known. `size` is in bytes.
+    #[must_use]
+    pub fn new(snapshot: Option<&RecordedSnapshot>, size: Option<i64>, timing: Option<&Timing>) -> Self {
+        Self {
+            id: snapshot.map(|snapshot| units::short_id(&snapshot.kopia_snapshot_id)),
+            size: size.map(units::bytes),
+            duration: timing
+                .and_then(|timing| timing.duration_seconds)
+                .map(units::duration),
+        }
+    }
 }
 
 /// The mover Job of a run.

@@ -17,6 +17,8 @@ use crate::failure::{Code, failure};
 
 /// Connection flags.
 #[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Connection options")]
+#[group(skip)]
 pub struct Args {
     /// Namespace to use. Defaults to the namespace of the kubeconfig context.
     #[arg(short, long, global = true)]
@@ -30,6 +32,9 @@ pub struct Args {
     /// Username to impersonate.
     #[arg(long = "as", global = true, value_name = "USER")]
     impersonate: Option<String>,
+    /// Group to impersonate. Can be repeated.
+    #[arg(long, global = true, value_name = "GROUP")]
+    as_group: Vec<String>,
 }
 
 /// A connection to the API server.
@@ -93,11 +98,22 @@ impl Args {
                     .with_context(|| format!("cannot read kubeconfig {}", path.display()))?;
                 Config::from_custom_kubeconfig(kubeconfig, &options).await
             }
+            // Like kubectl, fall back to the pod's ServiceAccount.
+            None if self.context.is_none()
+                && Kubeconfig::read().is_err()
+                && let Ok(config) = Config::incluster() =>
+            {
+                Ok(config)
+            }
             None => Config::from_kubeconfig(&options).await,
         }
         .context("cannot load the cluster configuration: check --kubeconfig and --context")?;
         if let Some(user) = &self.impersonate {
             config.auth_info.impersonate = Some(user.clone());
+        }
+        if !self.as_group.is_empty() {
+            anyhow::ensure!(self.impersonate.is_some(), "--as-group requires --as");
+            config.auth_info.impersonate_groups = Some(self.as_group.clone());
         }
         let namespace = self
             .namespace
@@ -187,7 +203,17 @@ impl RequestInfo<'_> {
     fn forbidden_message(&self, message: &str) -> String {
         let Self { verb, plural, .. } = self;
         let role = match (*verb, self.namespace) {
-            _ if message.contains("ValidatingAdmissionPolicy") => message,
+            _ if [
+                "ValidatingAdmissionPolicy",
+                "admission webhook",
+                "exceeded quota",
+                "being terminated",
+            ]
+            .iter()
+            .any(|cause| message.contains(cause)) =>
+            {
+                message
+            }
             _ if self.is_ledger_resource() => "ask an administrator for the ClusterRole holdfast-accountant",
             ("get" | "list", Some(_)) => {
                 "ask an administrator for the ClusterRole view, or choose another namespace with -n"

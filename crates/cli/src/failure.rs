@@ -9,7 +9,8 @@ pub const CODES: &str = "Exit codes:
   2  invalid arguments
   3  missing RBAC permission; the message names the verb and the resource
   4  not confirmed: the prompt was declined, or there is no terminal and no --yes
-  5  partial failure; the output lists the failed objects";
+  5  partial failure; the output lists the failed objects
+  6  doctor found errors";
 
 /// A failure with its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +21,8 @@ pub enum Code {
     NotConfirmed,
     /// The command partially failed.
     Partial,
+    /// `doctor` found errors.
+    Unhealthy,
 }
 
 impl Code {
@@ -29,6 +32,7 @@ impl Code {
             Self::Forbidden => 3,
             Self::NotConfirmed => 4,
             Self::Partial => 5,
+            Self::Unhealthy => 6,
         }
     }
 }
@@ -77,7 +81,12 @@ mod tests {
         assert_eq!(code_of(&anyhow::anyhow!("x")), 1);
         let denied: anyhow::Result<()> = Err(failure(Code::Forbidden, "no".into()));
         assert_eq!(code_of(&denied.context("while asking").unwrap_err()), 3);
-        for code in [Code::Forbidden, Code::NotConfirmed, Code::Partial] {
+        for code in [
+            Code::Forbidden,
+            Code::NotConfirmed,
+            Code::Partial,
+            Code::Unhealthy,
+        ] {
             assert!(CODES.contains(&format!("\n  {}  ", code.number())));
         }
     }

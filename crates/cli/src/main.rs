@@ -1,20 +1,35 @@
-//! The `kubectl holdfast` plugin: inspects, previews, approves or rejects snapshot deletions, and reports
-//! backup quota.
+//! The `kubectl holdfast` plugin: takes, lists and restores backups, diagnoses problems, approves or rejects
+//! mass deletions, and reports backup quota.
 //!
-//! The plugin uses only the user's kubeconfig credentials, and asks for confirmation before every write.
+//! The plugin uses only the user's kubeconfig credentials, and asks before any write that can destroy data.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod backup;
 mod cluster;
+mod completion;
 mod connect;
+mod doctor;
 mod failure;
 mod forecast;
+mod inventory;
+mod kinds;
+mod logs;
+mod ls;
+mod objects;
+mod output;
 mod prompt;
 mod quota;
 mod read;
 mod reject;
 mod release;
+mod restore;
 mod select;
+mod snapshots;
+mod source;
+mod status;
 mod style;
+mod submit;
+mod suspend;
 mod target;
 mod waves;
 mod why;
@@ -30,18 +45,36 @@ use crate::style::Style;
 /// Field manager for the plugin's writes.
 const MANAGER: &str = "kubectl-holdfast";
 
-/// Inspect, preview, approve or reject snapshot deletions, and report backup storage quota.
+/// Back up and restore PVCs, review mass deletions and check backup quota. Start with `status`.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl holdfast", bin_name = "kubectl holdfast", version, after_help = failure::CODES)]
 struct Cli {
-    #[command(flatten)]
-    connection: connect::Args,
     #[command(subcommand)]
     command: Command,
+    #[command(flatten)]
+    connection: connect::Args,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Show repositories, policies, restore points, quota and PVCs without backups.
+    Status(status::Args),
+    /// Back up now and wait for the result.
+    Backup(backup::Args),
+    /// List backups, oldest first.
+    Snapshots(snapshots::Args),
+    /// List the files in a backup.
+    Ls(ls::Args),
+    /// Restore a volume or single paths, and wait for the result.
+    Restore(restore::Args),
+    /// Print the log of an object's most recent Job.
+    Logs(logs::Args),
+    /// Suspend a policy, schedule or repository. Restores still run.
+    Suspend(suspend::Args),
+    /// Resume a suspended policy, schedule or repository.
+    Resume(suspend::Args),
+    /// List problems with the commands that address them, or check manifests offline.
+    Doctor(doctor::Args),
     /// List mass deletions (waves) that are held for approval, with the commands to approve or reject them.
     Waves(waves::Args),
     /// Explain the state of a Snapshot's deletion, or what would happen if it were deleted.
@@ -54,6 +87,8 @@ enum Command {
     Reject(reject::Args),
     /// Show backup storage usage, quota limits and ways to free space.
     Quota(quota::Args),
+    /// Print the script that adds this plugin to kubectl's shell completion.
+    Completion(completion::Args),
 }
 
 fn main() -> ExitCode {
@@ -75,19 +110,30 @@ fn run(cli: &Cli) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
+    print(&runtime.block_on(Box::pin(dispatch(cli)))?)
+}
+
+async fn dispatch(cli: &Cli) -> Result<String> {
     let style = Style::of(&std::io::stdout());
-    let text = runtime.block_on(async {
-        let connection = cli.connection.connect().await?;
-        match &cli.command {
-            Command::Waves(args) => waves::run(&connection, args, style).await,
-            Command::Why(args) => why::run(&connection, args, style).await,
-            Command::Forecast(args) => forecast::run(&connection, args, style).await,
-            Command::Release(args) => release::run(&connection, args, style).await,
-            Command::Reject(args) => reject::run(&connection, args, style).await,
-            Command::Quota(args) => quota::run(&connection, args, style).await,
-        }
-    })?;
-    print(&text)
+    let connect = || cli.connection.connect();
+    match &cli.command {
+        Command::Status(args) => status::run(&connect().await?, args, style).await,
+        Command::Backup(args) => backup::run(&connect().await?, args).await,
+        Command::Snapshots(args) => snapshots::run(&connect().await?, args).await,
+        Command::Ls(args) => ls::run(&connect().await?, args).await,
+        Command::Restore(args) => restore::run(&connect().await?, args).await,
+        Command::Logs(args) => logs::run(&connect().await?, args).await,
+        Command::Suspend(args) => suspend::run(&connect().await?, args, true).await,
+        Command::Waves(args) => waves::run(&connect().await?, args, style).await,
+        Command::Why(args) => why::run(&connect().await?, args, style).await,
+        Command::Forecast(args) => forecast::run(&connect().await?, args, style).await,
+        Command::Release(args) => release::run(&connect().await?, args, style).await,
+        Command::Reject(args) => reject::run(&connect().await?, args, style).await,
+        Command::Quota(args) => quota::run(&connect().await?, args, style).await,
+        Command::Resume(args) => suspend::run(&connect().await?, args, false).await,
+        Command::Doctor(args) => doctor::run(&cli.connection, args, style).await,
+        Command::Completion(args) => Ok(completion::run(args).await),
+    }
 }
 
 /// Writes to standard output.

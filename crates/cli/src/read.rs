@@ -22,7 +22,7 @@ use crate::cluster::{Cluster, view_of};
 use crate::connect::{Connection, RequestInfo, list, list_matching, scoped};
 
 /// Name of the operator's Deployment as the chart installs it.
-const DEPLOYMENT: &str = "holdfast-operator";
+pub const DEPLOYMENT: &str = "holdfast-operator";
 
 /// Reads all namespaces, falling back to `namespace` if that is forbidden.
 pub async fn cluster(connection: &Connection, namespace: &str, operator_namespace: &str) -> Result<Cluster> {
@@ -344,7 +344,8 @@ impl Reader<'_> {
     }
 }
 
-fn is_paused(deployment: &Deployment) -> bool {
+/// Whether the operator's Deployment has the Helm value `deletions.paused`.
+pub fn is_paused(deployment: &Deployment) -> bool {
     let pod = deployment.spec.as_ref().and_then(|s| s.template.spec.as_ref());
     pod.into_iter()
         .flat_map(|pod| &pod.containers)

@@ -5,7 +5,7 @@
 
 use std::io::IsTerminal as _;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use futures::StreamExt as _;
 use holdfast_api::{Snapshot, names};
 use jiff::Timestamp;
@@ -16,8 +16,9 @@ use serde_json::json;
 
 use crate::connect::{Connection, RequestInfo, list, scoped};
 use crate::failure::{Code, failure};
+use crate::output::Output;
 use crate::style::{Style, bytes};
-use crate::waves::{Output, Wave};
+use crate::waves::Wave;
 use crate::{MANAGER, prompt, select};
 
 /// Number of concurrent patches.
@@ -68,12 +69,12 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let found = select::find_wave(connection, args.object.as_deref()).await?;
     let Some(mut wave) = found.waves.into_iter().next() else {
         return match args.output {
-            Output::Table => Ok(select::nothing_held(
+            Output::Table | Output::Wide => Ok(select::nothing_held(
                 args.object.as_deref(),
                 &connection.namespace,
                 &found.notes,
             )),
-            Output::Json => to_json(&Rejected {
+            Output::Json | Output::Yaml => args.output.serialize(&Rejected {
                 notes: found.notes,
                 ..Rejected::default()
             }),
@@ -110,8 +111,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         mark_all(connection, &todo, &mut report).await;
     }
     let text = match args.output {
-        Output::Table => render(&report, &wave, style),
-        Output::Json => to_json(&report)?,
+        Output::Table | Output::Wide => render(&report, &wave, style),
+        Output::Json | Output::Yaml => args.output.serialize(&report)?,
     };
     if report.failed.is_empty() {
         return Ok(text);
@@ -226,11 +227,6 @@ async fn mark(connection: &Connection, namespace: &str, name: &str) -> Result<Ma
     }
 }
 
-fn to_json(report: &Rejected) -> Result<String> {
-    let text = serde_json::to_string_pretty(report).context("cannot serialize the result as JSON")?;
-    Ok(format!("{text}\n"))
-}
-
 fn render(report: &Rejected, wave: &Wave, style: Style) -> String {
     let verdict = match (report.failed.is_empty(), report.marked + report.already) {
         (true, _) => style.good("Rejected"),
@@ -303,7 +299,7 @@ mod tests {
             text.contains("failed: a/s00: you may not patch") && text.contains("and 2 more"),
             "{text}"
         );
-        let json: serde_json::Value = serde_json::from_str(&to_json(&report).unwrap()).unwrap();
+        let json: serde_json::Value = serde_json::to_value(&report).unwrap();
         assert_eq!(json["failed"][11]["snapshot"], "a/s11");
     }
 }

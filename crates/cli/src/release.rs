@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, anyhow};
+use anyhow::{Result, anyhow};
 use holdfast_api::shared::RepositoryKind;
 use holdfast_api::{ClusterRepository, Repository, names};
 use jiff::Timestamp;
@@ -16,8 +16,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::connect::{Connection, RequestInfo};
+use crate::output::Output;
 use crate::style::Style;
-use crate::waves::{Output, Wave};
+use crate::waves::Wave;
 use crate::{MANAGER, prompt, select};
 
 /// Arguments of `release`.
@@ -54,12 +55,12 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let found = select::find_wave(connection, args.object.as_deref()).await?;
     let Some(wave) = found.waves.first() else {
         return match args.output {
-            Output::Table => Ok(select::nothing_held(
+            Output::Table | Output::Wide => Ok(select::nothing_held(
                 args.object.as_deref(),
                 &connection.namespace,
                 &found.notes,
             )),
-            Output::Json => to_json(&Released {
+            Output::Json | Output::Yaml => args.output.serialize(&Released {
                 released: false,
                 repository: None,
                 value: None,
@@ -82,8 +83,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     prompt::confirm(&question(wave, &value), args.yes)?;
     write(connection, wave, &value).await?;
     match args.output {
-        Output::Table => Ok(render(wave, &value, style)),
-        Output::Json => to_json(&Released {
+        Output::Table | Output::Wide => Ok(render(wave, &value, style)),
+        Output::Json | Output::Yaml => args.output.serialize(&Released {
             released: true,
             repository: Some(wave.title()),
             value: Some(&value),
@@ -91,11 +92,6 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             notes: &found.notes,
         }),
     }
-}
-
-fn to_json(released: &Released<'_>) -> Result<String> {
-    let text = serde_json::to_string_pretty(released).context("cannot serialize the result as JSON")?;
-    Ok(format!("{text}\n"))
 }
 
 /// Extracts the annotation value from the command in the condition message.

@@ -4,6 +4,7 @@
 
 use std::io::IsTerminal;
 
+pub use holdfast_core::units::bytes;
 use jiff::{SignedDuration, Timestamp};
 
 /// Whether to colour.
@@ -73,22 +74,6 @@ fn span(time: SignedDuration) -> String {
         seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
         seconds => format!("{} d", seconds / 86_400),
     }
-}
-
-/// `1.4 GiB`.
-pub fn bytes(number: i64) -> String {
-    const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let mut value = i128::from(number.max(0)) * 10;
-    if value < 10_240 {
-        return format!("{} B", number.max(0));
-    }
-    let mut unit = 0;
-    value /= 1_024;
-    while value >= 10_240 && unit + 1 < UNITS.len() {
-        value /= 1_024;
-        unit += 1;
-    }
-    format!("{}.{} {}", value / 10, value % 10, UNITS[unit])
 }
 
 #[cfg(test)]

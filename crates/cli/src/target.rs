@@ -32,8 +32,10 @@ impl Target {
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
         Ok(match kind.to_lowercase().as_str() {
             "snapshot" | "snapshots" | "kopiasnap" => Self::Snapshot { namespace, name },
-            "snapshotschedule" | "snapshotschedules" | "kopiasched" => Self::Schedule { namespace, name },
-            "snapshotpolicy" | "snapshotpolicies" | "kopiasp" => Self::Policy { namespace, name },
+            "snapshotschedule" | "snapshotschedules" | "kopiasched" | "schedule" => {
+                Self::Schedule { namespace, name }
+            }
+            "snapshotpolicy" | "snapshotpolicies" | "kopiasp" | "policy" => Self::Policy { namespace, name },
             "repository" | "repositories" | "kopiarepo" => {
                 Self::Repository(RepositoryKey::Repository { namespace, name })
             }

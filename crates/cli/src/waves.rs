@@ -15,6 +15,7 @@ use kube::Api;
 use serde::Serialize;
 
 use crate::connect::{Connection, RequestInfo, list, scoped};
+use crate::output::Output;
 use crate::style::Style;
 
 /// Arguments of `waves`.
@@ -26,15 +27,6 @@ pub struct Args {
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
-}
-
-/// Output format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub enum Output {
-    /// Human-readable text.
-    Table,
-    /// Machine-readable JSON.
-    Json,
 }
 
 /// One repository object with a held wave.
@@ -89,8 +81,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
     let found = find(connection, namespace).await?;
     Ok(match args.output {
-        Output::Table => render::table(&found, namespace, Timestamp::now(), style),
-        Output::Json => render::json(&found)?,
+        Output::Table | Output::Wide => render::table(&found, namespace, Timestamp::now(), style),
+        Output::Json | Output::Yaml => args.output.serialize(&found)?,
     })
 }
 

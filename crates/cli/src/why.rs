@@ -14,9 +14,10 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Api;
 
 use crate::connect::{Connection, RequestInfo};
+use crate::output::Output;
 use crate::style::{Style, ago, bytes};
 use crate::target::Target;
-use crate::waves::{Output, command_in, without_commands};
+use crate::waves::{command_in, without_commands};
 use explain::Explanation;
 
 /// Arguments of `why`.
@@ -47,8 +48,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let now = Timestamp::now();
     let explanation = explain::read(connection, &snapshot, &args.operator_namespace, now).await?;
     match args.output {
-        Output::Table => Ok(render(&snapshot, Some(&explanation), now, style)),
-        Output::Json => explain::json(&snapshot, &explanation),
+        Output::Table | Output::Wide => Ok(render(&snapshot, Some(&explanation), now, style)),
+        Output::Json | Output::Yaml => args.output.serialize(&explain::json(&snapshot, &explanation)),
     }
 }
 

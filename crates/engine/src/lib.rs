@@ -11,6 +11,7 @@
 
 mod backend;
 mod error;
+pub mod files;
 pub mod kopia;
 mod request;
 pub mod restic;
@@ -331,6 +332,15 @@ pub trait Repository: Send {
         options: &RestoreOptions,
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError>;
+
+    /// Calls `visit` for each entry in a snapshot's root, and in the directories for which it returns true.
+    /// File contents are not read.
+    ///
+    /// # Errors
+    /// If a directory cannot be read. Some entries may have been visited.
+    fn walk_files(&self, _snapshot: &SnapshotInfo, _visit: files::Visitor<'_>) -> Result<(), EngineError> {
+        Err(files::failed("the engine does not support it"))
+    }
 
     /// Verifies the data of all snapshots. The first problem found is returned as [`ErrorClass::Failed`].
     fn check(&self, depth: Depth) -> Result<(), EngineError>;

@@ -7,6 +7,7 @@
 mod backup;
 mod bootstrap;
 mod delete;
+mod files;
 mod list;
 mod location;
 mod maintain;

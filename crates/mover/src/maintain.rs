@@ -5,6 +5,7 @@
 
 use crate::run::{Failed, log};
 use holdfast_core::maintenance::lease::{Found, Lease, Takeover, lease};
+use holdfast_core::units;
 use holdfast_engine::{Effort, Maintainer, Repository};
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{self, Ownership};
@@ -41,8 +42,9 @@ pub fn run(
     };
     let reclaimed = repository.reclaim(effort, Some(&ownership.owner))?;
     log(&format!(
-        "freed {} bytes, marked {} bytes",
-        reclaimed.freed_bytes, reclaimed.marked_bytes
+        "freed {}, marked {}",
+        units::bytes(reclaimed.freed_bytes),
+        units::bytes(reclaimed.marked_bytes)
     ));
     Ok(OperationResult::Maintained {
         freed_bytes: reclaimed.freed_bytes,

@@ -9,6 +9,7 @@ use crate::post::ResultsClient;
 use crate::resolve::{all_readable, source_of};
 use crate::run::{Failed, failure, log};
 use crate::settings::Settings;
+use holdfast_core::units;
 use holdfast_engine::{
     Attribute, Existing as EngineExisting, Listing, Mismatch, ProgressCounter, Repository, RestoreOptions,
     Restored, SYSTEM_DIRECTORIES, Skipped, SnapshotInfo,
@@ -46,7 +47,12 @@ pub(crate) fn run(
     settings: &Settings,
 ) -> Result<OperationResult, Failed> {
     let to = Path::new(&item.to);
-    let id = pick(&repository.list()?, item, ids)?;
+    let snapshots = repository.list()?;
+    let id = pick(&snapshots, item, ids)?;
+    if let Some(query) = &item.listing {
+        return crate::files::run(repository, &snapshots, id, query);
+    }
+    drop(snapshots);
     let Prepared { marker, resumed } = prepare(to, item)?;
     let options = RestoreOptions {
         existing: match item.options.existing {
@@ -122,7 +128,7 @@ fn to_result(
         );
         failure(FailureClass::OperationFailed, message)
     });
-    log(&format!("restored {files} files, {bytes} bytes"));
+    log(&format!("restored {files} files, {}", units::bytes(bytes)));
     let result = OperationResult::Restore(RestoreResult::Restored {
         snapshot_id,
         files,
@@ -323,8 +329,9 @@ fn with_progress<T>(
                     bytes_total: meter.total(),
                 };
                 log(&format!(
-                    "restored {} of {} bytes",
-                    progress.bytes_done, progress.bytes_total
+                    "restored {} of {}",
+                    units::bytes(progress.bytes_done),
+                    units::bytes(progress.bytes_total)
                 ));
                 let reported = match &client {
                     Some(Ok(client)) => client.post_progress(&progress),
@@ -379,6 +386,7 @@ mod tests {
 
     fn item(id: &str, start: Option<i64>) -> RestoreItem {
         RestoreItem {
+            listing: None,
             uid: "uid".to_owned(),
             snapshot_id: id.to_owned(),
             source: Source {

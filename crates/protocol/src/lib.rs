@@ -8,6 +8,7 @@
 //! the Job (`docs/design.md` section 7). It contains no secrets; credentials are mounted as files.
 
 pub mod chunks;
+pub mod files;
 pub mod metadata;
 pub mod outcome;
 pub mod replication;

@@ -78,6 +78,9 @@ pub struct RestoreItem {
     /// How files are written.
     #[serde(rename = "how")]
     pub options: WriteOptions,
+    /// Lists these files instead of restoring.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub listing: Option<crate::files::FileQuery>,
 }
 
 /// How files are written.

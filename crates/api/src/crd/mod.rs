@@ -185,7 +185,7 @@ fn with_validations(
         bound_maps(schema);
         if crd.spec.group == crate::names::GROUP {
             bound_scalars(&mut schema["properties"]["spec"]);
-            drop_repeated_descriptions(schema);
+            shorten_repeated_descriptions(schema);
         }
         compact_security_contexts(schema);
         drop_unknown_formats(schema);
@@ -227,7 +227,7 @@ fn node<'a>(schema: &'a mut Value, path: &str) -> Option<&'a mut Value> {
     Some(node)
 }
 
-/// Drops the long descriptions within Kubernetes' security context types, and adds the bounds that they lack.
+/// Shortens the descriptions within Kubernetes' security context types, and adds the bounds that they lack.
 fn compact_security_contexts(schema: &mut Value) {
     let fields = schema.get_mut("properties").and_then(Value::as_object_mut);
     for (name, field) in fields.into_iter().flatten() {
@@ -236,7 +236,7 @@ fn compact_security_contexts(schema: &mut Value) {
             continue;
         }
         if let Some(properties) = field.get_mut("properties") {
-            drop_descriptions(properties);
+            shorten_descriptions(properties);
         }
         if let Some(groups) = node(field, "supplementalGroups") {
             groups["maxItems"] = json!(32);
@@ -248,7 +248,7 @@ fn compact_security_contexts(schema: &mut Value) {
 }
 
 /// Keeps each CRD under 100 KB. Kubernetes or another field documents the children of these fields.
-fn drop_repeated_descriptions(schema: &mut Value) {
+fn shorten_repeated_descriptions(schema: &mut Value) {
     for path in [
         "spec.maintenance.mover",
         "spec.maintenance.schedule.full",
@@ -258,15 +258,19 @@ fn drop_repeated_descriptions(schema: &mut Value) {
         "status.conditions[]",
     ] {
         if let Some(children) = node(schema, path).and_then(|field| field.get_mut("properties")) {
-            drop_descriptions(children);
+            shorten_descriptions(children);
         }
     }
 }
 
-fn drop_descriptions(schema: &mut Value) {
+fn shorten_descriptions(schema: &mut Value) {
     if let Some(map) = schema.as_object_mut() {
-        map.remove("description");
-        map.values_mut().for_each(drop_descriptions);
+        if let Some(Value::String(text)) = map.get_mut("description")
+            && let Some(end) = [". ", ".\n"].iter().filter_map(|end| text.find(end)).min()
+        {
+            text.truncate(end + 1);
+        }
+        map.values_mut().for_each(shorten_descriptions);
     }
 }
 
@@ -322,6 +326,24 @@ fn bound_maps(schema: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kubectl_explain_describes_every_field() {
+        fn walk(node: &Value, path: &str) {
+            for (name, child) in node["properties"].as_object().into_iter().flatten() {
+                let path = format!("{path}.{name}");
+                assert!(child["description"].is_string(), "{path} needs a doc comment");
+                walk(child, &path);
+                walk(&child["items"], &path);
+            }
+        }
+        for crd in all() {
+            walk(
+                &json!(crd.spec.versions[0].schema)["openAPIV3Schema"],
+                &crd.spec.names.kind,
+            );
+        }
+    }
 
     #[test]
     fn each_crd_stays_under_100_kb() {

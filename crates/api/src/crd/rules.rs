@@ -595,8 +595,13 @@ pub const RESTORE: &[Rule] = with_mover!(
     ),
     rule(
         "spec.target",
-        "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) == 1",
-        "spec.target needs exactly one of pvc, pvcRef, populator",
+        "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.listing) ? 1 : 0) == 1",
+        "spec.target needs exactly one of pvc, pvcRef, populator, listing",
+    ),
+    rule(
+        "spec",
+        "!has(self.target.listing) || !(has(self.selection) || has(self.options))",
+        "spec.target.listing writes no files: remove spec.selection and spec.options",
     ),
     rule(
         "spec",

@@ -17,10 +17,10 @@ pub use outcome::{DecisionSummary, Outcome, to_release};
 pub use summary::{Forecast, after, forecast};
 
 use crate::connect::Connection;
+use crate::output::Output;
 use crate::read;
 use crate::style::Style;
 use crate::target::Target;
-use crate::waves::Output;
 
 /// Arguments of `forecast`.
 #[derive(Debug, clap::Args)]
@@ -61,8 +61,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let cluster = read::cluster(connection, namespace, &args.operator_namespace).await?;
     let found = forecast(cluster, &target, Timestamp::now())?;
     match args.output {
-        Output::Table => Ok(render::table(&found, style)),
-        Output::Json => render::json(&found),
+        Output::Table | Output::Wide => Ok(render::table(&found, style)),
+        Output::Json | Output::Yaml => args.output.serialize(&found),
     }
 }
 

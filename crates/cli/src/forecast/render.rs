@@ -1,17 +1,10 @@
-//! Formats the result of `forecast delete` as a table or JSON.
+//! Formats the result of `forecast delete` as a table.
 
-use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 
 use super::{Forecast, Outcome};
 use crate::forecast::summary::{RepositoryForecast, Row};
 use crate::style::{Style, bytes};
-
-/// Formats the forecast as JSON.
-pub fn json(forecast: &Forecast) -> Result<String> {
-    let text = serde_json::to_string_pretty(forecast).context("cannot serialize the forecast as JSON")?;
-    Ok(format!("{text}\n"))
-}
 
 /// Formats the forecast for a terminal.
 pub fn table(forecast: &Forecast, style: Style) -> String {

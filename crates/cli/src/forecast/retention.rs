@@ -20,10 +20,11 @@ use serde::Serialize;
 
 use crate::cluster::Cluster;
 use crate::connect::Connection;
+use crate::output::Output;
 use crate::read;
 use crate::style::{Style, bytes};
 use crate::target::Target;
-use crate::waves::{Output, without_commands};
+use crate::waves::without_commands;
 
 /// Arguments of `forecast retention`.
 #[derive(Debug, clap::Args)]
@@ -149,12 +150,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     let key = ObjectKey::new(&connection.namespace, &name);
     let found = forecast(&cluster, &key, args.edit.retention(), Timestamp::now())?;
     match args.output {
-        Output::Table => Ok(table(&found, style)),
-        Output::Json => {
-            let text =
-                serde_json::to_string_pretty(&found).context("cannot serialize the forecast as JSON")?;
-            Ok(format!("{text}\n"))
-        }
+        Output::Table | Output::Wide => Ok(table(&found, style)),
+        Output::Json | Output::Yaml => args.output.serialize(&found),
     }
 }
 

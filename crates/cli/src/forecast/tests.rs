@@ -404,7 +404,7 @@ fn table_and_json_agree() {
         assert!(text.contains(part), "{part}\n{text}");
     }
     assert!(!text.contains('\x1b'), "{text}");
-    let json: Value = serde_json::from_str(&render::json(&found).unwrap()).unwrap();
+    let json: Value = serde_json::to_value(&found).unwrap();
     assert_eq!(json["totals"]["held"], 12);
     assert_eq!(
         json["repositories"][0]["asked"][0]["reason"],

@@ -18,10 +18,10 @@ use serde_json::json;
 use std::collections::BTreeMap;
 
 use super::permissions::{self, Permission};
-use super::{artifacts, json, render, report};
+use super::{artifacts, render, report};
 use crate::connect::{Connection, RequestInfo, list};
+use crate::output::Output;
 use crate::style::{Style, ago, bytes};
-use crate::waves::Output;
 use crate::{MANAGER, prompt};
 
 /// Arguments of `quota approve`.
@@ -80,8 +80,10 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         .and_then(|status| status.pending_release.as_ref());
     let Some(pending) = pending else {
         return match args.output {
-            Output::Table => Ok(format!("BackupStore {} has nothing to approve.\n", args.store)),
-            Output::Json => json(&JsonOutput {
+            Output::Table | Output::Wide => {
+                Ok(format!("BackupStore {} has nothing to approve.\n", args.store))
+            }
+            Output::Json | Output::Yaml => args.output.serialize(&JsonOutput {
                 approved: false,
                 store: &args.store,
                 release: None,
@@ -107,12 +109,12 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         .await
         .map_err(|error| request("patch").failed(error))?;
     match args.output {
-        Output::Json => json(&JsonOutput {
+        Output::Json | Output::Yaml => args.output.serialize(&JsonOutput {
             approved: true,
             store: &args.store,
             release: Some(pending),
         }),
-        Output::Table => Ok(format!(
+        Output::Table | Output::Wide => Ok(format!(
             "{} freeing the quota of {} ({}) in BackupStore {}. To follow the progress, run:\n    {}\n",
             style.good("Approved"),
             artifacts(pending.records),

@@ -10,10 +10,9 @@ use kube::core::{DynamicObject, PartialObjectMeta};
 use kube::discovery::{ApiResource, Scope};
 use serde::Serialize;
 
-use super::json;
 use crate::connect::{Connection, RequestInfo, list};
+use crate::output::Output;
 use crate::style::Style;
-use crate::waves::Output;
 
 /// Arguments of `quota capabilities`.
 #[derive(Debug, clap::Args)]
@@ -105,8 +104,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         collect_group(connection, group, &mut report).await?;
     }
     match args.output {
-        Output::Json => json(&report),
-        Output::Table => Ok(table(&report, style)),
+        Output::Json | Output::Yaml => args.output.serialize(&report),
+        Output::Table | Output::Wide => Ok(table(&report, style)),
     }
 }
 

@@ -12,14 +12,13 @@ mod render;
 mod report;
 mod write_off;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use clap::Subcommand;
 use jiff::Timestamp;
-use serde::Serialize;
 
 use crate::connect::Connection;
+use crate::output::Output;
 use crate::style::Style;
-use crate::waves::Output;
 
 /// Arguments of `quota`.
 #[derive(Debug, clap::Args)]
@@ -58,8 +57,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
             let cluster = read::read(connection, namespace).await?;
             let report = report::report(&cluster, namespace);
             match args.output {
-                Output::Table => Ok(render::text(&report, namespace, Timestamp::now(), style)),
-                Output::Json => json(&report),
+                Output::Table | Output::Wide => Ok(render::text(&report, namespace, Timestamp::now(), style)),
+                Output::Json | Output::Yaml => args.output.serialize(&report),
             }
         }
     }
@@ -71,12 +70,6 @@ fn artifacts(count: impl Into<u64>) -> String {
         1 => "1 artifact".to_owned(),
         count => format!("{count} artifacts"),
     }
-}
-
-/// Formats the output of `-o json`.
-fn json(value: &impl Serialize) -> Result<String> {
-    let text = serde_json::to_string_pretty(value).context("cannot serialize the output as JSON")?;
-    Ok(format!("{text}\n"))
 }
 
 #[cfg(test)]

@@ -157,7 +157,7 @@ fn namespace_omitted_from_store_status_is_unknown_not_zero() {
         report.stores[0].unaccounted, 37,
         "the total includes omitted namespaces"
     );
-    let json: Value = serde_json::from_str(&super::json(&report).unwrap()).unwrap();
+    let json: Value = serde_json::to_value(&report).unwrap();
     assert!(json["namespaces"][0]["unaccounted"].is_null(), "{json}");
     let text = render::text(
         &super::report::report(&cluster, Some("elsewhere")),
@@ -180,7 +180,7 @@ fn all_namespaces_report_includes_stores() {
     let text = render::text(&report, None, at(0), Style::PLAIN);
     assert!(text.contains("tenant-a-gone (no such namespace)"), "{text}");
     assert!(text.contains("STORE"), "{text}");
-    let json: Value = serde_json::from_str(&super::json(&report).unwrap()).unwrap();
+    let json: Value = serde_json::to_value(&report).unwrap();
     assert_eq!(json["namespaces"][1]["retained"], 35 * MIB);
     assert_eq!(json["namespaces"][1]["frees"][0]["way"], "DeleteBytes");
     assert_eq!(json["stores"][0]["waitingRecords"], 12);
@@ -417,7 +417,7 @@ fn capabilities_report_shows_origin_and_errors() {
         text.contains("do not affect usage"),
         "the legend is missing: {text}"
     );
-    let json: Value = serde_json::from_str(&super::json(&found).unwrap()).unwrap();
+    let json: Value = serde_json::to_value(&found).unwrap();
     assert_eq!(json["strategies"][1]["growsAfterReady"], false);
 }
 

@@ -18,11 +18,11 @@ use std::collections::BTreeSet;
 
 use super::permissions::{self, Permission};
 use super::reclaimable::count;
-use super::{artifacts, json, render, report};
+use super::{artifacts, render, report};
 use crate::connect::{Connection, RequestInfo, list};
 use crate::failure::{Code, failure};
+use crate::output::Output;
 use crate::style::{Style, bytes};
-use crate::waves::Output;
 use crate::{MANAGER, prompt};
 
 /// Arguments of `quota write-off`.
@@ -203,8 +203,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         return Err(write_error(&output));
     }
     match args.output {
-        Output::Json => json(&output),
-        Output::Table => Ok(after(&output, style)),
+        Output::Json | Output::Yaml => args.output.serialize(&output),
+        Output::Table | Output::Wide => Ok(after(&output, style)),
     }
 }
 

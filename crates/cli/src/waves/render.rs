@@ -1,6 +1,5 @@
-//! Formats the list of held mass deletions as a table or JSON.
+//! Formats the list of held mass deletions as a table.
 
-use anyhow::{Context as _, Result};
 use comfy_table::{CellAlignment, Table, presets};
 use holdfast_api::names;
 use jiff::Timestamp;
@@ -10,12 +9,6 @@ use crate::style::{Style, ago, bytes};
 
 /// Maximum number of namespaces per table row.
 const MAX_NAMESPACES: usize = 4;
-
-/// Formats a JSON object with `waves` and `notes`.
-pub fn json(found: &WaveList) -> Result<String> {
-    let text = serde_json::to_string_pretty(found).context("cannot serialize the result as JSON")?;
-    Ok(format!("{text}\n"))
-}
 
 /// Formats the waves for a terminal.
 pub fn table(found: &WaveList, namespace: Option<&str>, now: Timestamp, style: Style) -> String {

@@ -149,7 +149,7 @@ fn unreadable_snapshots_are_reported() {
         text.contains('?') && text.contains("note: the Snapshots are not counted"),
         "{text}"
     );
-    let json: Value = serde_json::from_str(&render::json(&found).unwrap()).unwrap();
+    let json: Value = serde_json::to_value(&found).unwrap();
     assert_eq!(json["waves"][0]["held"], Value::Null);
     assert_eq!(json["waves"][0]["command"], COMMAND);
 }
@@ -177,7 +177,7 @@ fn waves_json_has_all_fields() {
         waves: vec![wave],
         notes: Vec::new(),
     };
-    let actual: Value = serde_json::from_str(&render::json(&found).unwrap()).unwrap();
+    let actual: Value = serde_json::to_value(&found).unwrap();
     let expected = json!({
         "waves": [{
             "kind": "Repository", "namespace": "a", "name": "main", "threshold": 10,

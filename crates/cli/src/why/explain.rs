@@ -1,7 +1,7 @@
 //! Runs the operator's deletion rules for one Snapshot and reports the inputs, the matching rule and the
 //! outcome.
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use holdfast_api::{Snapshot, conditions};
 use holdfast_core::deletion::{
     Cascade, HeldCondition, JobNamespace, MemberFacts, NamespaceState, OwnMover, Owner, Policy, PrunedBy,
@@ -267,7 +267,7 @@ impl Explanation {
 }
 
 /// Formats the explanation as JSON.
-pub fn json(snapshot: &Snapshot, explanation: &Explanation) -> Result<String> {
+pub fn json(snapshot: &Snapshot, explanation: &Explanation) -> serde_json::Value {
     let metadata = &snapshot.metadata;
     let status = snapshot.status.clone().unwrap_or_default();
     let reported: Vec<_> = [
@@ -283,7 +283,7 @@ pub fn json(snapshot: &Snapshot, explanation: &Explanation) -> Result<String> {
         .iter()
         .map(|(name, value)| ((*name).to_owned(), json!(value)))
         .collect();
-    let text = serde_json::to_string_pretty(&json!({
+    json!({
         "namespace": metadata.namespace,
         "name": metadata.name,
         "deletedAt": metadata.deletion_timestamp,
@@ -293,9 +293,7 @@ pub fn json(snapshot: &Snapshot, explanation: &Explanation) -> Result<String> {
         "conditions": reported,
         "deletion": status.deletion,
         "notes": explanation.notes,
-    }))
-    .context("cannot serialize the result as JSON")?;
-    Ok(format!("{text}\n"))
+    })
 }
 
 #[cfg(test)]
@@ -380,7 +378,7 @@ mod tests {
         let found = all.snapshots[0].clone();
         let name = found.metadata.name.clone().unwrap();
         let explanation = explain(all, &found, now()).unwrap();
-        let reported: serde_json::Value = serde_json::from_str(&json(&found, &explanation).unwrap()).unwrap();
+        let reported: serde_json::Value = json(&found, &explanation);
         assert_eq!(reported["name"], json!(name));
         assert_eq!(reported["deletedAt"], json!(now().to_string()));
         let facts = reported["facts"].as_object().unwrap();

@@ -1,6 +1,8 @@
 //! Tests `kubectl holdfast` on a cluster: forecasting, inspecting, approving and rejecting mass deletions
 //! with the caller's RBAC permissions.
 
+mod daily;
+
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};

@@ -5,6 +5,7 @@
 
 use super::Connection;
 use super::command::{Access, Call};
+use crate::files::{FileInfo, FileKind};
 use crate::restore::{posix_mode, whole_seconds};
 use crate::selection::Selectable;
 use crate::{Attribute, Existing, Mismatch, RestoreOptions};
@@ -75,6 +76,19 @@ impl Selectable for Entry {
 }
 
 impl Entry {
+    pub(super) fn info(&self) -> FileInfo {
+        FileInfo {
+            kind: match self.kind.as_str() {
+                "f" => FileKind::File(self.size),
+                "d" => FileKind::Directory,
+                "s" => FileKind::Symlink,
+                _ => FileKind::Special,
+            },
+            access: self.access(),
+            modified: self.mtime,
+        }
+    }
+
     /// Size of the file, or of all files under the directory.
     pub(super) fn bytes(&self) -> u64 {
         self.summ.as_ref().map_or(self.size, |summary| summary.size)

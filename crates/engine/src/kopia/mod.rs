@@ -633,6 +633,16 @@ impl Repository for Connection {
         self.restore_to(id, to, options, meter)
     }
 
+    fn walk_files(
+        &self,
+        snapshot: &SnapshotInfo,
+        visit: crate::files::Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        let root = snapshot.root.as_deref().filter(|id| output::is_directory_id(id));
+        self.walk(root, |path, entry| Ok(visit(path, entry.info())))
+            .map_err(|why| crate::files::failed(&why))
+    }
+
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {
         self.find_damage(snapshots, read_percent)
     }

@@ -4,6 +4,7 @@
 //! safe only if it marks packs before deleting them (rustic without `instant_delete`).
 
 mod convert;
+mod files;
 mod layout;
 mod listing;
 mod local;
@@ -491,6 +492,18 @@ impl Repository for Connection {
         const CONTEXT: &str = "cannot restore the snapshot";
         let id = parse_id(CONTEXT, id)?;
         catch_panic(CONTEXT, || self.restore_to(id, to, options, meter))
+    }
+
+    fn walk_files(
+        &self,
+        snapshot: &SnapshotInfo,
+        visit: crate::files::Visitor<'_>,
+    ) -> Result<(), EngineError> {
+        use crate::files::CONTEXT;
+        let id = parse_id(CONTEXT, &snapshot.id)?;
+        catch_panic(CONTEXT, || {
+            self.visit_files(id, visit).map_err(|e| failed(CONTEXT, &e))
+        })
     }
 
     fn verify(&self, snapshots: &[SnapshotInfo], read_percent: u8) -> Result<Vec<Damage>, EngineError> {

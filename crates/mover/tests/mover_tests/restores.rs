@@ -2,6 +2,7 @@
 
 use crate::privileged::is_root;
 use crate::support::{Fixture, Run, source};
+use holdfast_protocol::files::{FileQuery, Line};
 use holdfast_protocol::outcome::{OperationResult, TakenSnapshot};
 use holdfast_protocol::restore::{
     Existing, Rejection, ResolvedSnapshot, RestoreItem, RestoreResult, SnapshotQuery, Unrestored,
@@ -44,6 +45,7 @@ impl Fixture {
 
 pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing) -> RestoreItem {
     RestoreItem {
+        listing: None,
         uid: "restore-uid".to_owned(),
         snapshot_id: taken.snapshot_id.clone(),
         source: source(),
@@ -260,6 +262,36 @@ fn ignore_errors_is_never_a_plain_success() {
     let message = &run.outcome().error.as_ref().unwrap().message;
     assert!(message.contains(r#"["a", "sub/b"]"#), "{message}");
     assert_eq!(fs::read(fixture.path("target/sub/new")).unwrap(), b"new");
+}
+
+#[test]
+fn listing_logs_the_requested_files_and_writes_nothing() {
+    let fixture = Fixture::new();
+    let taken = fixture.back_up(0..1).remove(0);
+    let list = |path: &str, recursive| {
+        let mut item = restore_item(&fixture, &taken, Existing::Reject);
+        item.listing = Some(FileQuery {
+            path: path.to_owned(),
+            recursive,
+        });
+        let run = fixture.run(Operation::Restore { item });
+        let files = run
+            .stdout
+            .lines()
+            .filter_map(|line| match serde_json::from_str(line) {
+                Ok(Line::File(file)) => Some(file.path),
+                _ => None,
+            });
+        let files = files.collect::<Vec<_>>().join(" ");
+        run.class().is_none().then_some(files)
+    };
+    assert_eq!(list("", false).unwrap(), "a sub");
+    assert_eq!(list(".", true).unwrap(), "a sub sub/b");
+    assert_eq!(list("/sub/", false).unwrap(), "sub/b");
+    assert_eq!(list("sub/b", false).unwrap(), "sub/b");
+    assert_eq!(list("su", true), None);
+    assert_eq!(list("..", true), None);
+    assert!(!fixture.path("target").exists());
 }
 
 #[test]

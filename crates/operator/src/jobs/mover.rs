@@ -374,7 +374,7 @@ impl Mover {
             self.document.operation,
             Operation::Replicate(_) | Operation::Serve { read_only: true, .. }
         );
-        if only_reads || self.target.is_some() || matches!(self.op, names::OP_RESOLVE | names::OP_VERIFY) {
+        if only_reads || matches!(self.op, names::OP_RESTORE | names::OP_RESOLVE | names::OP_VERIFY) {
             repository = read_only(repository);
         }
         let mut volumes = vec![repository];

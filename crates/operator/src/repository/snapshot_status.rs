@@ -6,7 +6,7 @@ use crate::context::{Context, Error};
 use crate::runtime::condition_set::ConditionSet;
 use crate::runtime::diff;
 use holdfast_api::conditions::{self, PINNED, VANISHED};
-use holdfast_api::snapshot::PinStatus;
+use holdfast_api::snapshot::{DisplayValues, PinStatus};
 use holdfast_core::pins::{PinReason, Seen};
 use jiff::Timestamp;
 
@@ -19,10 +19,19 @@ pub async fn update(
     let before = view.status.clone().unwrap_or_default();
     let mut status = before.clone();
     change(&mut status);
-    if let Some(patch) = diff::merge_patch(&before, &status) {
+    if let Some(mut patch) = diff::merge_patch(&before, &status) {
+        // The cache does not hold `status.display`, so it is written with the fields that it is derived from.
+        if display(&before) != display(&status) {
+            patch["display"] = serde_json::json!(display(&status));
+        }
         ctx.writer.update_status(view, patch).await?;
     }
     Ok(())
+}
+
+fn display(status: &SnapshotStatusView) -> DisplayValues {
+    let size = status.stats.as_ref().map(|stats| stats.size_bytes);
+    DisplayValues::new(status.snapshot.as_ref(), size, status.timing.as_ref())
 }
 
 /// Like [`update`], for changes that only affect conditions.

@@ -9,6 +9,7 @@ use holdfast_api::maintenance::{MaintenanceStatus, ManualRun, OwnershipStatus, R
 use holdfast_api::{conditions, names};
 use holdfast_core::backoff;
 use holdfast_core::maintenance::{Effort, Reason};
+use holdfast_core::units;
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use jiff::Timestamp;
 use kube::api::PropagationPolicy;
@@ -111,7 +112,11 @@ pub fn apply(
             succeeded: matches!(run_result, RunResult::Succeeded { .. }),
             message: match run_result {
                 RunResult::Succeeded { freed, marked, .. } => {
-                    format!("Freed {freed} bytes and marked {marked} bytes for later removal.")
+                    format!(
+                        "Freed {} and marked {} for later removal.",
+                        units::bytes(*freed),
+                        units::bytes(*marked)
+                    )
                 }
                 RunResult::NotOwner(owner) => {
                     format!("Skipped: {owner} is the repository's maintenance owner.")
@@ -194,8 +199,10 @@ async fn publish(ctx: &Context, observed: &Observed, job: &MoverJob, now: Timest
             freed, marked, owner, ..
         } => {
             let message = format!(
-                "The last {} run freed {freed} bytes and marked {marked} bytes for later removal.",
-                parameters.effort.as_str()
+                "The last {} run freed {} and marked {} for later removal.",
+                parameters.effort.as_str(),
+                units::bytes(*freed),
+                units::bytes(*marked)
             );
             (Reason::Scheduled, message, owner.as_ref().map(|_| true))
         }

@@ -53,7 +53,8 @@ pub async fn apply(ctx: &Context, facts: &Facts, step: Step, now: Timestamp) -> 
         Step::StartRestore(repository, target) => {
             let item = job::item(&facts.view, facts.resolved().ok_or(Error::Conflict)?);
             let operation = Operation::Restore { item };
-            start(ctx, facts, &repository, operation, Some(target), now).await
+            let target = (!facts.lists_files()).then_some(target);
+            start(ctx, facts, &repository, operation, target, now).await
         }
         Step::CreatePvc => create_target(ctx, facts, now).await,
         Step::CreatePrime(pvc) => {
@@ -178,7 +179,7 @@ async fn record_resolved(
 ) -> Result<Next, Error> {
     cleanup(ctx, facts).await?;
     let message = match &resolved.kopia_snapshot_id {
-        Some(id) => format!("Restoring snapshot {id}."),
+        Some(id) => format!("Selected snapshot {id}."),
         None => "No snapshot was found, so the target stays unchanged.".to_owned(),
     };
     report::write(ctx, facts, |status| {
@@ -186,7 +187,7 @@ async fn record_resolved(
         status.job = None;
         status.attempts = None;
         status.next_attempt_at = None;
-        if !facts.populates() {
+        if !facts.populates() && !facts.lists_files() {
             status.target = Some(TargetStatus {
                 pvc_ref: Some(PvcIdentity {
                     name: job::target(&facts.view),

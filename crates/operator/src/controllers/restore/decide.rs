@@ -574,6 +574,9 @@ fn waiting_for_volume(pvc: &Pvc) -> Step {
 }
 
 pub(super) fn done_message(facts: &Facts) -> String {
+    if facts.lists_files() {
+        return "The Job's log lists the files. Nothing was restored.".to_owned();
+    }
     let status = facts.view.status.clone().unwrap_or_default();
     let progress = status.progress.unwrap_or_default();
     let count = status
@@ -602,7 +605,8 @@ pub(super) fn done_message(facts: &Facts) -> String {
             .to_owned(),
     };
     format!(
-        "Restored {} files ({} bytes).{caveat}",
-        progress.files_restored, progress.bytes_restored
+        "Restored {} files ({}).{caveat}",
+        progress.files_restored,
+        holdfast_core::units::bytes(progress.bytes_restored)
     )
 }

@@ -197,6 +197,10 @@ pub async fn end(
 }
 
 async fn publish_result(ctx: &Context, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
+    // A mistyped path in `kubectl holdfast ls` must not count as a failed restore.
+    if facts.lists_files() {
+        return;
+    }
     let failed = reason.means() == ReasonClass::Failed;
     let (kind, action, result) = if failed {
         (EventType::Warning, "ReadConditions", BackupResult::Failed)

@@ -10,6 +10,7 @@ use holdfast_api::restore::{RecordedUser, Resolution, ResolvedRestore, RestoreOp
 use holdfast_api::shared::Identity;
 use holdfast_api::{Restore, names};
 use holdfast_protocol::RESTORE_DIR;
+use holdfast_protocol::files::FileQuery;
 use holdfast_protocol::restore::{Existing, ResolvedSnapshot, RestoreItem, WriteOptions};
 use holdfast_protocol::work::{Operation, Source};
 use jiff::Timestamp;
@@ -193,6 +194,10 @@ pub fn item(restore: &Restore, resolved: &ResolvedRestore) -> RestoreItem {
             .clone()
             .map(|s| s.paths)
             .unwrap_or_default(),
+        listing: restore.spec.target.listing.clone().map(|listing| FileQuery {
+            path: listing.path,
+            recursive: listing.recursive,
+        }),
         options: write_options(restore.spec.options.as_ref()),
     }
 }

@@ -43,7 +43,7 @@ pub enum Target {
     Existing(Option<Pvc>),
     /// `spec.target.populator`.
     Populate(Populate),
-    /// Not read, because the Restore is finished or invalid.
+    /// Not read, because the Restore is finished, invalid or only lists files.
     Unread,
 }
 
@@ -73,6 +73,12 @@ impl Facts {
             (None, Some(Source::Query(query))) => query.repository.clone(),
             _ => None,
         }
+    }
+
+    /// Whether the Restore only lists the snapshot's files.
+    #[must_use]
+    pub fn lists_files(&self) -> bool {
+        self.view.spec.target.listing.is_some()
     }
 
     /// Whether the Restore is a volume populator.
@@ -220,6 +226,9 @@ async fn target(ctx: &Context, facts: &Facts) -> Result<Target, Error> {
     let restore = &facts.view;
     let namespace = ObjectKey::of(restore.as_ref()).namespace;
     let spec = &restore.spec.target;
+    if facts.lists_files() {
+        return Ok(Target::Unread);
+    }
     if let Some(new) = &spec.pvc {
         return Ok(Target::New(pvcs::get(ctx, &namespace, &new.name).await?));
     }

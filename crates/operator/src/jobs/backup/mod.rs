@@ -18,6 +18,7 @@ use holdfast_api::{conditions, names};
 use holdfast_core::health;
 use holdfast_core::reasons::BackupReason;
 use holdfast_core::retention::ended;
+use holdfast_core::units;
 use holdfast_protocol::outcome::{FailureClass, OperationResult, TakenSnapshot};
 use jiff::Timestamp;
 
@@ -272,7 +273,7 @@ fn identity(view: &SnapshotView, status: &mut SnapshotStatusView) -> Identity {
 
 fn success_message(taken: &TakenSnapshot) -> String {
     let grew = taken.bytes_new.map_or_else(String::new, |bytes| {
-        format!("; the repository grew by {bytes} bytes")
+        format!("; the repository grew by {}", units::bytes(bytes))
     });
     let omitted = taken
         .omitted
@@ -280,8 +281,9 @@ fn success_message(taken: &TakenSnapshot) -> String {
         .map_or_else(String::new, |omitted| format!(" Not stored: {omitted}."));
     let without = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
     format!(
-        "Snapshot {} contains {} bytes{grew}.{without}{omitted}",
-        taken.snapshot_id, taken.size_bytes
+        "Snapshot {} contains {}{grew}.{without}{omitted}",
+        taken.snapshot_id,
+        units::bytes(taken.size_bytes)
     )
 }
 

@@ -7,7 +7,9 @@
 use crate::cache::keys::{self, ObjectKey};
 use crate::cache::views::{RepositoryView, SnapshotStatusView};
 use holdfast_api::shared::{DeletionPolicy, Identity, Origin};
-use holdfast_api::snapshot::{RecordedSnapshot, Resolved, Snapshot, SnapshotPhase, SnapshotSpec, Timing};
+use holdfast_api::snapshot::{
+    DisplayValues, RecordedSnapshot, Resolved, Snapshot, SnapshotPhase, SnapshotSpec, Timing,
+};
 use holdfast_api::{conditions, names};
 use holdfast_protocol::chunks::ListedSnapshot;
 use jiff::Timestamp;
@@ -149,8 +151,12 @@ pub fn ready_patch(
         crate::runtime::diff::merge_patch(&SnapshotStatusView::default(), &status).unwrap_or_default();
     patch["observedGeneration"] = json!(generation);
     // The listing has no statistics other than the size.
-    if let Some(bytes) = listed.size_bytes {
-        patch["stats"] = json!({ "sizeBytes": i64::try_from(bytes).unwrap_or(i64::MAX) });
+    let size = listed
+        .size_bytes
+        .map(|bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
+    if let Some(size) = size {
+        patch["stats"] = json!({ "sizeBytes": size });
     }
+    patch["display"] = json!(DisplayValues::new(status.snapshot.as_ref(), size, None));
     patch
 }

@@ -1,0 +1,411 @@
+//! Finds problems in backup objects, mostly from their status conditions. Performs no I/O.
+//!
+//! Any `Ready=False` counts as a problem unless its reason is known to mean progress, so new failures are
+//! reported without a change here.
+
+use std::collections::BTreeMap;
+
+use holdfast_api::{SnapshotPolicy, SnapshotSchedule, conditions as c};
+use jiff::{SignedDuration, Timestamp};
+use k8s_openapi::api::apps::v1::Deployment;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use kube::api::DynamicObject;
+use serde_json::{from_value, json};
+
+use super::Severity::{self, Error, Warning};
+use super::{Finding, fixes};
+use crate::inventory::{Inventory, conditions_of};
+use crate::kinds::Kind;
+use crate::read::{DEPLOYMENT, is_paused};
+
+/// How long the operator may take to reconcile an object, or a pod to start.
+const GRACE: SignedDuration = SignedDuration::from_mins(2);
+
+/// Reasons for work that continues without a user.
+const IN_PROGRESS: &[&str] = &[
+    "Connecting",
+    "Running",
+    "Resolving",
+    "Restoring",
+    "RunActive",
+    "Replicating",
+    "RunningHooks",
+    "Deleting",
+    "DeletionsRunning",
+    "ConcurrencyLimitReached",
+    "SnapshotNotReady",
+    "WaitingForClaim",
+    "WaitingForConsumer",
+    "WaitingForVolumeSnapshot",
+];
+
+/// Reasons that are normal only for a short time.
+const BRIEF: &[&str] = &[
+    "WaitingForVolume",
+    "RepositoryNotReady",
+    "WaitingForHooks",
+    "QuotaUnknown",
+];
+
+/// All problems, errors first.
+pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
+    let mut findings = of_objects(inventory, now);
+    let all_schedules = inventory.typed::<SnapshotSchedule>();
+    for policy in inventory.typed::<SnapshotPolicy>() {
+        if !all_schedules.iter().any(|schedule| schedules(schedule, &policy)) {
+            let object = format!(
+                "snapshotpolicy/{} -n {}",
+                policy.name_any(),
+                policy.namespace().unwrap_or_default()
+            );
+            let message = "No SnapshotSchedule runs this policy. Create one, or back up manually.";
+            findings.push(
+                Finding::new(Warning, &object, "NoSchedule", message)
+                    .command(format!("kubectl holdfast backup {object}")),
+            );
+        }
+    }
+    for limit in inventory
+        .limits()
+        .iter()
+        .filter(|limit| limit.used >= Some(limit.hard))
+    {
+        let object = format!("resourcequota/{} -n {}", limit.name, limit.namespace);
+        let message = format!(
+            "{} is at {}. If the quota is enforced, new backups do not run.",
+            limit.resource,
+            limit.usage()
+        );
+        findings.push(
+            Finding::new(Error, &object, "QuotaReached", &message)
+                .command(format!(
+                    "kubectl holdfast quota -n {}  # shows how to free space",
+                    limit.namespace
+                ))
+                .command(format!("kubectl edit {object}  # or raise the limit")),
+        );
+    }
+    findings.sort_by_key(|finding| finding.severity);
+    findings
+}
+
+/// Whether the schedule creates Snapshots for the policy.
+pub fn schedules(schedule: &SnapshotSchedule, policy: &SnapshotPolicy) -> bool {
+    let spec = &schedule.spec;
+    schedule.metadata.namespace == policy.metadata.namespace
+        && (spec
+            .policy_ref
+            .as_ref()
+            .is_some_and(|named| named.name == policy.name_any())
+            || spec
+                .policy_selector
+                .as_ref()
+                .is_some_and(|selector| selector.selects(policy.labels())))
+}
+
+/// Checks the operator's Deployment.
+pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Finding> {
+    let object = format!("deployment/{DEPLOYMENT} -n {namespace}");
+    if deployment
+        .and_then(|d| d.status.as_ref()?.available_replicas)
+        .unwrap_or(0)
+        == 0
+    {
+        let message = "The operator has no available replica, so no backup or restore starts. If it is \
+                       installed in another namespace, pass --operator-namespace.";
+        return Some(
+            Finding::new(Error, &object, "OperatorUnavailable", message)
+                .command(format!("kubectl describe deployments,pods -n {namespace}")),
+        );
+    }
+    deployment.is_some_and(is_paused).then(|| {
+        Finding::new(
+            Warning,
+            &object,
+            "DeletionsPaused",
+            "Snapshot deletions are paused in all repositories.",
+        )
+        .command(format!(
+            "helm upgrade holdfast CHART -n {namespace} --reuse-values --set deletions.paused=false"
+        ))
+    })
+}
+
+fn of_objects(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
+    let mut newest_first = Vec::from_iter(&inventory.objects);
+    newest_first.sort_by_key(|(_, object)| std::cmp::Reverse(object.creation_timestamp()));
+    let (mut succeeded, mut groups) = (std::collections::BTreeSet::new(), BTreeMap::<_, Finding>::new());
+    for (kind, object) in newest_first {
+        let mut conditions = conditions_of(object);
+        let target = run_target(kind, object);
+        let superseded = target.as_ref().is_some_and(|target| succeeded.contains(target));
+        if c::is_true(&conditions, c::READY) {
+            succeeded.extend(target);
+            // A backup that failed before it started has no recorded PVC.
+            succeeded.insert(
+                json!([
+                    object.namespace(),
+                    object.data["spec"]["policyRef"]["name"],
+                    null,
+                    null
+                ])
+                .to_string(),
+            );
+        }
+        if superseded || object.metadata.deletion_timestamp.is_some() {
+            conditions.retain(|x| {
+                ![
+                    c::READY,
+                    c::STALLED,
+                    c::HOOKS_SUCCEEDED,
+                    c::SECURITY_CONTEXT_COMPATIBLE,
+                ]
+                .contains(&x.type_.as_str())
+            });
+        }
+        for finding in of_object(kind, object, &conditions, now) {
+            let group = if kind.name == "Snapshot" {
+                object.data["spec"]["policyRef"]["name"].to_string()
+            } else {
+                object.name_any()
+            };
+            // Sorting by kind puts repositories, the usual root cause, before their policies.
+            let key = (object.namespace(), &kind.name, group, finding.reason.clone());
+            groups
+                .entry(key)
+                .and_modify(|first| first.similar += 1)
+                .or_insert(finding);
+        }
+    }
+    groups.into_values().collect()
+}
+
+/// Identifies the volume of a finished backup or restore. A later success for it supersedes a failure.
+fn run_target(kind: &Kind, object: &DynamicObject) -> Option<String> {
+    let (spec, status) = (&object.data["spec"], &object.data["status"]);
+    let (resolved, target) = (&status["resolved"], &spec["target"]);
+    let key = match (kind.name.as_str(), status["phase"].as_str()?) {
+        ("Snapshot", "Succeeded" | "Failed") => {
+            json!([
+                object.namespace(),
+                spec["policyRef"]["name"],
+                resolved["sources"][0]["pvc"],
+                resolved["repository"]
+            ])
+        }
+        ("Restore", "Completed" | "Failed") => json!([
+            object.namespace(),
+            target.get("pvc").or(target.get("pvcRef"))?["name"]
+        ]),
+        _ => return None,
+    };
+    Some(key.to_string())
+}
+
+fn of_object(kind: &Kind, object: &DynamicObject, conditions: &[Condition], now: Timestamp) -> Vec<Finding> {
+    let argument = kind.argument(object);
+    let is_old = object
+        .creation_timestamp()
+        .is_some_and(|created| now.duration_since(created.0) > GRACE);
+    if object.data["status"].is_null() && is_old {
+        let message = "The operator has not processed this object. Check that the operator is running, that \
+                       Kopiur is stopped, and the object's events.";
+        return vec![
+            Finding::new(Error, &argument, "NotReconciled", message)
+                .command(format!("kubectl describe {argument}")),
+        ];
+    }
+    let mut findings: Vec<Finding> = Vec::new();
+    if let Some(error) = decoding_error(kind, object) {
+        findings.push(
+            Finding::new(Error, &argument, "UndecodableObject", &error)
+                .command(format!("kubectl edit {argument}")),
+        );
+    }
+    for condition in conditions {
+        let Some(severity) = severity(condition, now) else {
+            continue;
+        };
+        let names_problem = condition.status == "True" && condition.type_ != c::STALLED;
+        let reason = if names_problem {
+            &condition.type_
+        } else {
+            &condition.reason
+        };
+        if findings.iter().all(|earlier| earlier.reason != *reason) {
+            findings.push(fixes::add(
+                Finding::new(severity, &argument, reason, &condition.message),
+                kind,
+                object,
+            ));
+        }
+    }
+    findings
+}
+
+/// The operator skips an object that it cannot decode, so its conditions may be stale.
+fn decoding_error(kind: &Kind, object: &DynamicObject) -> Option<String> {
+    let error = match kind.name.as_str() {
+        "Snapshot" => from_value::<holdfast_api::Snapshot>(json!(object)).err(),
+        "SnapshotPolicy" => from_value::<SnapshotPolicy>(json!(object)).err(),
+        "SnapshotSchedule" => from_value::<SnapshotSchedule>(json!(object)).err(),
+        "Restore" => from_value::<holdfast_api::Restore>(json!(object)).err(),
+        "Repository" => from_value::<holdfast_api::Repository>(json!(object)).err(),
+        "ClusterRepository" => from_value::<holdfast_api::ClusterRepository>(json!(object)).err(),
+        _ => None,
+    };
+    error.map(|error| error.to_string())
+}
+
+fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
+    let reason = condition.reason.as_str();
+    let overdue = now.duration_since(condition.last_transition_time.0) > GRACE;
+    match (condition.type_.as_str(), condition.status.as_str()) {
+        (c::READY, "False") if reason.ends_with("Suspended") || reason == "DeletionsPaused" => Some(Warning),
+        // The repository reports the hold itself.
+        (c::READY, "False") if reason == c::MASS_DELETION_HELD => None,
+        // The reason stays the same while a Job's pod cannot start.
+        (c::READY, "False") if IN_PROGRESS.contains(&reason) => {
+            (overdue && condition.message.starts_with("Waiting for Job")).then_some(Error)
+        }
+        (c::READY, "False") if BRIEF.contains(&reason) => overdue.then_some(Error),
+        (c::DELETION_BLOCKED, "True") => overdue.then_some(Error),
+        (c::READY | c::VERIFIED | c::BACKEND_REACHABLE, "False")
+        | (
+            c::STALLED
+            | c::VANISHED
+            | c::STATUS_LOST
+            | c::DELETED_SNAPSHOTS_REAPPEARED
+            | c::KEPT_MEMORY_INCOMPLETE
+            | c::PARAMETERS_REFUSED
+            | c::ADOPTION_CONTESTED
+            | c::FANOUT_CAPPED,
+            "True",
+        ) => Some(Error),
+        (
+            c::MAINTENANCE_CONFIGURED
+            | c::INDEX_BLOB_HEALTH
+            | c::SERVER_READY
+            | c::SECURITY_CONTEXT_COMPATIBLE,
+            "False",
+        )
+        | (
+            c::STORAGE_AT_RISK
+            | c::SHARED_REPOSITORY
+            | c::OWN_RETENTION
+            | c::SERVER_UNPROTECTED
+            | c::SOURCE_SHRANK
+            | c::TIMEZONE_DEFAULT_AMBIGUOUS,
+            "True",
+        ) => Some(Warning),
+        (kind, "True") if kind.ends_with("Held") || kind.ends_with("Failing") => Some(Error),
+        (kind, "False") if kind != c::RECONCILING && kind != c::STALLED && reason.ends_with("Failed") => {
+            Some(Error)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inventory::tests::{condition, now};
+    use crate::style::Style;
+
+    #[test]
+    fn failures_are_grouped_until_a_backup_of_the_same_pvc_succeeds() {
+        let mut inventory = Inventory::default();
+        for (pvc, day, succeeded) in [("db", 1, false), ("db", 2, false), ("web", 3, true)] {
+            inventory.insert_backup(pvc, day, succeeded);
+        }
+        let headlines = Vec::from_iter(all(&inventory, now()).iter().map(|f| f.headline(Style::PLAIN)));
+        assert_eq!(
+            headlines,
+            ["ERROR snapshot/db-2 -n shop (and 1 more): SnapshotFailed"]
+        );
+        inventory.insert_backup("db", 4, true);
+        assert!(all(&inventory, now()).is_empty());
+    }
+
+    #[test]
+    fn conditions_map_to_a_severity_and_a_command() {
+        let policy = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "db" } }] });
+        for (kind, status, reason, message, expected) in [
+            ("Ready", "True", "PolicyReady", "", None),
+            ("Ready", "False", "Running", "Job x is running.", None),
+            ("MassPruneHeld", "False", "None", "", None),
+            (
+                "Ready",
+                "False",
+                "Running",
+                "Waiting for Job x: Unschedulable.",
+                Some((Error, "kubectl describe")),
+            ),
+            (
+                "Ready",
+                "False",
+                "FromANewerRelease",
+                "kubectl delete ns x --overwrite",
+                Some((Error, "kubectl describe")),
+            ),
+            (
+                "Ready",
+                "False",
+                "Suspended",
+                "",
+                Some((Warning, "kubectl holdfast resume snapshotpolicy/app -n shop")),
+            ),
+            (
+                "MassPruneHeld",
+                "True",
+                "Held",
+                "Run: kubectl annotate x --overwrite. Or",
+                Some((Error, "kubectl annotate x --overwrite")),
+            ),
+            (
+                "Verified",
+                "False",
+                "SnapshotsDamaged",
+                "",
+                Some((Error, "kubectl holdfast logs")),
+            ),
+        ] {
+            let mut inventory = Inventory::default();
+            inventory.insert(
+                "SnapshotPolicy",
+                "app",
+                1,
+                policy.clone(),
+                json!({ "conditions": [condition(kind, status, reason, message)] }),
+            );
+            match (of_objects(&inventory, now()).as_slice(), expected) {
+                ([], None) => {}
+                ([found], Some((severity, command)))
+                    if found.severity == severity && found.commands[0].starts_with(command) => {}
+                (found, _) => panic!("{kind}={status} {reason}: {found:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn problems_without_a_condition_are_found() {
+        let mut inventory = Inventory::default();
+        inventory.insert("SnapshotPolicy", "new", 1, json!({ "sources": [] }), json!(null));
+        inventory.insert("SnapshotPolicy", "odd", 1, json!({ "sources": 3 }), json!({}));
+        let size = json!({ "backups.cozystack.io/size": "1Gi" });
+        inventory.insert(
+            "ResourceQuota",
+            "q",
+            1,
+            json!({ "hard": size }),
+            json!({ "used": size }),
+        );
+        let reasons = Vec::from_iter(all(&inventory, now()).into_iter().map(|finding| finding.reason));
+        assert_eq!(
+            reasons,
+            ["NotReconciled", "UndecodableObject", "QuotaReached", "NoSchedule"]
+        );
+        assert_eq!(operator(None, "x").unwrap().severity, Error);
+    }
+}

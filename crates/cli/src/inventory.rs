@@ -1,0 +1,256 @@
+//! Reads the backup objects, PVCs and ResourceQuotas that `status` and `doctor` report on.
+//!
+//! A kind that the user may not list is named in a note, so that it never looks healthy or empty.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail};
+use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::quota::amount;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use kube::ResourceExt as _;
+use kube::api::{DynamicObject, ListParams};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::connect::{Connection, RequestInfo, list_matching};
+use crate::kinds::{KINDS, Kind};
+use crate::objects::{self, Object, Scope};
+use crate::{failure, source, style};
+
+/// The objects in the selected namespaces.
+#[derive(Debug, Default)]
+pub struct Inventory {
+    /// Holdfast's objects.
+    pub objects: Vec<(&'static Kind, DynamicObject)>,
+    /// Empty if a label selector hides some policies, because coverage is then unknown.
+    pub pvcs: Vec<PersistentVolumeClaim>,
+    /// All ResourceQuotas.
+    pub quotas: Vec<ResourceQuota>,
+    /// Messages about objects that could not be read.
+    pub notes: Vec<String>,
+}
+
+/// One backup limit of a ResourceQuota, in bytes or as a count.
+#[derive(Debug, Serialize)]
+pub struct Limit {
+    pub namespace: String,
+    pub name: String,
+    pub resource: &'static str,
+    /// `None` until the operator publishes the usage.
+    pub used: Option<i64>,
+    pub hard: i64,
+}
+
+impl Limit {
+    /// For example, `1.5 GiB of 10.0 GiB`.
+    pub fn usage(&self) -> String {
+        let show = |n: i64| {
+            if self.resource == names::QUOTA_SIZE {
+                style::bytes(n)
+            } else {
+                n.to_string()
+            }
+        };
+        format!(
+            "{} of {}",
+            self.used.map_or_else(|| "unknown".to_owned(), show),
+            show(self.hard)
+        )
+    }
+}
+
+impl Inventory {
+    /// Lists the objects. The label selector picks SnapshotPolicies, with their Snapshots and schedules.
+    ///
+    /// # Errors
+    /// If Holdfast is not installed, or its namespaced kinds cannot be listed.
+    pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
+        let (mut this, mut installed) = (Self::default(), false);
+        for kind in KINDS.iter() {
+            let (namespace, plural) = (
+                scope.namespace(connection).filter(|_| kind.namespaced),
+                &kind.resource.plural,
+            );
+            let labels = scope
+                .selector
+                .as_deref()
+                .filter(|_| kind.name == "SnapshotPolicy");
+            let params = ListParams::default().labels(labels.unwrap_or_default());
+            match list_matching(&kind.api(connection, namespace), params).await {
+                Ok(found) => {
+                    installed = true;
+                    this.objects
+                        .extend(found.into_iter().map(|object| (kind, object)));
+                }
+                // The chart can install backups or the quota alone.
+                Err(kube::Error::Api(status)) if status.code == 404 => {}
+                Err(error) if RequestInfo::forbidden(&error) && !kind.namespaced => {
+                    this.notes
+                        .push(format!("Not checked: you may not list {plural}."));
+                }
+                Err(error) => return Err(objects::failed("list", plural, namespace, error)),
+            }
+        }
+        if !installed {
+            bail!("Holdfast is not installed: install the chart or choose another cluster with --context");
+        }
+        this.quotas = this.optional(connection, scope).await?;
+        match scope.selector {
+            None => this.pvcs = this.optional(connection, scope).await?,
+            Some(_) => this.drop_other_policies(),
+        }
+        Ok(this)
+    }
+
+    async fn optional<K: Object>(&mut self, connection: &Connection, scope: &Scope) -> Result<Vec<K>> {
+        match objects::list(connection, scope.namespace(connection), None).await {
+            Err(error) if failure::is_forbidden(&error) => {
+                self.notes
+                    .push(format!("Not checked: you may not list {}.", K::plural(&())));
+                Ok(Vec::new())
+            }
+            other => other,
+        }
+    }
+
+    fn drop_other_policies(&mut self) {
+        let policies = self.typed::<SnapshotPolicy>();
+        let selected: BTreeSet<_> = policies.iter().map(|p| (p.namespace(), p.name_any())).collect();
+        self.objects.retain(|(_, object)| {
+            let policy = object.data["spec"]["policyRef"]["name"].as_str();
+            policy.is_none_or(|name| selected.contains(&(object.namespace(), name.to_owned())))
+        });
+    }
+
+    /// The objects of one kind that can be decoded. `doctor` reports the others.
+    pub fn typed<K: Object>(&self) -> Vec<K> {
+        let of_kind = self.objects.iter().filter(|(kind, _)| kind.name == K::kind(&()));
+        of_kind
+            .filter_map(|(_, object)| serde_json::from_value(json!(object)).ok())
+            .collect()
+    }
+
+    /// The PVCs that no policy backs up, as `namespace/name`. Repository and temporary volumes are left out.
+    pub fn uncovered_pvcs(&self) -> Vec<String> {
+        let mut covered = BTreeSet::new();
+        for policy in self.typed::<SnapshotPolicy>() {
+            covered.extend(
+                policy
+                    .spec
+                    .sources
+                    .iter()
+                    .map(|s| (policy.namespace(), source::pvc_name(s).to_owned())),
+            );
+        }
+        for (_, object) in &self.objects {
+            for field in ["backend", "destination"] {
+                let name = object.data["spec"][field]["filesystem"]["volume"]["pvc"]["name"].as_str();
+                covered.extend(name.map(|name| (object.namespace(), name.to_owned())));
+            }
+        }
+        let uncovered = self.pvcs.iter().filter(|pvc| {
+            let ours = pvc
+                .labels()
+                .get(names::MANAGED_BY_LABEL)
+                .is_some_and(|by| by == names::MANAGED_BY);
+            let temporary = pvc
+                .owner_references()
+                .iter()
+                .any(|owner| ours || owner.kind == "Pod");
+            // A ClusterRepository uses the PVC of that name in every namespace.
+            let known = [pvc.namespace(), None]
+                .into_iter()
+                .any(|namespace| covered.contains(&(namespace, pvc.name_any())));
+            !temporary && !known && pvc.metadata.deletion_timestamp.is_none()
+        });
+        uncovered
+            .map(|pvc| format!("{}/{}", pvc.namespace().unwrap_or_default(), pvc.name_any()))
+            .collect()
+    }
+
+    /// The backup limits of all ResourceQuotas.
+    pub fn limits(&self) -> Vec<Limit> {
+        let limit = |quota: &ResourceQuota, resource: &'static str| {
+            let used = quota
+                .status
+                .as_ref()
+                .and_then(|status| status.used.as_ref()?.get(resource));
+            Some(Limit {
+                hard: amount::limit(&quota.spec.as_ref()?.hard.as_ref()?.get(resource)?.0).ok()?,
+                used: used.and_then(|used| amount::units(&used.0).ok()),
+                namespace: quota.namespace()?,
+                name: quota.name_any(),
+                resource,
+            })
+        };
+        let pairs = self
+            .quotas
+            .iter()
+            .flat_map(|quota| [limit(quota, names::QUOTA_SIZE), limit(quota, names::QUOTA_COUNT)]);
+        pairs.flatten().collect()
+    }
+}
+
+/// The status conditions of an object.
+pub fn conditions_of(object: &DynamicObject) -> Vec<Condition> {
+    serde_json::from_value(object.data["status"]["conditions"].clone()).unwrap_or_default()
+}
+
+#[cfg(test)]
+pub mod tests {
+    use super::*;
+    use jiff::Timestamp;
+    use serde_json::Value;
+
+    pub fn now() -> Timestamp {
+        "2026-03-20T12:00:00Z".parse().unwrap()
+    }
+
+    pub fn condition(kind: &str, status: &str, reason: &str, message: &str) -> Value {
+        json!({ "type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": "2026-03-20T00:00:00Z" })
+    }
+
+    impl Inventory {
+        /// Adds an object to namespace `shop`, created on this day of the month of [`now`].
+        pub fn insert(&mut self, kind: &str, name: &str, day: u8, spec: Value, status: Value) {
+            let metadata = json!({ "name": name, "namespace": "shop", "creationTimestamp": format!("2026-03-{day:02}T02:00:00Z") });
+            let object = json!({ "apiVersion": names::API_VERSION, "kind": kind, "metadata": metadata, "spec": spec, "status": status });
+            match kind {
+                "PersistentVolumeClaim" => self
+                    .pvcs
+                    .push(serde_json::from_value(json!({ "metadata": metadata })).unwrap()),
+                "ResourceQuota" => self.quotas.push(
+                    serde_json::from_value(json!({ "metadata": metadata, "spec": spec, "status": status }))
+                        .unwrap(),
+                ),
+                _ => self.objects.push((
+                    Kind::named(kind).unwrap(),
+                    serde_json::from_value(object).unwrap(),
+                )),
+            }
+        }
+
+        /// Adds a finished backup of policy `app`.
+        pub fn insert_backup(&mut self, pvc: &str, day: u8, succeeded: bool) {
+            let mut status = json!({
+                "phase": "Failed",
+                "resolved": { "repository": { "name": "vault" }, "sources": [{ "pvc": pvc, "sourcePath": "/" }] },
+                "conditions": [condition("Ready", "False", "SnapshotFailed", "No space."), condition("Stalled", "True", "SnapshotFailed", "No space.")],
+            });
+            if succeeded {
+                status["phase"] = json!("Succeeded");
+                status["snapshot"] = json!({ "kopiaSnapshotID": "abc" });
+                status["conditions"] = json!([condition("Ready", "True", "SnapshotCreated", "")]);
+            }
+            self.insert(
+                "Snapshot",
+                &format!("{pvc}-{day}"),
+                day,
+                json!({ "policyRef": { "name": "app" } }),
+                status,
+            );
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Holdfast's resource kinds, for commands that handle objects of any kind without a Rust type.
+
+use std::sync::LazyLock;
+
+use anyhow::{Context as _, Result};
+use holdfast_api::{crd, names};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
+use kube::{Api, ResourceExt as _};
+
+use crate::connect::Connection;
+use crate::objects;
+
+/// A custom resource kind.
+#[derive(Debug)]
+pub struct Kind {
+    /// The kind as in manifests, such as `SnapshotPolicy`.
+    pub name: String,
+    /// The group, version and plural name.
+    pub resource: ApiResource,
+    /// Whether its objects are in a namespace.
+    pub namespaced: bool,
+    /// Lowercase names that the command line accepts.
+    aliases: Vec<String>,
+}
+
+/// Every kind that has a CRD in the chart, except the quota's Artifact records.
+pub static KINDS: LazyLock<Vec<Kind>> = LazyLock::new(|| {
+    let specs = crd::all().into_iter().map(|crd| crd.spec);
+    let kinds = specs.filter(|spec| spec.names.kind != "Artifact").map(|spec| {
+        let gvk = GroupVersionKind::gvk(&spec.group, names::VERSION, &spec.names.kind);
+        let singular = spec.names.kind.to_lowercase();
+        let mut aliases = spec.names.short_names.unwrap_or_default();
+        // `policy` and `schedule`.
+        aliases.extend(singular.strip_prefix("snapshot").map(str::to_owned));
+        aliases.extend([singular, spec.names.plural.clone()]);
+        Kind {
+            resource: ApiResource::from_gvk_with_plural(&gvk, &spec.names.plural),
+            name: spec.names.kind,
+            namespaced: spec.scope == "Namespaced",
+            aliases,
+        }
+    });
+    kinds.collect()
+});
+
+impl Kind {
+    /// Finds a kind by its singular, plural or short name. A group suffix, as in `kubectl get -o name`, is ignored.
+    pub fn named(name: &str) -> Result<&'static Self> {
+        let name = name.split('.').next().unwrap_or_default().to_lowercase();
+        KINDS
+            .iter()
+            .find(|kind| kind.aliases.contains(&name))
+            .with_context(|| {
+                let all: Vec<String> = KINDS.iter().map(|kind| kind.name.to_lowercase()).collect();
+                format!("unknown kind {name}: use one of {}", all.join(", "))
+            })
+    }
+
+    /// Gets the object `KIND/NAME`. A name alone means a SnapshotPolicy.
+    pub async fn get(connection: &Connection, argument: &str) -> Result<(&'static Self, DynamicObject)> {
+        let (kind, name) = argument.split_once('/').unwrap_or(("policy", argument));
+        let kind = Self::named(kind)?;
+        let (namespace, plural) = (
+            kind.namespaced.then_some(connection.namespace.as_str()),
+            &kind.resource.plural,
+        );
+        let found = kind.api(connection, namespace).get_opt(name).await;
+        let object = found
+            .map_err(|error| objects::failed("get", plural, namespace, error))?
+            .with_context(|| {
+                format!(
+                    "there is no {} {name}: check the namespace (-n), or name another kind as KIND/{name}",
+                    kind.name
+                )
+            })?;
+        Ok((kind, object))
+    }
+
+    /// The API in one namespace or (`None`) in all.
+    pub fn api(&self, connection: &Connection, namespace: Option<&str>) -> Api<DynamicObject> {
+        match namespace.filter(|_| self.namespaced) {
+            Some(namespace) => Api::namespaced_with(connection.client.clone(), namespace, &self.resource),
+            None => Api::all_with(connection.client.clone(), &self.resource),
+        }
+    }
+
+    /// The object as kubectl arguments: `kind/name -n namespace`.
+    pub fn argument(&self, object: &DynamicObject) -> String {
+        let scope = object.namespace().map(|namespace| format!(" -n {namespace}"));
+        format!(
+            "{}/{}{}",
+            self.name.to_lowercase(),
+            object.name_any(),
+            scope.unwrap_or_default()
+        )
+    }
+}

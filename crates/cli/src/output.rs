@@ -1,0 +1,77 @@
+//! The output formats of `-o`, and kubectl-style tables.
+
+use anyhow::{Context as _, Result};
+use comfy_table::{Table, presets};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// Output format. `wide` adds columns where a command has more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Output {
+    Table,
+    Wide,
+    Json,
+    Yaml,
+}
+
+impl Output {
+    /// Whether the format is JSON or YAML.
+    pub fn is_structured(self) -> bool {
+        matches!(self, Self::Json | Self::Yaml)
+    }
+
+    /// Formats `value` as YAML if that was requested, and otherwise as JSON.
+    pub fn serialize(self, value: &impl Serialize) -> Result<String> {
+        if self == Self::Yaml {
+            return serde_saphyr::to_string(value).context("cannot format the output as YAML");
+        }
+        let text = serde_json::to_string_pretty(value).context("cannot format the output as JSON")?;
+        Ok(format!("{text}\n"))
+    }
+}
+
+/// Wraps objects in a Kubernetes List.
+pub fn list(items: &[impl Serialize]) -> Value {
+    json!({ "apiVersion": "v1", "kind": "List", "items": items })
+}
+
+/// Formats a table. Each column has a heading and says whether it is shown.
+pub fn table<const N: usize>(
+    columns: [(&str, bool); N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    for row in std::iter::once(columns.map(|(heading, _)| heading.to_owned())).chain(rows) {
+        let shown = row.iter().zip(columns).filter(|(_, (_, shown))| *shown);
+        table.add_row(shown.map(|(cell, _)| printable(cell)).collect::<Vec<_>>());
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 3));
+    }
+    format!("{}\n", table.trim_fmt())
+}
+
+/// A table cell for a value that may be unknown.
+pub fn cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Replaces control characters, so that a tenant's file names and messages cannot control the terminal.
+pub fn printable(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_hides_columns_and_escape_sequences() {
+        let row = ["one", "two", "x\x1b[2J\ny"].map(str::to_owned);
+        assert_eq!(
+            table([("A", true), ("B", false), ("C", true)], [row]),
+            "A     C\none   x [2J y\n"
+        );
+    }
+}

@@ -1,0 +1,189 @@
+//! `kubectl holdfast restore`: creates a Restore for a new or existing PVC and waits for it.
+//!
+//! Writing to an existing PVC always needs confirmation. If the PVC appears after the check, the Restore fails.
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::Restore;
+use holdfast_api::mover::MoverSpec;
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use crate::connect::Connection;
+use crate::source::Selection;
+use crate::submit::{self, Flags};
+use crate::{objects, prompt};
+
+const EXAMPLES: &str = "Examples:
+  kubectl holdfast restore photos --to photos-copy       # the newest backup, into a new PVC
+  kubectl holdfast restore photos --path 2025/cat.jpg    # one file, back into the original PVC
+  kubectl holdfast restore photos --at 2d --delete-extra # roll the volume back by two days
+  kubectl holdfast restore snapshot/photos-x7k2p --to photos-copy --dry-run -o yaml";
+
+/// Arguments of `restore`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Args {
+    #[command(flatten)]
+    backup: Selection,
+    /// The PVC to write to, which is created if it does not exist. Defaults to the PVC that was backed up.
+    #[arg(long, value_name = "PVC")]
+    to: Option<String>,
+    /// Restore only this file or directory, relative to the volume's root. Can be repeated.
+    #[arg(long)]
+    path: Vec<String>,
+    /// Keep existing files instead of overwriting them.
+    #[arg(long, conflicts_with = "delete_extra")]
+    skip_existing: bool,
+    /// Also delete files that are not in the backup. With --path, only inside those directories.
+    #[arg(long)]
+    delete_extra: bool,
+    /// Size of a new PVC, such as 10Gi. Defaults to the size of the backup plus 25%.
+    #[arg(long)]
+    size: Option<String>,
+    /// StorageClass of a new PVC. Defaults to the class of the original PVC, if that still exists.
+    #[arg(long, value_name = "NAME")]
+    storage_class: Option<String>,
+    /// Run as root to restore file owners. The namespace must allow privileged backup and restore Jobs.
+    #[arg(long)]
+    privileged: bool,
+    /// Write to an existing PVC without asking.
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    flags: Flags,
+}
+
+/// Runs `restore`.
+pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
+    let source = args.backup.resolve(connection).await?;
+    let target = args
+        .to
+        .as_ref()
+        .or(source.pvc.as_ref())
+        .context("the Snapshot does not record its PVC: choose a target with --to")?;
+    let mut spec = source.spec;
+    if !args.path.is_empty() {
+        spec["selection"] = json!({ "paths": args.path });
+    }
+    if args.privileged {
+        spec["mover"]["privilegedMode"] = json!(true);
+    }
+    if objects::find::<PersistentVolumeClaim>(connection, target)
+        .await?
+        .is_some()
+    {
+        ensure!(
+            args.size.is_none() && args.storage_class.is_none(),
+            "--size and --storage-class apply to a new PVC, but {target} exists: choose another name with --to"
+        );
+        let (option, effect) = args.write_mode();
+        spec["target"] = json!({ "pvcRef": { "name": target } });
+        spec["options"] = json!({ option: true });
+        let part = if args.path.is_empty() {
+            "all files".to_owned()
+        } else {
+            args.path.join(", ")
+        };
+        eprintln!(
+            "This restores {part} from {} into the existing PVC {}/{target}.\n  {effect} To leave the PVC \
+             unchanged, use --to NEW-NAME.",
+            source.description, connection.namespace
+        );
+        warn_about_side_effects(connection, target, &spec).await;
+        prompt::confirm(
+            &format!("Write to PVC {target}?"),
+            args.yes || args.flags.dry_run.is_some(),
+        )?;
+    } else {
+        spec["target"] = json!({ "pvc": new_pvc(connection, args, target, source.pvc.as_deref()).await? });
+    }
+    let manifest = args
+        .flags
+        .manifest("Restore", &connection.namespace, target, spec);
+    if args.flags.dry_run.is_some() {
+        return args.flags.preview::<Restore>(connection, &[manifest]).await;
+    }
+    let mut restore: Restore = submit::create(connection, &manifest, false).await?;
+    if args.flags.wait {
+        restore = submit::wait(connection, restore, args.flags.deadline(), true).await?;
+    }
+    let taken = restore
+        .status
+        .as_ref()
+        .and_then(|status| status.resolved.as_ref()?.start_time);
+    let mut text = args.flags.report(&[restore])?;
+    if let Some(taken) = taken.filter(|_| !args.flags.output.is_structured()) {
+        text.push_str(&format!(
+            "The files in PVC {target} were restored from the backup of {taken:.0}.\n"
+        ));
+    }
+    Ok(text)
+}
+
+impl Args {
+    /// The field of `spec.options` for an existing PVC, and its effect.
+    fn write_mode(&self) -> (&'static str, &'static str) {
+        if self.delete_extra {
+            (
+                "enableFileDeletion",
+                "Existing files are OVERWRITTEN, and files that are not in the backup are DELETED.",
+            )
+        } else if self.skip_existing {
+            ("skipExisting", "Only missing files are written.")
+        } else {
+            (
+                "overwriteFiles",
+                "Existing files with the same names are OVERWRITTEN.",
+            )
+        }
+    }
+}
+
+async fn new_pvc(connection: &Connection, args: &Args, name: &str, original: Option<&str>) -> Result<Value> {
+    let original = match original {
+        Some(name) => objects::find::<PersistentVolumeClaim>(connection, name).await?,
+        None => None,
+    };
+    // An empty class disables dynamic provisioning.
+    let inherited = original
+        .and_then(|pvc| pvc.spec?.storage_class_name)
+        .filter(|class| !class.is_empty());
+    let mut pvc = json!({ "name": name });
+    if let Some(class) = args.storage_class.clone().or(inherited) {
+        pvc["storageClassName"] = json!(class);
+    }
+    if let Some(size) = &args.size {
+        pvc["capacity"] = json!(size);
+    }
+    Ok(pvc)
+}
+
+async fn warn_about_side_effects(connection: &Connection, pvc: &str, spec: &Value) {
+    let mover: MoverSpec = serde_json::from_value(spec["mover"].clone()).unwrap_or_default();
+    if !mover.requests_privileges() {
+        eprintln!(
+            "  The restore Job's user will own the restored files, and its fsGroup may be applied to the \
+             whole volume. --privileged avoids both."
+        );
+    }
+    let mounts = |pod: &&Pod| {
+        let running = pod.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Running");
+        let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+        running
+            && volumes
+                .flat_map(|volume| &volume.persistent_volume_claim)
+                .any(|claim| claim.claim_name == pvc)
+    };
+    match objects::list::<Pod>(connection, Some(&connection.namespace), None).await {
+        Ok(pods) => {
+            for pod in pods.iter().filter(mounts) {
+                eprintln!(
+                    "  Pod {} is using the PVC. Stop it first if it has these files open.",
+                    pod.name_any()
+                );
+            }
+        }
+        Err(error) => eprintln!("  Cannot check whether the PVC is in use: {error}"),
+    }
+}

@@ -1,0 +1,221 @@
+//! Selects the backup that `restore` and `ls` read, and builds the matching part of a Restore's spec.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use holdfast_api::mover::InheritSecurityContext;
+use holdfast_api::policy::PolicySource;
+use holdfast_api::{Snapshot, SnapshotPolicy};
+use jiff::tz::TimeZone;
+use jiff::{Span, Timestamp};
+use kube::ResourceExt as _;
+use serde_json::{Value, json};
+
+use crate::connect::Connection;
+use crate::target::Target;
+use crate::{objects, snapshots};
+
+/// Flags that select a backup.
+#[derive(Debug, clap::Args)]
+pub struct Selection {
+    /// Name of a SnapshotPolicy, for its newest backup, or of a Snapshot. Write snapshot/NAME if both exist.
+    source: String,
+    /// Use the policy's newest backup started by this time: 2026-03-01T12:00:00Z, or an age such as 3h or 2d.
+    #[arg(long, value_name = "TIME", value_parser = parse_at)]
+    at: Option<Timestamp>,
+    /// The PVC that was backed up, if the policy has several.
+    #[arg(long)]
+    pvc: Option<String>,
+    /// The repository to read, if the policy has several. Defaults to the first.
+    #[arg(long, value_name = "NAME")]
+    repository: Option<String>,
+}
+
+/// A selected backup.
+#[derive(Debug)]
+pub struct Source {
+    /// A Restore's spec without the target.
+    pub spec: Value,
+    /// The PVC that was backed up, if known.
+    pub pvc: Option<String>,
+    /// The backup in words.
+    pub description: String,
+}
+
+impl Selection {
+    /// Looks up the SnapshotPolicy or Snapshot.
+    pub async fn resolve(&self, connection: &Connection) -> Result<Source> {
+        let (name, namespace) = (&self.source, &connection.namespace);
+        let snapshot: Snapshot = if name.contains('/') {
+            if let Ok(name) = Target::policy(name, namespace) {
+                return self.of_policy(&objects::get(connection, &name).await?);
+            }
+            objects::get(connection, &Target::snapshot(name, namespace)?).await?
+        } else if let Some(policy) = objects::find(connection, name).await? {
+            return self.of_policy(&policy);
+        } else {
+            objects::find(connection, name).await?.with_context(|| {
+                format!(
+                    "there is no SnapshotPolicy or Snapshot {name} in namespace {namespace}: list backups \
+                     with `kubectl holdfast snapshots -A`"
+                )
+            })?
+        };
+        ensure!(
+            self.at.is_none() && self.pvc.is_none() && self.repository.is_none(),
+            "--at, --pvc and --repository choose among a policy's backups, but {name} is a single Snapshot"
+        );
+        let policy: Option<SnapshotPolicy> = match snapshots::policy(&snapshot) {
+            Some(name) => objects::find(connection, name).await?,
+            None => None,
+        };
+        Ok(Source {
+            spec: spec(
+                json!({ "snapshotRef": { "name": snapshot.name_any() } }),
+                policy.as_ref(),
+            ),
+            pvc: snapshots::pvc(&snapshot).map(str::to_owned),
+            description: format!("Snapshot {}", snapshot.name_any()),
+        })
+    }
+
+    fn of_policy(&self, policy: &SnapshotPolicy) -> Result<Source> {
+        let (name, sources) = (policy.name_any(), &policy.spec.sources);
+        let mut matching = sources
+            .iter()
+            .filter(|source| self.pvc.as_ref().is_none_or(|pvc| pvc == pvc_name(source)));
+        let (Some(source), None) = (matching.next(), matching.next()) else {
+            let names: Vec<&str> = sources.iter().map(pvc_name).collect();
+            bail!(
+                "SnapshotPolicy {name} backs up {}: choose one with --pvc",
+                names.join(", ")
+            );
+        };
+        let mut from = json!({ "name": name });
+        let mut description = format!("the newest backup of SnapshotPolicy {name}");
+        if sources.len() > 1 {
+            from["sourcePath"] = json!(source.path());
+        }
+        if let Some(at) = self.at {
+            from["asOf"] = json!(at);
+            description.push_str(&format!(" as of {at:.0}"));
+        }
+        let mut spec = spec(json!({ "fromPolicy": from }), Some(policy));
+        let repositories = Vec::from_iter(policy.spec.repository_refs());
+        let repository = repositories
+            .iter()
+            .find(|repository| {
+                self.repository
+                    .as_ref()
+                    .is_none_or(|name| *name == repository.name)
+            })
+            .with_context(|| format!("SnapshotPolicy {name} does not use that repository"))?;
+        if repositories.len() > 1 {
+            spec["repository"] = json!(repository);
+        }
+        Ok(Source {
+            spec,
+            pvc: Some(pvc_name(source).to_owned()),
+            description,
+        })
+    }
+}
+
+/// The name of a source's PVC.
+pub fn pvc_name(source: &PolicySource) -> &str {
+    source.pvc.as_ref().map_or("", |pvc| pvc.name.as_str())
+}
+
+/// The Job gets the policy's credentials and pod settings, which are known to reach the repository.
+fn spec(source: Value, policy: Option<&SnapshotPolicy>) -> Value {
+    // The default for a policy is to succeed with an empty volume.
+    let mut spec = json!({ "source": source, "policy": { "onMissingSnapshot": "Fail" } });
+    let Some(policy) = policy else { return spec };
+    if let Some(projection) = &policy.spec.credential_projection {
+        spec["credentialProjection"] = json!(projection);
+    }
+    if let Some(mut mover) = policy.spec.mover.clone() {
+        // The workload may be stopped for the restore, so inherit the user that the backup recorded.
+        if let Some(from) = &mut mover.inherit_security_context_from {
+            *from = InheritSecurityContext {
+                snapshot: Some(Default::default()),
+                ..Default::default()
+            };
+        }
+        // A Restore has no persistent cache.
+        if let Some(cache) = &mut mover.own.cache {
+            cache.mode = None;
+        }
+        spec["mover"] = json!(mover);
+    }
+    spec
+}
+
+fn parse_at(text: &str) -> Result<Timestamp> {
+    parse_time(text, Timestamp::now())
+}
+
+fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp> {
+    if let Ok(time) = text.parse::<Timestamp>() {
+        // Listed times are in whole seconds, and must select the backup that they are shown for.
+        let rest = if time.subsec_nanosecond() == 0 {
+            999_999_999
+        } else {
+            time.subsec_nanosecond()
+        };
+        return Ok(Timestamp::new(time.as_second(), rest)?);
+    }
+    let age: Span = text
+        .parse()
+        .ok()
+        .context("use a time such as 2026-03-01T12:00:00Z, or an age such as 3h or 2d")?;
+    Ok(now.to_zoned(TimeZone::UTC).checked_sub(age.abs())?.timestamp())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_absolute_or_an_age() {
+        let parse =
+            |text| parse_time(text, "2026-03-05T00:00:00Z".parse().unwrap()).map(|time| time.to_string());
+        assert_eq!(parse("2d").unwrap(), "2026-03-03T00:00:00Z");
+        assert_eq!(parse("90m ago").unwrap(), "2026-03-04T22:30:00Z");
+        assert_eq!(
+            parse("2026-03-01T12:00:00+01:00").unwrap(),
+            "2026-03-01T11:00:00.999999999Z"
+        );
+        parse("2026-03-01 12:00").expect_err("the time zone is ambiguous");
+    }
+
+    #[test]
+    fn policy_with_several_targets_yields_a_valid_restore() {
+        let policy = json!({
+            "repositories": [{ "name": "near" }, { "name": "far" }],
+            "sources": [{ "pvc": { "name": "a" } }, { "pvc": { "name": "b" }, "sourcePathOverride": "/data" }],
+            "mover": {
+                "securityContext": { "runAsUser": 1000 },
+                "cache": { "mode": "Persistent", "capacity": "1Gi" },
+                "inheritSecurityContextFrom": { "pvcConsumer": {} },
+            },
+        });
+        let policy = SnapshotPolicy::new("p", serde_json::from_value(policy).unwrap());
+        let mut selection = Selection {
+            source: "p".into(),
+            at: None,
+            pvc: None,
+            repository: Some("far".into()),
+        };
+        let error = selection.of_policy(&policy).unwrap_err().to_string();
+        assert!(error.contains("a, b: choose one with --pvc"), "{error}");
+        selection.pvc = Some("b".into());
+        let mut spec = selection.of_policy(&policy).unwrap().spec;
+        assert_eq!(spec["source"]["fromPolicy"]["sourcePath"], "/data");
+        assert_eq!(spec["repository"]["name"], "far");
+        assert_eq!(spec["mover"]["securityContext"]["runAsUser"], 1000);
+        spec["target"] = json!({ "listing": {} });
+        assert_eq!(
+            holdfast_api::validate::restore(&serde_json::from_value(spec).unwrap(), None),
+            []
+        );
+    }
+}

@@ -1,0 +1,86 @@
+//! Tests the plugin's everyday commands as a user with only the `edit` role in one namespace.
+
+use super::User;
+use anyhow::{Context as _, Result, ensure};
+use holdfast_api::Restore;
+use holdfast_e2e::scenario::{DATA_PVC, Scenario};
+use holdfast_e2e::{Lab, pods};
+use serde_json::Value;
+
+impl User {
+    /// Runs a command line, checks its exit code and a part of its output, and returns stdout.
+    async fn expect(&self, line: &str, code: i32, text: &str) -> Result<String> {
+        let output = self.run(&Vec::from_iter(line.split(' '))).await?;
+        let all = format!("{}{}", output.out, output.err);
+        ensure!(
+            output.code == Some(code) && all.contains(text),
+            "`{line}` exited with {:?}, expected {code} and {text:?}:\n{all}",
+            output.code
+        );
+        Ok(output.out)
+    }
+}
+
+#[tokio::test]
+async fn tenant_backs_up_lists_and_restores() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let scenario = Scenario::with_repository(&lab, "daily", None).await?;
+    let admin = User::new(&scenario)?;
+    let tenant = admin.with_role(&scenario, "tenant", "edit").await?;
+    let viewer = admin.with_role(&scenario, "viewer", "view").await?;
+    let on_volume = |script| pods::run_on_pvc(&lab, &scenario.namespace, DATA_PVC, script);
+
+    admin.expect("suspend data", 0, "Suspended").await?;
+    admin.expect("backup data", 1, "holdfast resume data").await?;
+    admin.expect("resume policy/data", 0, "Resumed").await?;
+    tenant
+        .expect("backup data --dry-run=server -o yaml", 0, "kind: Snapshot")
+        .await?;
+    assert!(scenario.snapshots().await?.is_empty());
+    tenant
+        .expect("backup data --name first --timeout 4m", 0, "KiB")
+        .await?;
+    tenant.expect("logs data", 0, "taken").await?;
+    let listed: Value = serde_json::from_str(&viewer.expect("snapshots -o json", 0, "first").await?)?;
+    let status = &listed["items"][0]["status"];
+    let size = status["display"]["size"].as_str().context("no display size")?;
+    viewer.expect("status", 0, size).await?;
+
+    viewer.expect("ls first", 3, "may not create restores").await?;
+    tenant
+        .expect("ls first notes -R --timeout 4m", 0, "notes/4.txt")
+        .await?;
+
+    on_volume("echo damaged > notes/1.txt; echo newer > notes/2.txt").await?;
+    tenant
+        .expect("restore data --path notes/1.txt", 4, "OVERWRITTEN")
+        .await?;
+    let restores = lab
+        .api::<Restore>(&scenario.namespace)
+        .list(&Default::default())
+        .await?;
+    assert!(restores.items.is_empty(), "{restores:?}");
+    let started = status["timing"]["startTime"].as_str().context("no start time")?;
+    let restore = format!(
+        "restore data --at {}Z --path notes/1.txt --yes --timeout 5m",
+        &started[..19]
+    );
+    tenant.expect(&restore, 0, "succeeded").await?;
+    assert_eq!(
+        on_volume("tail -n1 notes/1.txt; cat notes/2.txt").await?.trim(),
+        "400\nnewer"
+    );
+    tenant.expect("doctor", 0, "NoSchedule").await?;
+
+    tenant
+        .expect(
+            "restore first --to vault --yes --timeout 2m",
+            1,
+            "Nothing was written",
+        )
+        .await?;
+    tenant.expect("doctor", 6, "TargetIsRepository").await?;
+    scenario.end().await
+}

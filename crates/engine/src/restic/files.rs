@@ -1,0 +1,51 @@
+//! Lists the files in a Restic snapshot, with the paths that a restore would give them.
+
+use super::tree::Root;
+use super::{Connection, unopened};
+use crate::files::{FileInfo, FileKind, Visitor};
+use crate::selection::Selectable as _;
+use rustic_core::repofile::{Node, SnapshotFile, SnapshotId};
+use rustic_core::{Credentials, RusticResult};
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+
+impl Connection {
+    pub(super) fn visit_files(&self, id: SnapshotId, visit: Visitor<'_>) -> RusticResult<()> {
+        let file: SnapshotFile = self.opened.get_file(&id)?;
+        let indexed = unopened(self.storage.backend(&self.source_errors)?)?
+            .open(&Credentials::Masterkey(self.opened.key()))?
+            .to_indexed()?;
+        // The target affects only `is_volume`, which a list does not need.
+        let mut nodes = Root::find(&indexed, &file, Path::new(""))?.children;
+        let (mut directory, mut pending) = (PathBuf::new(), VecDeque::new());
+        loop {
+            for node in nodes {
+                let path = directory.join(node.name());
+                if visit(&path, info(&node)) && node.is_dir() {
+                    pending.extend(node.subtree.map(|tree| (path, tree)));
+                }
+            }
+            let Some((path, tree)) = pending.pop_front() else {
+                return Ok(());
+            };
+            (directory, nodes) = (path, indexed.get_tree(&tree)?.nodes);
+        }
+    }
+}
+
+fn info(node: &Node) -> FileInfo {
+    let kind = if node.is_file() {
+        FileKind::File(node.meta.size)
+    } else if node.is_dir() {
+        FileKind::Directory
+    } else if node.is_symlink() {
+        FileKind::Symlink
+    } else {
+        FileKind::Special
+    };
+    FileInfo {
+        kind,
+        access: node.access(),
+        modified: node.meta.mtime,
+    }
+}
