@@ -1,7 +1,9 @@
 # Builds the release images: `docker build --target operator .` and `docker build --target mover .` For development
 # clusters, `cargo xtask deploy` builds images without a container engine.
 
-FROM docker.io/library/rust:1.95-bookworm AS build
+FROM docker.io/library/rust:1.95-bookworm AS toolchain
+
+FROM toolchain AS build
 WORKDIR /holdfast
 COPY . .
 RUN cargo build --locked --release --package=holdfast-operator --package=holdfast-mover

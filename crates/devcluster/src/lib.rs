@@ -27,6 +27,7 @@ pub mod sh;
 mod state;
 mod status;
 mod sysctls;
+pub mod tools;
 mod up;
 
 use std::ffi::{OsStr, OsString};

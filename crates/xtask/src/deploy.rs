@@ -1,6 +1,8 @@
 //! `cargo xtask deploy`: builds Holdfast's images from this checkout, installs the Helm chart and waits until
 //! the operator is ready.
 
+pub mod selftest;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
@@ -15,16 +17,19 @@ use crate::sh::{self, cmd};
 /// The namespace of the operator.
 pub const NAMESPACE: &str = "holdfast-system";
 
+/// Cargo arguments of a release build.
+pub const RELEASE: &[&str] = &["--release", "--locked"];
+
 /// Arguments of `cargo xtask deploy`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Name of the local cluster.
     #[arg(long, default_value = DEFAULT_CLUSTER, conflicts_with = "kubeconfig")]
     pub name: String,
-    /// Use this cluster instead of a local one.
+    /// Install release builds into this cluster instead of debug builds into a local one.
     #[arg(long, requires = "image_prefix")]
     pub kubeconfig: Option<PathBuf>,
-    /// Registry and path of the images for another cluster, as in registry.example/team.
+    /// Registry and path to push the images to, as in registry.example/team. Uses your Docker login.
     #[arg(long, requires = "kubeconfig")]
     pub image_prefix: Option<String>,
     /// Additional chart values, such as deletions.paused=true. A value starting with `[` is parsed as JSON.
@@ -42,31 +47,61 @@ pub struct Images {
 /// Runs `cargo xtask deploy`.
 pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
-    let prefix = args.image_prefix.as_deref().unwrap_or("localhost");
+    if let Some((kubeconfig, prefix)) = args.kubeconfig.as_ref().zip(args.image_prefix.as_ref()) {
+        return deploy_external(&workspace, kubeconfig, prefix.trim_end_matches('/'), &args.set);
+    }
     // Detect a missing cluster before the build.
-    let local = match &args.kubeconfig {
-        Some(_) => None,
-        None => Some(Running::open(&workspace, &args.name)?),
-    };
-    let images = build_images(&workspace, prefix)?;
-    let kubeconfig = match (&local, &args.kubeconfig) {
-        (Some(running), _) => {
-            load(running, &images)?;
-            running.kubeconfig()
-        }
-        (None, Some(kubeconfig)) => {
-            say(format!(
-                "push these images, for example with skopeo, if the cluster does not have them:\n  {} from {}\n  {} from {}",
-                images.operator.reference,
-                images.operator.archive.display(),
-                images.mover.reference,
-                images.mover.archive.display(),
-            ));
-            kubeconfig.clone()
-        }
-        (None, None) => bail!("neither a local cluster nor a kubeconfig was given"),
-    };
-    install(&workspace, &kubeconfig, &images, &args.set)
+    let running = Running::open(&workspace, &args.name)?;
+    warn_without_kopia();
+    let images = build_images(&workspace, "localhost")?;
+    load(&running, &images)?;
+    install(&workspace, &running.kubeconfig(), &images, &args.set)
+}
+
+fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[String]) -> Result<()> {
+    // A release build is slow, so check the prerequisites first.
+    cluster::tools::find("crane")?;
+    let mut list = cmd(
+        cluster::helm(workspace)?,
+        ["list", "--namespace", NAMESPACE, "--kubeconfig"],
+    );
+    sh::run("reach the cluster", list.arg(kubeconfig))?;
+    warn_without_kopia();
+    say(format!(
+        "The images run only on {} nodes.",
+        std::env::consts::ARCH
+    ));
+    let images = build_images_as(workspace, prefix, RELEASE)?;
+    push(&images.operator)?;
+    push(&images.mover)?;
+    install(workspace, kubeconfig, &images, set)?;
+    say(
+        "Next: install the plugin with `cargo install --locked --path crates/cli` and follow docs/tutorial.md.",
+    );
+    Ok(())
+}
+
+/// Warns if the image for backup Jobs would not contain kopia.
+pub fn warn_without_kopia() {
+    if !crate::demo::has_kopia() {
+        say(
+            "warning: KOPIA_BIN is not set, so the mover image will not contain kopia. Only repositories with \
+             `engine: Restic` will work; the default engine is Kopia.",
+        );
+    }
+}
+
+/// Pushes an image to the registry in its reference.
+pub fn push(image: &Image) -> Result<()> {
+    let mut command = cmd(cluster::tools::find("crane")?, ["push"]);
+    let step = Step::start(format!("pushing {}", image.reference));
+    sh::run(
+        "push the image",
+        command.arg(&image.archive).arg(&image.reference),
+    )
+    .context("check --image-prefix, and log in with `docker login` or `crane auth login`")?;
+    step.done("pushed");
+    Ok(())
 }
 
 /// Builds the images `<prefix>/holdfast-{operator,mover}`. The mover includes `KOPIA_BIN`, if set.

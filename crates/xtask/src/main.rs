@@ -5,6 +5,8 @@ mod bench;
 mod checks;
 mod demo;
 mod deploy;
+mod dist;
+mod docs;
 mod generate;
 mod mutants;
 mod test;
@@ -28,8 +30,14 @@ enum Command {
     Bench(bench::Args),
     /// Manage local single-node Kubernetes clusters.
     Cluster(cluster::Args),
-    /// Build Holdfast, load its images and install the chart.
+    /// Build Holdfast, load or push its images and install the chart.
     Deploy(deploy::Args),
+    /// Test `deploy` on a new cluster that pulls from a local registry.
+    DeploySelftest,
+    /// Build the release files: images, chart, plugin and checksums.
+    Dist(dist::Args),
+    /// Build the documentation site.
+    Docs,
     /// Demonstrate mass-deletion protection and backup quota on a real cluster.
     Demo(demo::Args),
     /// Generate the CRDs, the chart's README and the reference pages.
@@ -45,6 +53,9 @@ fn main() -> ExitCode {
         Command::Bench(args) => bench::run(&args),
         Command::Cluster(args) => cluster::run(args),
         Command::Deploy(args) => deploy::run(&args),
+        Command::DeploySelftest => paths::workspace().and_then(|workspace| deploy::selftest::run(&workspace)),
+        Command::Dist(args) => dist::run(&args),
+        Command::Docs => paths::workspace().and_then(|workspace| docs::run(&workspace)),
         Command::Demo(args) => demo::run(&args),
         Command::Generate(args) => generate::run(&args),
         Command::Mutants(args) => mutants::run(&args),

@@ -77,6 +77,7 @@ pub const STAGES: &[Stage] = &[
     stage(BUILD,            Tier::Quick,   Needs::Source,     Phase::First,        build),
     stage("unit",           Tier::Quick,   Needs::Binaries,   Phase::First,        unit),
     stage("clippy",         Tier::Quick,   Needs::Source,     Phase::Background,   clippy),
+    stage("publishing",     Tier::Default, Needs::Source,     Phase::Background,   publishing),
     stage("exhaustive",     Tier::Default, Needs::Binaries,   Phase::Background,   exhaustive),
     stage("crates",         Tier::Full,    Needs::Source,     Phase::Background,   crates),
     stage(INSTALL,          Tier::Default, Needs::Cluster,    Phase::First,        install),
@@ -87,6 +88,7 @@ pub const STAGES: &[Stage] = &[
     stage("e2e-full",       Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    e2e_full),
     stage("demo",           Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    demo),
     stage("demo-kopia",     Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    demo_kopia),
+    stage("registry",       Tier::Full,    Needs::OwnCluster, Phase::Last,         registry),
     stage("two-clusters",   Tier::Full,    Needs::OwnCluster, Phase::Last,         two_clusters),
     stage("bench",          Tier::Full,    Needs::Source,     Phase::Last,         bench),
 ];
@@ -205,6 +207,32 @@ fn crates(context: &Context) -> Result<Outcome> {
     Ok(outcome)
 }
 
+/// Builds the site, and checks the GitHub workflows and the licences of dependencies.
+fn publishing(context: &Context) -> Result<Outcome> {
+    if !sh::available("micromamba") && !sh::available("mdbook") {
+        return Ok(Outcome::skip("publishing", "no mdbook (install micromamba)"));
+    }
+    let mut outcome = Outcome::of("site", crate::docs::run(&context.workspace));
+    for (tool, args) in [
+        (
+            "actionlint",
+            [".github/workflows/ci.yaml", ".github/workflows/release.yaml"],
+        ),
+        ("cargo-deny", ["check", "licenses"]),
+    ] {
+        let mut command = sh::cmd(cluster::tools::find(tool)?, args);
+        outcome.check(
+            tool,
+            sh::run(&format!("pass {tool}"), command.current_dir(&context.workspace)).map(drop),
+        );
+    }
+    Ok(outcome)
+}
+
+fn registry(context: &Context) -> Result<Outcome> {
+    Ok(Outcome::of("registry", deploy::selftest::run(&context.workspace)))
+}
+
 fn build(context: &Context) -> Result<Outcome> {
     let runner = Runner::build(context)?;
     context.runner.get_or_init(|| runner);
@@ -236,11 +264,7 @@ fn install(context: &Context) -> Result<Outcome> {
             image::tools(&workspace.join("target/images"), prefix)?,
             deploy::build_testkit(workspace, prefix)?,
         ] {
-            say(format!(
-                "the tests also need the image {} from {}",
-                image.reference,
-                image.archive.display()
-            ));
+            deploy::push(&image)?;
         }
     } else {
         if !args.keep {

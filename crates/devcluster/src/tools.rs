@@ -1,0 +1,36 @@
+//! Finds the tools for documentation, linting and releases: pinned builds from conda-forge, or else on `PATH`.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result};
+
+use crate::{conda, packages, sh};
+
+const VERSIONS: [(&str, &str); 5] = [
+    ("actionlint", "1.7.12"),
+    ("cargo-deny", "0.19.0"),
+    ("crane", "0.21.6"),
+    ("mdbook", "0.5.2"),
+    ("mdbook-mermaid", "0.17.0"),
+];
+
+/// The path of a tool, downloading it on first use. Fails if it is unavailable.
+pub fn find(name: &str) -> Result<PathBuf> {
+    let (_, version) = VERSIONS
+        .iter()
+        .find(|(known, _)| *known == name)
+        .context("unknown tool")?;
+    conda::fetch(name, version, &[name], &[name])?
+        .map(|directory| directory.join(name))
+        .or_else(|| sh::which(name))
+        .with_context(|| {
+            format!(
+                "{name} is not on PATH: install {name} {version}, or install micromamba to have it downloaded"
+            )
+        })
+}
+
+/// The path of Debian's container registry server.
+pub fn registry() -> Result<PathBuf> {
+    Ok(packages::unpack("docker-registry", "usr/bin", &["docker-registry"])?.join("docker-registry"))
+}

@@ -1,0 +1,79 @@
+//! Runs the shell commands of the tutorial and applies every example.
+
+use anyhow::{Context as _, Result, ensure};
+use holdfast_e2e::Lab;
+use holdfast_e2e::scenario::{remove_namespace, shell};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+fn checkout() -> Result<PathBuf> {
+    Ok(Path::new(&std::env::var("CARGO_MANIFEST_DIR")?).join("../.."))
+}
+
+/// Runs a script in the checkout with kubectl and the plugin on `PATH`, and returns stdout and stderr.
+async fn run(lab: &Lab, script: &str) -> Result<String> {
+    let kubectl = lab
+        .kubeconfig
+        .parent()
+        .context("the kubeconfig has no directory")?;
+    let script = format!(
+        "exec 2>&1; set -e; PATH='{}':$PATH; cd '{}'\n{script}",
+        kubectl.display(),
+        checkout()?.display()
+    );
+    let plugin = crate::cli::plugin()?;
+    tokio::time::timeout(Duration::from_secs(600), shell(lab, &script, plugin.parent()))
+        .await
+        .with_context(|| format!("timed out: {script}"))?
+}
+
+/// Each `sh` block must succeed. A later `<!-- expect: TEXT -->` must match its output.
+#[tokio::test]
+async fn tutorial_works_as_written() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    remove_namespace(&lab, "holdfast-example").await?;
+    let page = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
+    ensure!(page.contains("```sh\n"), "the tutorial has no commands");
+    for section in page.split("```sh\n").skip(1) {
+        let (script, text) = section.split_once("```").context("unclosed code block")?;
+        let output = run(&lab, &script.replace("busybox:1.37", &lab.tools_image)).await?;
+        println!("{script}---\n{output}");
+        for expected in text
+            .lines()
+            .filter_map(|line| line.strip_prefix("<!-- expect: ")?.strip_suffix(" -->"))
+        {
+            ensure!(output.contains(expected), "{script} did not print {expected:?}");
+        }
+    }
+    Ok(())
+}
+
+/// These examples need the user's bucket, so they must get as far as asking for its credentials.
+#[tokio::test]
+async fn examples_outside_the_tutorial_are_accepted() -> Result<()> {
+    let Some(lab) = Lab::for_test().await? else {
+        return Ok(());
+    };
+    let tutorial = std::fs::read_to_string(checkout()?.join("docs/tutorial.md"))?;
+    for entry in std::fs::read_dir(checkout()?.join("examples"))? {
+        let entry = entry?;
+        let files = format!("-f examples/{}/", entry.file_name().display());
+        if !entry.path().is_dir() || tutorial.contains(&format!("kubectl apply {files}")) {
+            continue;
+        }
+        let script = format!(
+            r#"kubectl apply {files}
+            for ns in $(kubectl get {files} -o name | sed -n 's,^namespace/,,p'); do
+              kubectl -n $ns wait kopiasp --all --timeout=2m --for=condition=Ready
+              kubectl -n $ns wait kopiarepo --all --timeout=2m \
+                --for=jsonpath='{{.status.conditions[?(@.type=="Ready")].reason}}'=MissingCredentialsSecret
+              kubectl holdfast doctor -n $ns | grep 'kubectl create secret'
+            done
+            kubectl delete --ignore-not-found {files}"#
+        );
+        println!("{}", run(&lab, &script).await?);
+    }
+    Ok(())
+}

@@ -1,0 +1,160 @@
+//! `cargo xtask docs`: builds the documentation site with mdBook into `target/docs/book`.
+//!
+//! The pages are copied with the repository's layout, so the same relative links work on the site and in a
+//! checkout. `docs/book/contents.txt` orders the pages.
+
+mod reference;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+
+use crate::cluster::{self, tools};
+use crate::deploy;
+use crate::progress::{Step, say};
+use crate::sh::{self, cmd};
+
+/// Files and directories that the site contains or links to.
+const SOURCES: [&str; 10] = [
+    "README.md",
+    "ARCHITECTURE.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "SECURITY.md",
+    "LICENSE",
+    "dev/README.md",
+    "charts",
+    "docs",
+    "examples",
+];
+
+/// Builds the site.
+pub fn run(workspace: &Path) -> Result<()> {
+    let (mdbook, mermaid) = (tools::find("mdbook")?, tools::find("mdbook-mermaid")?);
+    let step = Step::start("building the site");
+    let (root, source) = (workspace.join("target/docs"), workspace.join("target/docs/src"));
+    if root.exists() {
+        fs::remove_dir_all(&root)?;
+    }
+    for path in SOURCES {
+        copy(&workspace.join(path), &source.join(path))?;
+    }
+    copy(&workspace.join("docs/book"), &root)?;
+    let plugin = deploy::build_binaries(workspace, &step, &["kubectl-holdfast"], &[])?.remove(0);
+    fs::write(source.join("docs/reference/cli.md"), reference::cli(&plugin)?)?;
+    fs::create_dir_all(source.join("docs/reference/api"))?;
+    for crd in holdfast_api::crd::all() {
+        let page = format!("docs/reference/api/{}.md", crd.spec.names.plural);
+        fs::write(source.join(page), reference::crd(&crd))?;
+    }
+    let contents = fs::read_to_string(root.join("contents.txt"))?;
+    fs::write(source.join("SUMMARY.md"), summary(&source, &contents)?)?;
+    sh::run("add the diagram renderer", cmd(&mermaid, ["install"]).arg(&root))?;
+    let mut build = cmd(mdbook, ["build"]);
+    build.arg(&root).env("PATH", cluster::path_with(&[mermaid])?);
+    sh::run_streaming("build the site", &mut build, |line| say(line.trim()))?;
+    step.done(root.join("book/index.html").display().to_string());
+    Ok(())
+}
+
+fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = fs::read_dir(directory)?
+        .map(|entry| Ok(entry?.path()))
+        .collect::<Result<Vec<_>>>()?;
+    paths.sort();
+    Ok(paths)
+}
+
+/// Copies a tree. A README becomes its directory's index page, and an example's page shows its manifests.
+fn copy(from: &Path, to: &Path) -> Result<()> {
+    if from.is_dir() {
+        return entries(from)?
+            .iter()
+            .try_for_each(|entry| copy(entry, &to.join(entry.strip_prefix(from)?)));
+    }
+    let (directory, destination) = from
+        .parent()
+        .zip(to.parent())
+        .context("a file has no directory")?;
+    fs::create_dir_all(destination)?;
+    if from.extension().is_none_or(|extension| extension != "md") {
+        return Ok(fs::copy(from, to).map(drop)?);
+    }
+    let mut text = fs::read_to_string(from)?
+        .replace("README.md)", "index.md)")
+        .replace("README.md#", "index.md#");
+    if directory
+        .ancestors()
+        .take(2)
+        .any(|parent| parent.ends_with("examples"))
+    {
+        for manifest in entries(directory)?
+            .iter()
+            .filter(|path| path.extension().is_some_and(|e| e == "yaml"))
+        {
+            let name = manifest.strip_prefix(directory)?.display();
+            text.push_str(&format!(
+                "\n## {name}\n\n```yaml\n{}```\n",
+                fs::read_to_string(manifest)?
+            ));
+        }
+    }
+    let page = if from.ends_with("README.md") {
+        destination.join("index.md")
+    } else {
+        to.to_owned()
+    };
+    Ok(fs::write(page, text)?)
+}
+
+/// Converts `contents.txt` to mdBook's `SUMMARY.md`, and writes the index pages of directories.
+fn summary(source: &Path, contents: &str) -> Result<String> {
+    let mut summary = "# Summary\n".to_owned();
+    let is_listed = |page: &str| contents.lines().any(|line| line.split(' ').next() == Some(page));
+    for line in contents
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with("//"))
+    {
+        let (path, label) = line.split_once(' ').unwrap_or((line, ""));
+        if path == "#" {
+            summary.push_str(&format!("\n{line}\n\n"));
+            continue;
+        }
+        let Some(directory) = path.strip_suffix('*') else {
+            let label = if label.is_empty() {
+                title(&source.join(path))?
+            } else {
+                label.to_owned()
+            };
+            summary.push_str(&format!("- [{label}]({path})\n"));
+            continue;
+        };
+        let (mut index, indent) = (format!("# {label}\n\n"), if label.is_empty() { "" } else { "  " });
+        if !label.is_empty() {
+            summary.push_str(&format!("- [{label}]({directory}index.md)\n"));
+        }
+        for page in entries(&source.join(directory))? {
+            let name = page.file_name().unwrap_or_default().to_string_lossy();
+            if name.ends_with(".md") && name != "index.md" {
+                index.push_str(&format!("- [{}]({name})\n", title(&page)?));
+                if !is_listed(&format!("{directory}{name}")) {
+                    summary.push_str(&format!("{indent}- [{}]({directory}{name})\n", title(&page)?));
+                }
+            }
+        }
+        let index_page = source.join(directory).join("index.md");
+        if !index_page.exists() {
+            fs::write(index_page, index)?;
+        }
+    }
+    Ok(summary)
+}
+
+fn title(page: &Path) -> Result<String> {
+    let text = fs::read_to_string(page).with_context(|| format!("cannot read {}", page.display()))?;
+    let heading = text.lines().find_map(|line| line.strip_prefix("# "));
+    heading
+        .map(str::to_owned)
+        .with_context(|| format!("{} has no title", page.display()))
+}

@@ -1,0 +1,55 @@
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: holdfast-team-a
+  labels:
+    pod-security.kubernetes.io/enforce: restricted
+---
+apiVersion: kopiur.home-operations.com/v1alpha1
+kind: Repository
+metadata:
+  name: offsite
+  namespace: holdfast-team-a
+spec:
+  backend:
+    s3:
+      endpoint: s3.example.org
+      bucket: team-a-backups
+      auth:
+        secretRef: { name: offsite }
+  encryption:
+    passwordSecretRef: { name: offsite }
+  create: { enabled: true }
+  deletionProtection:
+    threshold: 10
+    # Also holds deletions that arrive a few at a time.
+    slidingWindow: { duration: 24h, threshold: 20 }
+---
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: backups
+  namespace: holdfast-team-a
+spec:
+  hard:
+    backups.cozystack.io/size: 100Gi
+    backups.cozystack.io/count: "50"
+---
+# The team can back up and restore, but cannot change the Repository or approve a mass deletion.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: team
+  namespace: holdfast-team-a
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: edit }
+subjects:
+  - { apiGroup: rbac.authorization.k8s.io, kind: Group, name: team-a }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: backup-approvers
+  namespace: holdfast-team-a
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-approver }
+subjects:
+  - { apiGroup: rbac.authorization.k8s.io, kind: Group, name: backup-admins }

@@ -1,0 +1,19 @@
+apiVersion: kopiur.home-operations.com/v1alpha1
+kind: SnapshotPolicy
+metadata:
+  name: data
+  namespace: holdfast-team-a
+spec:
+  repository: { name: offsite }
+  sources:
+    - pvc: { name: data }
+  retention: { keepDaily: 14, keepWeekly: 8 }
+---
+apiVersion: kopiur.home-operations.com/v1alpha1
+kind: SnapshotSchedule
+metadata:
+  name: data
+  namespace: holdfast-team-a
+spec:
+  policyRef: { name: data }
+  schedule: { cron: "H 2 * * *" }
