@@ -11,10 +11,13 @@ use serde_json::Value;
 pub fn examples_are_accepted(workspace: &Path) -> Result<usize> {
     let directory = workspace.join("examples");
     let mut number = 0;
-    for entry in
-        fs::read_dir(&directory).with_context(|| format!("{} cannot be read", directory.display()))?
-    {
-        let path = entry?.path();
+    let mut pending = vec![directory.clone()];
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            for entry in fs::read_dir(&path)? {
+                pending.push(entry?.path());
+            }
+        }
         if path.extension().is_none_or(|extension| extension != "yaml") {
             continue;
         }

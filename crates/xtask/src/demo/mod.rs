@@ -198,9 +198,8 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
         .context("--kubeconfig needs --image-prefix")?;
     let images = deploy::build_images(workspace, prefix)?;
     let tools = image::tools(&workspace.join("target/images"), prefix)?;
-    say("push these images to a registry that the cluster can reach:");
     for image in [&images.operator, &images.mover, &tools] {
-        say(format!("  {} from {}", image.reference, image.archive.display()));
+        deploy::push(image)?;
     }
     deploy::install(workspace, kubeconfig, &images, &settings())?;
     Ok(Target {

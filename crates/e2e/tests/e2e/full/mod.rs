@@ -2,6 +2,7 @@
 
 mod backup_store;
 mod data;
+mod docs;
 mod repositories;
 mod tenants;
 
