@@ -398,10 +398,7 @@ impl Cache {
     #[must_use]
     pub fn snapshots_in(&self, namespace: &str) -> Vec<Arc<SnapshotView>> {
         let state = self.read();
-        let from = state.snapshots.range(ObjectKey::new(namespace, "")..);
-        from.take_while(|(key, _)| key.namespace == namespace)
-            .map(|(_, view)| Arc::clone(view))
-            .collect()
+        lookup(state.by_namespace.get(namespace), &state.snapshots)
     }
 
     /// How many Snapshots there are.

@@ -126,7 +126,7 @@ pub struct State {
     pub(super) repositories: HashMap<RepositoryKey, Arc<RepositoryView>>,
     pub(super) policies: HashMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
-    pub(super) snapshots: BTreeMap<ObjectKey, Arc<SnapshotView>>,
+    pub(super) snapshots: HashMap<ObjectKey, Arc<SnapshotView>>,
     pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
@@ -135,6 +135,7 @@ pub struct State {
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
     pub(super) by_policy: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
+    pub(super) by_namespace: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) by_schedule: HashMap<String, BTreeSet<ObjectKey>>,
     by_snapshot_id: HashMap<String, BTreeSet<ObjectKey>>,
     /// Pending and running Snapshots by policy. Changes to the policy or its repository requeue them.
@@ -635,6 +636,7 @@ impl State {
         if let Some((uid, _)) = new.schedule_owner() {
             link(&mut self.by_schedule, uid.to_owned(), key.clone());
         }
+        link(&mut self.by_namespace, key.namespace.clone(), key.clone());
         if let Some(id) = new.snapshot_id() {
             link(&mut self.by_snapshot_id, id.to_owned(), key.clone());
         }
@@ -659,6 +661,7 @@ impl State {
             unlink(&mut self.by_schedule, &uid.to_owned(), &key);
             unlink(&mut self.pending_by_schedule, &uid.to_owned(), &key);
         }
+        unlink(&mut self.by_namespace, &key.namespace, &key);
         if let Some(id) = old.snapshot_id() {
             unlink(&mut self.by_snapshot_id, &id.to_owned(), &key);
         }
