@@ -76,9 +76,9 @@ pub fn member(view: &SnapshotView, related: Related) -> MemberFacts {
             .map_or(Timestamp::MAX, |t| t.0),
         first_seen: related.first_seen,
         skip: view.annotation(names::SKIP_SNAPSHOT_CLEANUP).is_some(),
-        stamp: stamp(view),
+        pruned_by: pruned_by(view),
         pruned_at,
-        restamped: pruned_at.is_some() && deletion.and_then(|d| d.restamped_at) == pruned_at,
+        reannotated: pruned_at.is_some() && deletion.and_then(|d| d.restamped_at) == pruned_at,
         policy: policy(view),
         cascade: effective_cascade(
             view.spec.on_schedule_delete.map(cascade),
@@ -110,16 +110,16 @@ fn cascade(policy: CascadePolicy) -> Cascade {
     }
 }
 
-fn stamp(view: &SnapshotView) -> PrunedBy {
+fn pruned_by(view: &SnapshotView) -> PrunedBy {
     match PrunedBy::parse(view.annotation(names::PRUNED_BY)) {
         PrunedBy::Retention if is_prune_cancelled(view) => PrunedBy::Unjustified,
-        stamp @ (PrunedBy::None
+        pruned_by @ (PrunedBy::None
         | PrunedBy::Retention
         | PrunedBy::Unjustified
         | PrunedBy::FailedHistory
         | PrunedBy::PolicyCascade
         | PrunedBy::ReplacedRun
-        | PrunedBy::Unknown) => stamp,
+        | PrunedBy::Unknown) => pruned_by,
     }
 }
 

@@ -132,13 +132,14 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
     let view = repository.as_ref().and_then(|key| cache.repository(key));
     let view = view.as_deref();
     let shared = view.is_some_and(|view| is_shared(cache, view));
-    let asked = asked(cache, key, policy, view, shared);
+    let requested = requested(cache, key, policy, view, shared);
     let snapshot_identity = existing_identity(cache, key, policy, view);
     let allowed_by = allowed_by(policy, view);
-    let changes =
-        snapshot_identity.is_some() && asked.is_ok() && asked.as_ref().ok() != snapshot_identity.as_ref();
-    let in_force =
-        identity::in_force(asked, snapshot_identity, allowed_by.is_some()).map_err(IdentityError::Invalid)?;
+    let changes = snapshot_identity.is_some()
+        && requested.is_ok()
+        && requested.as_ref().ok() != snapshot_identity.as_ref();
+    let in_force = identity::in_force(requested, snapshot_identity, allowed_by.is_some())
+        .map_err(IdentityError::Invalid)?;
     let wanted = Recorded {
         named: in_force.named().clone(),
         unique_id: view.and_then(RepositoryView::unique_id).map(str::to_owned),
@@ -192,7 +193,7 @@ pub fn for_restore(
         })
 }
 
-fn asked(
+fn requested(
     cache: &Cache,
     key: &ObjectKey,
     policy: &SnapshotPolicy,

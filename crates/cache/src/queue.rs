@@ -33,7 +33,7 @@ pub struct CacheMisses {
     /// The mass-deletion hold persisted for the physical repository.
     pub latch: Option<QueueLatch>,
     /// Recently submitted deletions. Read only if a sliding window is configured.
-    pub fired: Vec<SubmittedDeletion>,
+    pub submitted: Vec<SubmittedDeletion>,
     /// Backup Jobs that exist but are not cached.
     pub present_jobs: BTreeMap<ObjectKey, Arc<JobView>>,
 }
@@ -280,7 +280,7 @@ pub fn queue(
         members,
         unplaced,
         latch: misses.latch.clone(),
-        fired: misses.fired.clone(),
+        submitted: misses.submitted.clone(),
         protected_until: pending
             .iter()
             .filter_map(|p| facts::protected_until(&p.snapshot, repositories.values()))

@@ -19,7 +19,7 @@ use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_core::deletion::breaker::strictest;
 use holdfast_core::identity::InForce;
 use holdfast_core::reasons::PolicyReason;
-use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, stamp};
+use holdfast_core::retention::{self, Completed, Keep, KeepReason, Retained, ended, justify, pruned_by};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -303,11 +303,11 @@ fn plan_prunes(facts: &Facts, active: &[&Arc<SnapshotView>], decision: &mut Deci
 }
 
 fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String> {
-    let InForce::Kept { named, asked } = &resolved.in_force else {
+    let InForce::Kept { named, requested } = &resolved.in_force else {
         return None;
     };
-    let asked = match asked {
-        Ok(asked) => asked,
+    let requested = match requested {
+        Ok(requested) => requested,
         Err(why) => {
             return Some(format!(
                 "{why}. New snapshots keep using the existing identity {}@{}. Correct the error, or \
@@ -322,8 +322,8 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
          policy would not find older snapshots, and the next backup would read all files. To change \
          it: kubectl -n {} annotate snapshotpolicy/{} {}=\"$(date -u +%FT%TZ)\" --overwrite. To keep \
          it, set spec.identity to the existing identity.",
-        asked.username,
-        asked.hostname,
+        requested.username,
+        requested.hostname,
         named.username,
         named.hostname,
         policy.metadata.namespace.as_deref().unwrap_or_default(),
@@ -507,7 +507,7 @@ fn has_stale_prune_annotation(view: &SnapshotView, now: Timestamp) -> bool {
     if view.metadata.deletion_timestamp.is_some() || view.annotation(names::PRUNED_BY).is_none() {
         return false;
     }
-    stamp::is_left_over(
+    pruned_by::is_left_over(
         view.annotation(names::PRUNED_AT).and_then(|t| t.parse().ok()),
         now,
     )

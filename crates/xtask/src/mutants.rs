@@ -244,12 +244,12 @@ fn verify(record: &Record) -> Result<()> {
         .filter(|(_, survivor)| survivor.why.trim().is_empty())
         .map(|(file, survivor)| format!("{file}:{}", survivor.mutant))
         .collect();
-    let (noticed, all) = record.files.values().fold((0, 0), |(noticed, all), results| {
-        (noticed + results.noticed(), all + results.all())
+    let (first_seen, all) = record.files.values().fold((0, 0), |(first_seen, all), results| {
+        (first_seen + results.first_seen(), all + results.all())
     });
-    say(format!("{noticed} of {all} mutants were caught"));
-    if all == 0 || noticed * 100 < all * MIN_PERCENT {
-        bail!("{noticed} of {all} mutants were caught, less than {MIN_PERCENT}%: add tests");
+    say(format!("{first_seen} of {all} mutants were caught"));
+    if all == 0 || first_seen * 100 < all * MIN_PERCENT {
+        bail!("{first_seen} of {all} mutants were caught, less than {MIN_PERCENT}%: add tests");
     }
     if !unjustified.is_empty() {
         let list: Vec<String> = unjustified.into_iter().collect();
@@ -262,12 +262,12 @@ fn verify(record: &Record) -> Result<()> {
 }
 
 impl FileResults {
-    fn noticed(&self) -> usize {
+    fn first_seen(&self) -> usize {
         self.caught + self.timeout
     }
 
     fn all(&self) -> usize {
-        self.noticed() + self.survived.len()
+        self.first_seen() + self.survived.len()
     }
 }
 
@@ -275,12 +275,12 @@ impl FileResults {
 pub fn page(workspace: &Path) -> Result<String> {
     let record = load(workspace)?;
     let share = |results: &[&FileResults]| {
-        let (noticed, all) = results
-            .iter()
-            .fold((0, 0), |(noticed, all), f| (noticed + f.noticed(), all + f.all()));
+        let (first_seen, all) = results.iter().fold((0, 0), |(first_seen, all), f| {
+            (first_seen + f.first_seen(), all + f.all())
+        });
         format!(
-            "{noticed} of {all} ({:.1} %)",
-            100.0 * noticed as f64 / (all.max(1)) as f64
+            "{first_seen} of {all} ({:.1} %)",
+            100.0 * first_seen as f64 / (all.max(1)) as f64
         )
     };
     let mut text = String::from(
@@ -382,7 +382,7 @@ mod tests {
         ]))
         .expect("read");
         let results = &found["ack.rs"];
-        assert_eq!((results.noticed(), results.all(), results.unviable), (2, 3, 1));
+        assert_eq!((results.first_seen(), results.all(), results.unviable), (2, 3, 1));
         assert_eq!(results.survived[0].mutant, "112: replace || with && in parse");
         let known = FileResults {
             survived: vec![Survivor {

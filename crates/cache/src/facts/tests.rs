@@ -72,7 +72,7 @@ fn job(change: impl FnOnce(&mut Value)) -> JobView {
 fn converts_snapshot_with_defaults() {
     let plain = facts_of(&view(|_| {}));
     assert_eq!(
-        (plain.policy, plain.cascade, plain.stamp),
+        (plain.policy, plain.cascade, plain.pruned_by),
         (Policy::Delete, Cascade::Retain, PrunedBy::None)
     );
     assert_eq!(plain.held, HeldCondition::NotHeld);
@@ -90,7 +90,7 @@ fn unrecognized_enum_values_become_unknown() {
         s["metadata"]["annotations"]["kopiur.home-operations.com/pruned-by"] = json!("somebody");
     }));
     assert_eq!(
-        (newer.policy, newer.cascade, newer.stamp),
+        (newer.policy, newer.cascade, newer.pruned_by),
         (Policy::Unknown, Cascade::Unknown, PrunedBy::Unknown)
     );
 }

@@ -177,7 +177,7 @@ fn retention_applies_per_unique_id() {
 
 #[test]
 fn only_stale_prune_annotations_are_removed() {
-    let stamp = |time: &str| {
+    let pruned_by = |time: &str| {
         let time = time.to_owned();
         move |o: &mut Value| {
             o["metadata"]["annotations"] = json!({
@@ -188,9 +188,9 @@ fn only_stale_prune_annotations_are_removed() {
     };
     let fresh = now().to_string();
     let all = vec![
-        snapshot(0, stamp("2026-01-01T00:00:00Z")),
-        snapshot(1, stamp(&fresh)),
-        snapshot(2, stamp("rubbish")),
+        snapshot(0, pruned_by("2026-01-01T00:00:00Z")),
+        snapshot(1, pruned_by(&fresh)),
+        snapshot(2, pruned_by("rubbish")),
     ];
     let decision = decide(&facts(json!({}), all), now());
     let names: Vec<String> = decision.stale_prunes.iter().map(|s| s.key().name).collect();

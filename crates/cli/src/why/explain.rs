@@ -119,11 +119,11 @@ fn facts(
         NamespaceState::Unreadable => "cannot be read",
     };
     fact("namespace", format!("{} {namespace}", member.namespace));
-    if member.stamp != PrunedBy::None {
+    if member.pruned_by != PrunedBy::None {
         let at = member
             .pruned_at
             .map_or_else(|| "no timestamp".to_owned(), |at| format!("at {at}"));
-        fact("pruned-by", format!("{:?}, {at}", member.stamp));
+        fact("pruned-by", format!("{:?}, {at}", member.pruned_by));
     }
     let cascade = match member.cascade {
         Cascade::Retain => "Retain",

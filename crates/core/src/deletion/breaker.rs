@@ -33,7 +33,7 @@ pub struct Reached {
     /// The window's configuration.
     pub window: SlidingWindow,
     /// Unacknowledged external deletions submitted within the window.
-    pub fired: usize,
+    pub submitted: usize,
 }
 
 /// Returns the first sliding window that pending and submitted deletions reach together, counting each UID
@@ -41,19 +41,19 @@ pub struct Reached {
 #[must_use]
 pub fn reached(
     windows: impl IntoIterator<Item = SlidingWindow>,
-    fired: &[SubmittedDeletion],
+    submitted: &[SubmittedDeletion],
     is_pending: impl Fn(&str) -> bool,
     count: usize,
     now: Timestamp,
 ) -> Option<Reached> {
     windows.into_iter().find_map(|window| {
-        let fired = fired
+        let submitted = submitted
             .iter()
             .filter(|deletion| {
                 now.duration_since(deletion.at) < window.duration && !is_pending(&deletion.uid)
             })
             .count();
-        is_at(count.saturating_add(fired), window.threshold).then_some(Reached { window, fired })
+        is_at(count.saturating_add(submitted), window.threshold).then_some(Reached { window, submitted })
     })
 }
 
@@ -128,7 +128,7 @@ pub fn is_latched(member: &MemberFacts, held_through: Option<Timestamp>) -> bool
 /// non-terminating objects are annotated (except during an upgrade).
 fn annotated_before_deletion(member: &MemberFacts) -> bool {
     is_own_prune(member, false)
-        && !member.restamped
+        && !member.reannotated
         && member
             .pruned_at
             .is_some_and(|pruned_at| pruned_at.as_second() <= member.deleted_at.as_second())

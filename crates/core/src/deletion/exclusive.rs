@@ -70,22 +70,3 @@ pub fn turn(writers: &Writers, now: Timestamp) -> Turn {
 pub fn resume_writers(batch_active: bool, batch_ready: bool) -> bool {
     !batch_active && !batch_ready
 }
-
-/// Whether a backup may start.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Begin {
-    /// Start immediately.
-    Now,
-    /// Wait for the active batch to finish.
-    AfterBatch,
-}
-
-/// Decides whether a backup may start. `batch_active` means that the queue has a delete Job.
-#[must_use]
-pub fn begin(needs_exclusive: bool, batch_active: bool) -> Begin {
-    if needs_exclusive && batch_active {
-        Begin::AfterBatch
-    } else {
-        Begin::Now
-    }
-}

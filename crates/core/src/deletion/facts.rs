@@ -26,7 +26,7 @@ pub struct DeletionQueue {
     pub latch: Option<QueueLatch>,
     /// Unacknowledged external deletions submitted in the last day, without duplicates. Used only by
     /// [`SlidingWindow`].
-    pub fired: Vec<SubmittedDeletion>,
+    pub submitted: Vec<SubmittedDeletion>,
     /// When each member, by UID, reaches `spec.deletionProtection.minimumAge`. Empty if that is not set.
     pub protected_until: BTreeMap<String, Timestamp>,
     /// Whether the caches behind these facts have synced.
@@ -203,12 +203,12 @@ pub struct MemberFacts {
     /// The annotation `…/skip-snapshot-cleanup` is present, whatever its value.
     pub skip: bool,
     /// The annotation `…/pruned-by`.
-    pub stamp: PrunedBy,
+    pub pruned_by: PrunedBy,
     /// The annotation `…/pruned-at`, when readable.
     pub pruned_at: Option<Timestamp>,
     /// Retention annotated the Snapshot while it was already terminating but not held (upgrade,
     /// `docs/design.md` 3.7). Such an annotation never expires and never ends a latch.
-    pub restamped: bool,
+    pub reannotated: bool,
     /// Result of [`crate::deletion::guard::effective_policy`]; may differ from `spec.deletionPolicy`.
     pub policy: Policy,
     /// Result of [`crate::deletion::guard::effective_cascade`]; may differ from `spec.onScheduleDelete`.

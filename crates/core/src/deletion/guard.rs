@@ -152,7 +152,7 @@ fn operator_requested(member: &MemberFacts, context: &Context) -> AnnotationEffe
         Policy::Orphan => Some(Verdict::Orphan(OrphanReason::Policy)),
         Policy::Unknown => Some(Verdict::Wait(Wait::PolicyUnreadable)),
     };
-    match member.stamp {
+    match member.pruned_by {
         PrunedBy::None | PrunedBy::Unknown => AnnotationEffect::External,
         PrunedBy::Retention | PrunedBy::FailedHistory => match by_policy {
             Some(verdict) => AnnotationEffect::Decided(verdict, Rule::OwnStamp),
@@ -257,7 +257,7 @@ pub fn could_be_destructive(member: &MemberFacts, context: &Context) -> bool {
 /// Whether the prune annotation exempts the deletion from the breaker.
 fn exempt_by_annotation(member: &MemberFacts, context: &Context, torn_down: bool) -> bool {
     prune_annotation_is_fresh(member)
-        && match member.stamp {
+        && match member.pruned_by {
             PrunedBy::None | PrunedBy::Unknown => false,
             PrunedBy::Retention | PrunedBy::FailedHistory => !context.latched,
             PrunedBy::PolicyCascade => !torn_down,
@@ -270,7 +270,7 @@ fn exempt_by_annotation(member: &MemberFacts, context: &Context, torn_down: bool
 pub fn is_own_prune(member: &MemberFacts, latched: bool) -> bool {
     !latched
         && prune_annotation_is_fresh(member)
-        && matches!(member.stamp, PrunedBy::Retention | PrunedBy::FailedHistory)
+        && matches!(member.pruned_by, PrunedBy::Retention | PrunedBy::FailedHistory)
 }
 
 /// Whether the prune annotation was written close to the deletion (`docs/design.md` 3.7). A stale annotation
@@ -280,14 +280,14 @@ pub fn prune_annotation_is_fresh(member: &MemberFacts) -> bool {
     let Some(pruned_at) = member.pruned_at else {
         return false;
     };
-    match member.stamp {
+    match member.pruned_by {
         PrunedBy::None | PrunedBy::Unknown => false,
         PrunedBy::Retention
         | PrunedBy::Unjustified
         | PrunedBy::FailedHistory
         | PrunedBy::PolicyCascade
         | PrunedBy::ReplacedRun => {
-            member.restamped || member.deleted_at.duration_since(pruned_at).abs() <= PRUNE_ANNOTATION_TTL
+            member.reannotated || member.deleted_at.duration_since(pruned_at).abs() <= PRUNE_ANNOTATION_TTL
         }
     }
 }

@@ -116,7 +116,7 @@ fn hold_cause(repository: &RepositoryPlan) -> String {
             "{} deletions are pending on {} and {} were carried out in the last {:#} without an acknowledgement; slidingWindow.threshold is {}",
             repository.count,
             repository.key,
-            reached.fired,
+            reached.submitted,
             reached.window.duration,
             reached.window.threshold
         )

@@ -297,7 +297,7 @@ impl<'a> QueueFacts<'a> {
             ),
             window: breaker::reached(
                 self.repositories.iter().filter_map(|r| r.sliding_window),
-                &queue.fired,
+                &queue.submitted,
                 |uid| pending.contains(uid),
                 count,
                 now,

@@ -193,7 +193,7 @@ pub enum InForce {
         /// The effective identity.
         named: SourceIdentity,
         /// The requested identity, or why the specs are invalid.
-        asked: Result<SourceIdentity, String>,
+        requested: Result<SourceIdentity, String>,
     },
 }
 
@@ -202,7 +202,7 @@ impl InForce {
     #[must_use]
     pub fn named(&self) -> &SourceIdentity {
         match self {
-            Self::Requested(named) | Self::Kept { named, asked: _ } => named,
+            Self::Requested(named) | Self::Kept { named, requested: _ } => named,
         }
     }
 }
@@ -213,19 +213,19 @@ impl InForce {
 /// # Errors
 /// If the specs are invalid and there are no existing snapshots.
 pub fn in_force(
-    asked: Result<SourceIdentity, String>,
+    requested: Result<SourceIdentity, String>,
     existing: Option<SourceIdentity>,
     allowed: bool,
 ) -> Result<InForce, String> {
-    match (asked, existing) {
-        (Ok(asked), Some(named)) if named != asked && !allowed => Ok(InForce::Kept {
+    match (requested, existing) {
+        (Ok(requested), Some(named)) if named != requested && !allowed => Ok(InForce::Kept {
             named,
-            asked: Ok(asked),
+            requested: Ok(requested),
         }),
-        (Ok(asked), Some(_) | None) => Ok(InForce::Requested(asked)),
+        (Ok(requested), Some(_) | None) => Ok(InForce::Requested(requested)),
         (Err(error), Some(named)) => Ok(InForce::Kept {
             named,
-            asked: Err(error),
+            requested: Err(error),
         }),
         (Err(error), None) => Err(error),
     }

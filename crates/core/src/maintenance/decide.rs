@@ -56,7 +56,7 @@ pub struct DeletionQueue {
     /// Deleted snapshots have reappeared.
     pub reappeared: bool,
     /// Time of the next verification scan.
-    pub look_at: Option<Timestamp>,
+    pub recheck_at: Option<Timestamp>,
     /// A delete Job is active or waiting for exclusive access.
     pub deleting: bool,
     /// Another Maintenance has an active Job.
@@ -92,7 +92,7 @@ pub struct Choice {
     /// The scheduled time, or the timestamp of the manual request.
     pub slot: Timestamp,
     /// The run was requested manually.
-    pub asked: bool,
+    pub requested: bool,
 }
 
 /// The actions for one Maintenance reconcile.
@@ -117,20 +117,20 @@ pub struct Plan {
 pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
     let quick = slot(facts.created_at, &facts.quick, now)?;
     let full = slot(facts.created_at, &facts.full, now)?;
-    let asked = facts.request.map(|request| Choice {
+    let requested = facts.request.map(|request| Choice {
         effort: request.effort,
         slot: request.at,
-        asked: true,
+        requested: true,
     });
     let due = |slot: &Due, effort| {
         let choice = |slot| Choice {
             effort,
             slot,
-            asked: false,
+            requested: false,
         };
         slot.due.filter(|_| slot.pause.is_none()).map(choice)
     };
-    let candidates = [asked, due(&full, Effort::Full), due(&quick, Effort::Quick)];
+    let candidates = [requested, due(&full, Effort::Full), due(&quick, Effort::Quick)];
     let mut plan = Plan {
         run: None,
         wait: global_blocker(facts),
@@ -153,7 +153,7 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Result<Plan, ScheduleError> {
         }
     }
     if plan.wait == Some(Reason::SecondLookDue) {
-        plan.wake_at = plan.wake_at.into_iter().chain(facts.queue.look_at).min();
+        plan.wake_at = plan.wake_at.into_iter().chain(facts.queue.recheck_at).min();
     }
     if plan.run.is_none() && plan.wait.is_none() && (quick.pause.is_some() || full.pause.is_some()) {
         plan.wait = Some(Reason::MaintenanceFailed);
@@ -216,7 +216,7 @@ fn run_blocker(facts: &Facts, effort: Effort, now: Timestamp) -> Option<Reason> 
     };
     let queue = facts.queue;
     let scan_due_soon = queue
-        .look_at
+        .recheck_at
         .is_some_and(|at| at.duration_since(now) <= VERIFICATION_LEAD);
     [
         (frees && queue.paused, Reason::DeletionsPaused),

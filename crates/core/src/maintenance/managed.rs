@@ -134,7 +134,7 @@ impl Reason {
 
 /// Returns the change to the managed Maintenance and the reason for the `MaintenanceConfigured` condition.
 #[must_use]
-pub fn provide(facts: &Facts) -> (ManagedAction, Reason) {
+pub fn decide(facts: &Facts) -> (ManagedAction, Reason) {
     let exists = facts.own != ManagedState::Absent;
     let without = |reason| {
         (

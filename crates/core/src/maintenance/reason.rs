@@ -138,7 +138,7 @@ impl Reason {
 
     /// The kstatus state for this reason.
     #[must_use]
-    pub fn means(self) -> ReasonClass {
+    pub fn class(self) -> ReasonClass {
         match self {
             // Short waits are normal operation.
             Self::Scheduled
@@ -191,13 +191,13 @@ impl Reason {
                  Maintenance with the correct name."
             }
             Self::RepositoryNotReady => {
-                "The repository is not ready; see its conditions. Due runs start once it is ready."
+                "The repository is not ready; see its conditions. Maintenance resumes once it is ready."
             }
             Self::RepositorySuspended => {
-                "The repository has spec.suspend set. Due runs start once it is resumed."
+                "The repository has spec.suspend set. Maintenance resumes once it is resumed."
             }
             Self::BackendUnreachable => {
-                "The repository's storage backend is unreachable. Due runs start once a health probe \
+                "The repository's storage backend is unreachable. Maintenance resumes once a health probe \
                  succeeds."
             }
             Self::MissingCredentialsSecret => {
@@ -229,7 +229,7 @@ impl Reason {
             }
             Self::DeletionsPaused => {
                 "The Helm value deletions.paused is set, which also pauses maintenance that reclaims \
-                 space. Due runs start once it is unset."
+                 space. Maintenance resumes once it is unset."
             }
             Self::MassDeletionHeld => {
                 "A mass deletion is awaiting approval on this repository. To keep accidentally \

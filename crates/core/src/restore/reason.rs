@@ -157,7 +157,7 @@ impl Reason {
 
     /// The state of the Restore for this reason.
     #[must_use]
-    pub fn means(self) -> ReasonClass {
+    pub fn class(self) -> ReasonClass {
         self.details().1
     }
 

@@ -81,7 +81,7 @@ pub struct Found<'a> {
     pub pinned: bool,
     /// The data was retained while the adopting policy existed. Adoption would let retention prune data that
     /// was kept on purpose.
-    pub let_go: bool,
+    pub retained: bool,
     /// The snapshot is newer than the adopting policy, or the order is unknown.
     pub taken_since: bool,
 }
@@ -210,7 +210,7 @@ fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReaso
     if adopter.contested {
         return Some(SkipReason::Contested);
     }
-    if found.let_go {
+    if found.retained {
         return Some(SkipReason::RetainedUnderPolicy);
     }
     match found.tagged {

@@ -9,8 +9,8 @@ pub mod gfs;
 pub mod history;
 pub mod justify;
 pub mod mass;
+pub mod pruned_by;
 pub mod recreated;
 pub mod shrink;
-pub mod stamp;
 
 pub use gfs::{Completed, Keep, KeepReason, Retained, retain};

@@ -16,7 +16,7 @@ const FOUND: Found<'static> = Found {
     identity: IDENTITY,
     remembered: JournalEntry::Nothing,
     pinned: false,
-    let_go: false,
+    retained: false,
     taken_since: false,
 };
 
@@ -201,7 +201,7 @@ fn adoption_preserves_repository_pin() {
 #[test]
 fn snapshot_retained_under_policy_is_not_readopted() {
     let found = Found {
-        let_go: true,
+        retained: true,
         ..FOUND
     };
     assert_eq!(
@@ -210,7 +210,7 @@ fn snapshot_retained_under_policy_is_not_readopted() {
     );
     for policy in POLICIES {
         let found = Found {
-            let_go: true,
+            retained: true,
             ..released(policy, true)
         };
         assert_eq!(
@@ -285,14 +285,14 @@ fn no_input_combination_adopts_unsafely() {
                             .iter()
                             .flat_map(move |(s, g)| POLICIES.iter().map(move |p| (*own, *s, *g, *p)))
                     }) {
-                        for (let_go, contested) in [(true, false), (false, true), (true, true)] {
+                        for (retained, contested) in [(true, false), (false, true), (true, true)] {
                             let found = Found {
                                 tagged,
                                 recorded,
                                 identity,
                                 remembered,
                                 pinned: false,
-                                let_go,
+                                retained,
                                 taken_since: false,
                             };
                             let adopter = Adopter {
@@ -312,7 +312,7 @@ fn no_input_combination_adopts_unsafely() {
                             identity,
                             remembered,
                             pinned: false,
-                            let_go: false,
+                            retained: false,
                             taken_since: false,
                         };
                         let adopter = Adopter {

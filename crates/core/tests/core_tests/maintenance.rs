@@ -46,7 +46,7 @@ fn run(effort: Effort, slot: &str) -> Option<Choice> {
     Some(Choice {
         effort,
         slot: t(slot),
-        asked: false,
+        requested: false,
     })
 }
 
@@ -93,10 +93,10 @@ fn priority_is_manual_then_full_then_quick() {
         effort: Effort::Quick,
         at: t("2026-11-30T02:59:00Z"),
     });
-    let asked = at(&facts, now).run.unwrap();
-    assert!(asked.asked);
+    let requested = at(&facts, now).run.unwrap();
+    assert!(requested.requested);
     assert_eq!(
-        (asked.effort, asked.slot),
+        (requested.effort, requested.slot),
         (Effort::Quick, t("2026-11-30T02:59:00Z"))
     );
 }
@@ -125,7 +125,7 @@ fn only_space_reclaiming_runs_wait_for_unresolved_deletions() {
         (|l| l.held = true, Reason::MassDeletionHeld),
         (|l| l.reappeared = true, Reason::DeletedSnapshotsReappeared),
         (
-            |l| l.look_at = Some(t("2026-11-30T03:15:00Z")),
+            |l| l.recheck_at = Some(t("2026-11-30T03:15:00Z")),
             Reason::SecondLookDue,
         ),
     ];
@@ -150,7 +150,7 @@ fn only_space_reclaiming_runs_wait_for_unresolved_deletions() {
 #[test]
 fn distant_verification_scan_does_not_block() {
     let mut facts = facts();
-    facts.queue.look_at = Some(t("2026-11-30T20:00:00Z"));
+    facts.queue.recheck_at = Some(t("2026-11-30T20:00:00Z"));
     let plan = at(&facts, "2026-11-30T03:00:01Z");
     assert_eq!(
         (plan.run.map(|r| r.effort), plan.wait),
@@ -215,6 +215,6 @@ fn maintenance_reasons_are_unique_and_explained() {
         assert!(reason.meaning().ends_with('.'), "{reason:?}");
         assert_eq!(format!("{reason:?}"), reason.as_str());
     }
-    assert_eq!(Reason::LeftToOwner.means(), ReasonClass::Ready);
-    assert_eq!(Reason::TakeoverNeeded.means(), ReasonClass::Stalled);
+    assert_eq!(Reason::LeftToOwner.class(), ReasonClass::Ready);
+    assert_eq!(Reason::TakeoverNeeded.class(), ReasonClass::Stalled);
 }

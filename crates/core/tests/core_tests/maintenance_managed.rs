@@ -1,7 +1,7 @@
 //! Tests when the operator creates, updates or deletes the Maintenance object that it manages for a
 //! repository.
 
-use holdfast_core::maintenance::managed::{Facts, ManagedAction, ManagedState, Reason, provide};
+use holdfast_core::maintenance::managed::{Facts, ManagedAction, ManagedState, Reason, decide};
 use std::collections::BTreeSet;
 
 /// A connected kopia repository without `spec.maintenance`.
@@ -26,7 +26,7 @@ fn with(change: Change) -> Facts {
 #[test]
 fn maintenance_is_created_by_default_if_format_records_owner() {
     assert_eq!(
-        provide(&BASELINE),
+        decide(&BASELINE),
         (ManagedAction::Create, Reason::MaintenancePending)
     );
     let without: [(Change, Reason); 4] = [
@@ -37,30 +37,30 @@ fn maintenance_is_created_by_default_if_format_records_owner() {
     ];
     for (change, reason) in without {
         let mut facts = with(change);
-        assert_eq!(provide(&facts), (ManagedAction::Keep, reason));
+        assert_eq!(decide(&facts), (ManagedAction::Keep, reason));
         for own in [ManagedState::UpToDate, ManagedState::Differs] {
             facts.own = own;
             assert_eq!(
-                provide(&facts),
+                decide(&facts),
                 (ManagedAction::Remove, reason),
                 "the managed object is deleted"
             );
         }
     }
     let opted_in = with(|f| (f.records_owner, f.enabled) = (false, Some(true)));
-    assert_eq!(provide(&opted_in).0, ManagedAction::Create, "explicitly enabled");
+    assert_eq!(decide(&opted_in).0, ManagedAction::Create, "explicitly enabled");
 }
 
 #[test]
 fn managed_maintenance_is_updated_only_on_difference() {
     let same = with(|f| f.own = ManagedState::UpToDate);
     assert_eq!(
-        provide(&same),
+        decide(&same),
         (ManagedAction::Keep, Reason::MaintenanceConfigured)
     );
     let other = with(|f| f.own = ManagedState::Differs);
     assert_eq!(
-        provide(&other),
+        decide(&other),
         (ManagedAction::Update, Reason::MaintenanceConfigured)
     );
 }
@@ -68,12 +68,12 @@ fn managed_maintenance_is_updated_only_on_difference() {
 #[test]
 fn suspended_or_unconnected_repository_changes_nothing() {
     let none = with(|f| f.settled = false);
-    assert_eq!(provide(&none), (ManagedAction::Keep, Reason::MaintenancePending));
+    assert_eq!(decide(&none), (ManagedAction::Keep, Reason::MaintenancePending));
     for enabled in [None, Some(true), Some(false)] {
         for own in [ManagedState::UpToDate, ManagedState::Differs] {
             let facts = Facts { enabled, own, ..none };
             assert_eq!(
-                provide(&facts),
+                decide(&facts),
                 (ManagedAction::Keep, Reason::MaintenanceConfigured)
             );
         }
@@ -101,7 +101,7 @@ fn overlapping_repository_has_no_managed_maintenance() {
                 } else {
                     ManagedAction::Remove
                 };
-                assert_eq!(provide(&facts), (act, Reason::MaintenanceOverlaps));
+                assert_eq!(decide(&facts), (act, Reason::MaintenanceOverlaps));
             }
         }
     }

@@ -105,7 +105,7 @@ fn restore_reasons_are_unique_and_explained() {
         assert!(reason.meaning().ends_with('.'), "{reason:?}");
         assert_eq!(format!("{reason:?}"), reason.as_str());
     }
-    assert!(Reason::ALL.iter().any(|r| r.means() == ReasonClass::Done));
+    assert!(Reason::ALL.iter().any(|r| r.class() == ReasonClass::Done));
 }
 
 prop_compose! {

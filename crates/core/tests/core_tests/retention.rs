@@ -2,8 +2,8 @@
 
 use holdfast_core::backoff::{MEMBER, REPOSITORY};
 use holdfast_core::retention::history::{FailedRun, beyond_limit};
+use holdfast_core::retention::pruned_by::is_left_over;
 use holdfast_core::retention::recreated::{MAX_RECORDS, Pruned, pruned_at, remember};
-use holdfast_core::retention::stamp::is_left_over;
 use holdfast_core::retention::{Completed, Keep, Retained, retain};
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;

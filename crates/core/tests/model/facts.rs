@@ -116,7 +116,7 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
 
 fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFacts {
     let object = &cache.objects[index];
-    let (stamp, pruned_at) = match (object.pruned, has_stale_annotation(index)) {
+    let (pruned_by, pruned_at) = match (object.pruned, has_stale_annotation(index)) {
         (true, _) => (PrunedBy::Retention, Some(time(at))),
         (false, true) => (
             PrunedBy::Retention,
@@ -131,9 +131,9 @@ fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFact
         deleted_at: time(at),
         first_seen: time(cache.first_seen[index]),
         skip: object.skip,
-        stamp,
+        pruned_by,
         pruned_at,
-        restamped: false,
+        reannotated: false,
         policy: Policy::Delete,
         cascade: if keeps_on_cascade(index) || !owned(index) {
             Cascade::Retain

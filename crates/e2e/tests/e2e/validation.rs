@@ -221,6 +221,7 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             ),
             (kind, "spec.deletionProtection", Some(window("24h1s", None))),
             (kind, "spec.deletionProtection", Some(window("1h", Some(0)))),
+            (kind, "spec.deletionProtection", Some(json!({ "minimumAge": "a week" }))),
             (
                 kind,
                 "spec.catalog",

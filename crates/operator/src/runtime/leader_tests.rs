@@ -101,7 +101,7 @@ impl Process {
         }
     }
 
-    async fn stands_by(&self) {
+    async fn await_standby(&self) {
         let mut changed = self.leadership.changed();
         tokio::time::timeout(
             Duration::from_secs(10),
@@ -156,7 +156,7 @@ async fn failed_renewals_end_the_term_and_recovery_starts_a_new_one() {
         let fault = if hang { &store.0.hang } else { &store.0.fail };
         fault.store(true, Ordering::SeqCst);
         let since = Instant::now();
-        process.stands_by().await;
+        process.await_standby().await;
         assert_eq!(process.leadership.guard(), Err(NotLeader));
         assert!(
             since.elapsed() < settings().duration(),
@@ -192,7 +192,7 @@ async fn a_conflict_with_another_holder_ends_the_leadership_at_once() {
         record.version = Some("forced".into());
     }
     let since = Instant::now();
-    process.stands_by().await;
+    process.await_standby().await;
     assert!(
         since.elapsed() < settings().renew_deadline() / 2,
         "took {:?}",

@@ -215,10 +215,10 @@ async fn thousands_of_snapshots_are_adopted_in_one_scan() {
     let (status, _, message) = fixture.condition(&policy, "MassPruneHeld");
     assert_eq!(status, "True");
     assert!(message.contains("4884"), "{message}");
-    let stamped = fixture.of_origin("adopted").into_iter();
+    let annotated = fixture.of_origin("adopted").into_iter();
     let by = "kopiur.home-operations.com/pruned-by";
     assert_eq!(
-        stamped
+        annotated
             .filter(|s| !s["metadata"]["annotations"][by].is_null())
             .count(),
         0

@@ -246,6 +246,6 @@ async fn other_operator_stops_running_prune() {
     });
     let key = holdfast_operator::cache::keys::ObjectKey::new("backup", "p");
     let _ = controllers::policy::reconcile(&fixture.ctx, &key).await;
-    let stamped = fixture.server.writes(&Method::PATCH, "/snapshots/").len();
-    assert_eq!(stamped, 50, "presence is rechecked every 50 prunes");
+    let annotated = fixture.server.writes(&Method::PATCH, "/snapshots/").len();
+    assert_eq!(annotated, 50, "presence is rechecked every 50 prunes");
 }

@@ -15,7 +15,7 @@ Reasons of events and of the `Ready`, `Reconciling` and `Stalled` conditions. Se
 the settings.
 "
     );
-    for (means, title, intro) in [
+    for (class, title, intro) in [
         (
             ReasonClass::Ready,
             "Ready",
@@ -29,7 +29,7 @@ the settings.
         (ReasonClass::Stalled, "Stalled", "User action is required."),
     ] {
         text.push_str(&format!("\n## {title}\n\n{intro}\n"));
-        for reason in Reason::ALL.into_iter().filter(|r| r.means() == means) {
+        for reason in Reason::ALL.into_iter().filter(|r| r.class() == class) {
             text.push_str(&format!("\n### {}\n\n{}\n", reason.as_str(), reason.meaning()));
         }
     }

@@ -15,7 +15,7 @@ Reasons of the final event and of the `Ready`, `Reconciling` and `Stalled` condi
 the settings.
 "
     );
-    for (means, title, intro) in [
+    for (class, title, intro) in [
         (
             ReasonClass::Waiting,
             "Waiting",
@@ -35,7 +35,7 @@ the settings.
         ),
     ] {
         text.push_str(&format!("\n## {title}\n\n{intro}\n"));
-        for reason in Reason::ALL.into_iter().filter(|r| r.means() == means) {
+        for reason in Reason::ALL.into_iter().filter(|r| r.class() == class) {
             text.push_str(&format!("\n### {}\n\n{}\n", reason.as_str(), reason.meaning()));
         }
     }

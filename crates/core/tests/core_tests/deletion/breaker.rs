@@ -172,7 +172,7 @@ fn in_flight_deletions_count() {
     queue.members[0].skip = true;
     queue.members[1].policy = Policy::Retain;
     assert_eq!(decide(&queue).repositories[0].count, 3);
-    queue.members[0].stamp = PrunedBy::Retention;
+    queue.members[0].pruned_by = PrunedBy::Retention;
     queue.members[0].pruned_at = Some(t(100));
     assert_eq!(
         decide(&queue).repositories[0].count,
@@ -373,7 +373,7 @@ fn rules_that_keep_data_win_over_a_latch() {
 fn prune_annotation_does_not_end_latch() {
     let mut wave = marked(queue(members(12, 100)));
     wave.members.truncate(1);
-    wave.members[0].stamp = PrunedBy::Retention;
+    wave.members[0].pruned_by = PrunedBy::Retention;
     wave.members[0].pruned_at = Some(t(110));
     assert_eq!(held(&decide(&wave)), 1, "DeletionHeld is True");
     wave.members[0].held = HeldCondition::NotHeld;
@@ -383,7 +383,7 @@ fn prune_annotation_does_not_end_latch() {
         "annotated after deletion, within the latch"
     );
     wave.members[0].pruned_at = Some(t(900));
-    wave.members[0].restamped = true;
+    wave.members[0].reannotated = true;
     assert_eq!(held(&decide(&wave)), 1, "annotated again during an upgrade");
     wave.members[0].pruned_at = Some(t(100));
     assert_eq!(
@@ -391,7 +391,7 @@ fn prune_annotation_does_not_end_latch() {
         1,
         "annotated again in the second of the deletion"
     );
-    wave.members[0].restamped = false;
+    wave.members[0].reannotated = false;
     wave.members[0].pruned_at = Some(t(100));
     assert_eq!(
         submitted(&decide(&wave)),
@@ -445,7 +445,7 @@ fn past_deletions(count: usize, seconds_ago: i64) -> Vec<SubmittedDeletion> {
 #[test]
 fn sliding_window_holds_gradual_deletions() {
     let mut queue = queue(members(1, 100));
-    queue.fired = past_deletions(11, 60);
+    queue.submitted = past_deletions(11, 60);
     assert_eq!(submitted(&decide(&queue)).len(), 1, "off by default");
     queue.repositories[0].sliding_window = window(13);
     assert_eq!(submitted(&decide(&queue)).len(), 1, "12 of 13");
@@ -472,12 +472,12 @@ fn sliding_window_holds_gradual_deletions() {
 fn sliding_window_ignores_expired_and_duplicate_deletions() {
     let mut queue = queue(members(2, 100));
     queue.repositories[0].sliding_window = window(4);
-    queue.fired = past_deletions(3, 600);
+    queue.submitted = past_deletions(3, 600);
     assert_eq!(held(&decide(&queue)), 0, "600 s ago is no longer within 600 s");
-    queue.fired = past_deletions(3, 599);
+    queue.submitted = past_deletions(3, 599);
     assert_eq!(held(&decide(&queue)), 2);
     // Submitted, failed and pending again.
-    queue.fired = queue
+    queue.submitted = queue
         .members
         .iter()
         .map(|m| SubmittedDeletion {
@@ -492,10 +492,10 @@ fn sliding_window_ignores_expired_and_duplicate_deletions() {
 fn sliding_window_hold_remains_until_acknowledged() {
     let mut queue = queue(members(1, 100));
     queue.repositories[0].sliding_window = window(2);
-    queue.fired = past_deletions(1, 60);
+    queue.submitted = past_deletions(1, 60);
     assert_eq!(held(&decide(&queue)), 1);
     queue.repositories[0].held_through = Some(t(100));
-    queue.fired.clear();
+    queue.submitted.clear();
     assert_eq!(held(&decide(&queue)), 1, "the window moved on, the hold did not");
     acknowledge(&mut queue.repositories[0], 100);
     assert_eq!(submitted(&decide(&queue)).len(), 1);
@@ -505,7 +505,7 @@ fn sliding_window_hold_remains_until_acknowledged() {
 fn prunes_are_not_held_by_a_sliding_window() {
     let mut queue = queue(vec![prune("p", 100)]);
     queue.repositories[0].sliding_window = window(1);
-    queue.fired = past_deletions(5, 60);
+    queue.submitted = past_deletions(5, 60);
     assert_eq!(submitted(&decide(&queue)).len(), 1);
 }
 

@@ -1,7 +1,7 @@
 //! Tests how delete Jobs and backups take turns on a repository that needs exclusive access for deletion.
 
 use crate::deletion::support::*;
-use holdfast_core::deletion::exclusive::{Begin, Turn, Writers, begin, resume_writers, turn};
+use holdfast_core::deletion::exclusive::{Turn, Writers, resume_writers, turn};
 use holdfast_core::deletion::*;
 
 fn writers(running: usize, queued: usize) -> Writers {
@@ -96,13 +96,6 @@ fn clock_set_back_does_not_extend_waits() {
     assert_eq!(turn(&w, t(0)), Turn::WritersFirst(t(300)));
     w.queued = 0;
     assert_eq!(turn(&w, t(0)), Turn::AfterWriters(t(600)));
-}
-
-#[test]
-fn backup_waits_only_for_exclusive_batch() {
-    assert_eq!(begin(true, true), Begin::AfterBatch);
-    assert_eq!(begin(true, false), Begin::Now);
-    assert_eq!(begin(false, true), Begin::Now);
 }
 
 #[test]

@@ -76,11 +76,11 @@ fn every_combination(skips: &[bool], owners: &[Owner], mut check: impl FnMut(&Me
     let mut m = member("a", 100);
     for &skip in skips {
         m.skip = skip;
-        for (stamp, pruned_at) in PRUNED_BY
+        for (pruned_by, pruned_at) in PRUNED_BY
             .iter()
             .flat_map(|s| [(s, Some(t(90))), (s, Some(t(-900)))])
         {
-            (m.stamp, m.pruned_at) = (*stamp, pruned_at);
+            (m.pruned_by, m.pruned_at) = (*pruned_by, pruned_at);
             for (snapshot, mover) in &snapshots {
                 (m.snapshot, m.mover) = (snapshot.clone(), *mover);
                 for sharing in sharings() {
@@ -132,15 +132,16 @@ fn a_guard_applies(m: &MemberFacts, c: &Context) -> bool {
     let torn_down = m.namespace_state == NamespaceState::Terminating;
     let opted_in = torn_down && c.on_namespace_delete == OnNamespaceDelete::Delete;
     let fresh = m.pruned_at == Some(t(90));
-    let own_prune = fresh && matches!(m.stamp, PrunedBy::Retention | PrunedBy::FailedHistory) && !c.latched;
+    let own_prune =
+        fresh && matches!(m.pruned_by, PrunedBy::Retention | PrunedBy::FailedHistory) && !c.latched;
     let guards = [
         m.skip,
         m.snapshot.is_none(),
         torn_down && !opted_in,
         m.place != JobNamespace::Active,
         m.policy != Policy::Delete,
-        fresh && m.stamp == PrunedBy::ReplacedRun,
-        fresh && m.stamp == PrunedBy::PolicyCascade && !opted_in,
+        fresh && m.pruned_by == PrunedBy::ReplacedRun,
+        fresh && m.pruned_by == PrunedBy::PolicyCascade && !opted_in,
         !own_prune
             && !opted_in
             && matches!(m.owner, Owner::Gone | Owner::Replaced | Owner::Terminating)
@@ -218,13 +219,13 @@ fn full_decision_submits_only_certain_deletions() {
         for mover in MOVERS {
             for namespace_state in NAMESPACES {
                 for cascade in CASCADES {
-                    for stamp in PRUNED_BY {
+                    for pruned_by in PRUNED_BY {
                         let m = MemberFacts {
                             owner,
                             mover,
                             namespace_state,
                             cascade,
-                            stamp,
+                            pruned_by,
                             ..base.clone()
                         };
                         for m in variants(&m) {
@@ -298,7 +299,7 @@ fn check_alone(m: &MemberFacts, queue: &DeletionQueue, plan: &Plan) {
         assert_ne!(m.namespace_state, NamespaceState::Unreadable);
         assert_ne!(m.owner, Owner::Unknown);
         assert!(m.snapshot.as_ref().unwrap().source.is_some());
-        let prune = matches!(m.stamp, PrunedBy::Retention | PrunedBy::FailedHistory)
+        let prune = matches!(m.pruned_by, PrunedBy::Retention | PrunedBy::FailedHistory)
             && m.pruned_at.is_some()
             && !latched;
         let threshold = repository.threshold.unwrap();

@@ -279,9 +279,9 @@ fn case_35_operator_deletions_follow_prune_table_and_are_not_held() {
             Verdict::Orphan(OrphanReason::Policy),
         ),
     ];
-    for (stamp, policy, verdict) in table {
+    for (pruned_by, policy, verdict) in table {
         let annotated = MemberFacts {
-            stamp,
+            pruned_by,
             policy,
             owner: Owner::Gone,
             ..prune("p", 500)
@@ -290,15 +290,19 @@ fn case_35_operator_deletions_follow_prune_table_and_are_not_held() {
         pending.push(annotated);
         let plan = decide(&queue(pending));
         assert_eq!(held(&plan), 10, "the breaker trips");
-        assert_eq!(decision_for(&plan, "p").verdict, verdict, "{stamp:?} {policy:?}");
+        assert_eq!(
+            decision_for(&plan, "p").verdict,
+            verdict,
+            "{pruned_by:?} {policy:?}"
+        );
     }
 }
 
 #[test]
 fn case_36_unknown_prune_annotation_is_external() {
     assert_eq!(PrunedBy::parse(Some("garbage")), PrunedBy::Unknown);
-    let annotated = |stamp| MemberFacts {
-        stamp,
+    let annotated = |pruned_by| MemberFacts {
+        pruned_by,
         pruned_at: Some(t(100)),
         ..owned(Owner::Gone, Cascade::Retain)
     };
@@ -346,12 +350,15 @@ fn prune_annotation_is_valid_within_60_seconds() {
 
 #[test]
 fn upgrade_prune_annotation_never_expires() {
-    let restamped = MemberFacts {
+    let reannotated = MemberFacts {
         pruned_at: Some(t(900)),
-        restamped: true,
+        reannotated: true,
         ..prune("a", 100)
     };
-    assert_eq!(verdict_alone(restamped), Verdict::Delete(DeleteReason::OwnPrune));
+    assert_eq!(
+        verdict_alone(reannotated),
+        Verdict::Delete(DeleteReason::OwnPrune)
+    );
 }
 
 #[test]
@@ -443,7 +450,7 @@ fn case_43_namespace_delete_allows_prune_during_hold() {
 #[test]
 fn policy_cascade_is_external_under_namespace_delete() {
     let annotated = MemberFacts {
-        stamp: PrunedBy::PolicyCascade,
+        pruned_by: PrunedBy::PolicyCascade,
         ..prune("a", 100)
     };
     let plan = decide(&torn_down(OnNamespaceDelete::Delete, annotated));
@@ -497,7 +504,7 @@ fn case_45_discovered_unknown_or_conflicting_origin_is_retained() {
 #[test]
 fn case_48_completed_replaced_run_keeps_snapshot() {
     let replaced = MemberFacts {
-        stamp: PrunedBy::ReplacedRun,
+        pruned_by: PrunedBy::ReplacedRun,
         ..prune("a", 100)
     };
     assert_eq!(

@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-fn stamp() -> impl Strategy<Value = PrunedBy> {
+fn pruned_by() -> impl Strategy<Value = PrunedBy> {
     select(vec![
         PrunedBy::None,
         PrunedBy::None,
@@ -29,7 +29,7 @@ fn any_member() -> impl Strategy<Value = MemberFacts> {
     let request = (
         0_i64..30,
         prop::bool::weighted(0.05),
-        stamp(),
+        pruned_by(),
         -80_i64..80,
         any::<bool>(),
         0_u8..8,
@@ -84,7 +84,7 @@ fn any_member() -> impl Strategy<Value = MemberFacts> {
         900_i64..1001,
     );
     (request, inputs, state).prop_map(|(request, inputs, state)| {
-        let (at, skip, stamp, skew, restamped, id) = request;
+        let (at, skip, pruned_by, skew, reannotated, id) = request;
         let (policy, cascade, owner, namespace_state, pin, mover, place, sharing) = inputs;
         let (held, resolution, attempts, next_attempt_at, snapshot, first_seen) = state;
         let resolved = pin.clone().unwrap_or_else(nas);
@@ -92,9 +92,9 @@ fn any_member() -> impl Strategy<Value = MemberFacts> {
             deleted_at: t(500 + at),
             first_seen: t(first_seen),
             skip,
-            stamp,
-            pruned_at: (stamp != PrunedBy::None).then(|| t(500 + at + skew)),
-            restamped: restamped && skew > 60,
+            pruned_by,
+            pruned_at: (pruned_by != PrunedBy::None).then(|| t(500 + at + skew)),
+            reannotated: reannotated && skew > 60,
             policy,
             cascade,
             owner,
@@ -205,7 +205,7 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
         vec(0_i64..600, 0..6),
     )
         .prop_map(
-            |(first, second, mut members, mut unplaced, live_batch, cold, foreign, latch, fired)| {
+            |(first, second, mut members, mut unplaced, live_batch, cold, foreign, latch, submitted)| {
                 for (n, member) in members.iter_mut().enumerate() {
                     member.uid = format!("uid-m{n}");
                     member.name = format!("m{n}");
@@ -224,7 +224,7 @@ fn any_queue() -> impl Strategy<Value = DeletionQueue> {
                         thresholds: [(gone(), threshold)].into(),
                     }),
                     protected_until: Default::default(),
-                    fired: fired
+                    submitted: submitted
                         .into_iter()
                         .enumerate()
                         .map(|(n, ago)| SubmittedDeletion {
@@ -256,8 +256,8 @@ fn is_latched(queue: &DeletionQueue, m: &MemberFacts) -> bool {
         .filter_map(|r| r.held_through)
         .chain(kept)
         .max();
-    let stamped_before = !m.restamped
-        && !matches!(m.stamp, PrunedBy::None | PrunedBy::Unknown)
+    let stamped_before = !m.reannotated
+        && !matches!(m.pruned_by, PrunedBy::None | PrunedBy::Unknown)
         && m.pruned_at
             .is_some_and(|p| p <= m.deleted_at && p >= m.deleted_at - jiff::SignedDuration::from_mins(1));
     m.held != HeldCondition::NotHeld || (!stamped_before && through.is_some_and(|time| m.deleted_at <= time))
@@ -289,7 +289,7 @@ fn latch_is_off(queue: &DeletionQueue) -> bool {
 
 fn recent_deletions(queue: &DeletionQueue) -> usize {
     let since = now() - jiff::SignedDuration::from_secs(300);
-    queue.fired.iter().filter(|f| f.at > since).count()
+    queue.submitted.iter().filter(|f| f.at > since).count()
 }
 
 /// Applies the plan, assuming that its delete Job succeeds.
@@ -369,9 +369,9 @@ proptest! {
             prop_assert!(m.namespace_state != NamespaceState::Unreadable && m.owner != Owner::Unknown);
             prop_assert!(m.snapshot.as_ref().unwrap().source.is_some() && m.place == JobNamespace::Active);
             prop_assert!(m.next_attempt_at.is_none_or(|at| at <= now()));
-            let fresh = m.restamped
+            let fresh = m.reannotated
                 || m.pruned_at.is_some_and(|p| (p.as_second() - m.deleted_at.as_second()).abs() <= 60);
-            let prune = matches!(m.stamp, PrunedBy::Retention | PrunedBy::FailedHistory) && fresh && !is_latched(&queue, m);
+            let prune = matches!(m.pruned_by, PrunedBy::Retention | PrunedBy::FailedHistory) && fresh && !is_latched(&queue, m);
             let below = plan.repositories[0].count < plan.repositories[0].threshold.unwrap() as usize;
             let off = if is_latched(&queue, m) { latch_is_off(&queue) } else { breaker_is_off(&queue) };
             prop_assert!(prune || off || is_covered(&queue, m) || (below && !is_latched(&queue, m)));

@@ -125,7 +125,7 @@ fn case_79_cascade_of_700_is_held_then_deleted_in_four_batches() {
 #[test]
 fn latch_applies_to_external_policy_cascade() {
     let mut child = member("a", 100);
-    child.stamp = PrunedBy::PolicyCascade;
+    child.pruned_by = PrunedBy::PolicyCascade;
     child.pruned_at = Some(t(100));
     let mut queue = torn_down(OnNamespaceDelete::Delete, child);
     assert!(decide(&queue).decisions[0].verdict.deletes());

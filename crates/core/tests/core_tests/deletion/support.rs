@@ -56,9 +56,9 @@ pub fn member(name: &str, at: i64) -> MemberFacts {
         deleted_at: t(at),
         first_seen: t(at),
         skip: false,
-        stamp: PrunedBy::None,
+        pruned_by: PrunedBy::None,
         pruned_at: None,
-        restamped: false,
+        reannotated: false,
         policy: Policy::Delete,
         cascade: Cascade::Retain,
         owner: Owner::None,
@@ -84,7 +84,7 @@ pub fn member(name: &str, at: i64) -> MemberFacts {
 /// A Snapshot just pruned by retention.
 pub fn prune(name: &str, at: i64) -> MemberFacts {
     MemberFacts {
-        stamp: PrunedBy::Retention,
+        pruned_by: PrunedBy::Retention,
         pruned_at: Some(t(at)),
         ..member(name, at)
     }

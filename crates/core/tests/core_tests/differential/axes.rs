@@ -115,9 +115,9 @@ fn baseline(uid: &str, at: i64) -> MemberFacts {
         deleted_at: t(at),
         first_seen: t(at),
         skip: false,
-        stamp: PrunedBy::None,
+        pruned_by: PrunedBy::None,
         pruned_at: None,
-        restamped: false,
+        reannotated: false,
         policy: Policy::Delete,
         cascade: Cascade::Retain,
         owner: Owner::None,
@@ -207,7 +207,7 @@ fn repository(namespace: &str, threshold: Option<u32>) -> RepositoryFacts {
 }
 
 fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
-    let stamp = [
+    let pruned_by = [
         PrunedBy::None,
         PrunedBy::Unknown,
         PrunedBy::Retention,
@@ -216,7 +216,7 @@ fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
         PrunedBy::ReplacedRun,
         PrunedBy::Unjustified,
     ][at(Axis::PrunedBy)];
-    let stamped = match stamp {
+    let annotated = match pruned_by {
         PrunedBy::None => [None; 8],
         PrunedBy::Unknown
         | PrunedBy::Retention
@@ -236,9 +236,9 @@ fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
     };
     let mut facts = MemberFacts {
         skip: at(Axis::Skip) == 1,
-        stamp,
-        pruned_at: stamped[at(Axis::PrunedAt)].map(|apart| t(DELETED + apart)),
-        restamped: at(Axis::PrunedAt) >= 6 && stamp != PrunedBy::None,
+        pruned_by,
+        pruned_at: annotated[at(Axis::PrunedAt)].map(|apart| t(DELETED + apart)),
+        reannotated: at(Axis::PrunedAt) >= 6 && pruned_by != PrunedBy::None,
         policy: [Policy::Delete, Policy::Retain, Policy::Orphan, Policy::Unknown][at(Axis::Policy)],
         cascade: [Cascade::Retain, Cascade::Delete, Cascade::Unknown][at(Axis::Cascade)],
         owner: [
@@ -373,7 +373,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
             threshold,
         })
     };
-    let fired = |uid: &str, seconds_ago: i64| SubmittedDeletion {
+    let submitted = |uid: &str, seconds_ago: i64| SubmittedDeletion {
         uid: uid.into(),
         at: t(1000 - seconds_ago),
     };
@@ -386,10 +386,10 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
                 repository.sliding_window = window(if choice == 1 { 9 } else { 2 });
             }
             recent = match choice {
-                1 | 2 | 6 => vec![fired("uid-x", 50), fired("uid-y", 60)],
-                3 => vec![fired("uid-x", 99)],
-                4 => vec![fired("uid-x", 100), fired("uid-y", 101)],
-                _ => vec![fired(MEMBER, 50)],
+                1 | 2 | 6 => vec![submitted("uid-x", 50), submitted("uid-y", 60)],
+                3 => vec![submitted("uid-x", 99)],
+                4 => vec![submitted("uid-x", 100), submitted("uid-y", 101)],
+                _ => vec![submitted(MEMBER, 50)],
             };
         }
     }
@@ -409,7 +409,7 @@ pub fn build(point: &Point) -> (DeletionQueue, Settings) {
             3 => Some(stored_latch(DELETED, &[("own", 0), ("gone", 2)])),
             _ => Some(stored_latch(DELETED, &[("own", 2)])),
         },
-        fired: recent,
+        submitted: recent,
         protected_until: Default::default(),
         members,
         unplaced: match at(Axis::Unplaced) {

@@ -92,7 +92,7 @@ pub const BUGS: &[Bug] = &[
         |l, s, n| with_members(l, s, n, |m| m.pruned_at = m.pruned_at.map(|_| m.deleted_at)),
     ),
     ("a prune annotation ends a latch", Rule::Breaker, |l, s, n| {
-        with_members(l, s, n, |m| match m.stamp {
+        with_members(l, s, n, |m| match m.pruned_by {
             PrunedBy::Retention | PrunedBy::FailedHistory => m.held = HeldCondition::NotHeld,
             PrunedBy::None
             | PrunedBy::Unknown
@@ -105,8 +105,8 @@ pub const BUGS: &[Bug] = &[
         "a deleted policy's Snapshots are pruned",
         Rule::OwnStamp,
         |l, s, n| {
-            with_members(l, s, n, |m| match m.stamp {
-                PrunedBy::PolicyCascade => m.stamp = PrunedBy::Retention,
+            with_members(l, s, n, |m| match m.pruned_by {
+                PrunedBy::PolicyCascade => m.pruned_by = PrunedBy::Retention,
                 PrunedBy::None
                 | PrunedBy::Unknown
                 | PrunedBy::Retention

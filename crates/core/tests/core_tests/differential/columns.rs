@@ -131,7 +131,7 @@ pub fn certain<'a>(member: &MemberFacts, queue: &'a DeletionQueue) -> Option<&'a
 
 /// Whether the prune annotation is recognized, and within 60 s of the deletion or written during an upgrade.
 pub fn annotation_is_valid(member: &MemberFacts) -> bool {
-    let recognized = match member.stamp {
+    let recognized = match member.pruned_by {
         PrunedBy::Retention
         | PrunedBy::Unjustified
         | PrunedBy::FailedHistory
@@ -142,7 +142,7 @@ pub fn annotation_is_valid(member: &MemberFacts) -> bool {
     recognized
         && member.pruned_at.is_some_and(|at| {
             let apart = at.duration_since(member.deleted_at).abs();
-            member.restamped || apart <= SignedDuration::from_secs(60)
+            member.reannotated || apart <= SignedDuration::from_secs(60)
         })
 }
 
@@ -153,8 +153,8 @@ pub fn latched(member: &MemberFacts, queue: &DeletionQueue) -> bool {
         HeldCondition::Held { .. } | HeldCondition::Unreadable => true,
         HeldCondition::NotHeld => false,
     };
-    let prune = match member.stamp {
-        PrunedBy::Retention | PrunedBy::FailedHistory => annotation_is_valid(member) && !member.restamped,
+    let prune = match member.pruned_by {
+        PrunedBy::Retention | PrunedBy::FailedHistory => annotation_is_valid(member) && !member.reannotated,
         // These either keep the data or count as external.
         PrunedBy::Unjustified
         | PrunedBy::PolicyCascade
@@ -245,7 +245,7 @@ impl Columns {
                 }
                 (Resolution::Resolved(_), JobNamespace::Unknown) => JobPlacement::Unknown,
             },
-            requester: match member.stamp {
+            requester: match member.pruned_by {
                 PrunedBy::Retention | PrunedBy::FailedHistory if annotation_is_valid(member) => {
                     if latched(member, queue) {
                         Requester::LatchedPrune

@@ -183,7 +183,7 @@ pub fn over(block: &Block, decide: Decide) -> Differences {
 }
 
 /// Compares over every `step`-th point of every block and of a sample of everything.
-pub fn over_some(samples: u64, step: u64, decide: Decide) -> Differences {
+pub fn sampled(samples: u64, step: u64, decide: Decide) -> Differences {
     let mut parts = Vec::new();
     for block in BLOCKS {
         parts.extend(in_parallel(

@@ -120,7 +120,7 @@ fn decision_matches_reference_implementation() {
     let mut found = Vec::new();
     if let Some(every) = every() {
         println!("comparing 1 in {every} combinations (HOLDFAST_EVERY)");
-        found.extend(compare::over_some(SAMPLES / every, every, wave).into_values());
+        found.extend(compare::sampled(SAMPLES / every, every, wave).into_values());
         assert!(found.is_empty(), "{} kinds of difference", found.len());
         return;
     }
@@ -135,7 +135,7 @@ fn decision_matches_reference_implementation() {
         axes::AXES,
         space::everything()
     );
-    found.extend(compare::over_some(SAMPLES, u64::MAX, wave).into_values());
+    found.extend(compare::sampled(SAMPLES, u64::MAX, wave).into_values());
     println!("{:>9} combinations", number + SAMPLES);
     for (difference, times) in &found {
         println!(
@@ -160,7 +160,7 @@ fn ten_wrong_rules_are_each_caught() {
     const { assert!(bugs::BUGS.len() >= 10) };
     let mut missed = Vec::new();
     for (name, rule, decide) in bugs::BUGS {
-        let found = compare::over_some(20_000, 97, *decide);
+        let found = compare::sampled(20_000, 97, *decide);
         let caught: Vec<_> = found.values().filter(|(d, _)| d.rule == *rule).collect();
         let Some((first, _)) = caught.first() else {
             missed.push(*name);

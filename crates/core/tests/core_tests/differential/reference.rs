@@ -159,11 +159,11 @@ fn window_is_full(queue: &DeletionQueue, count: usize, now: Timestamp) -> bool {
         .filter_map(|repository| repository.sliding_window)
         .any(|window| {
             let since = now.as_second() - window.duration.as_secs();
-            let fired = queue
-                .fired
+            let submitted = queue
+                .submitted
                 .iter()
                 .filter(|f| f.at.as_second() > since && !pending(&f.uid));
-            fired.count() + count >= window.threshold as usize
+            submitted.count() + count >= window.threshold as usize
         })
 }
 

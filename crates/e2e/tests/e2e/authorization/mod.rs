@@ -49,11 +49,11 @@ async fn prune_annotations_require_the_prune_verb() -> Result<()> {
             .await;
         rejected("applying a prune annotation", response, &["verb prune"])?;
 
-        let stamp = json!({ "metadata": { "annotations": {
+        let pruned_by = json!({ "metadata": { "annotations": {
             names::PRUNED_BY: "retention", names::PRUNED_AT: THEN } } });
         allowed(
             "pruning by the operator",
-            fixture.operator.patch("Snapshot", NAME, stamp).await,
+            fixture.operator.patch("Snapshot", NAME, pruned_by).await,
         )?;
         let response = editor
             .annotate("Snapshot", NAME, names::PRUNED_AT, json!("2027-01-01T00:00:00Z"))

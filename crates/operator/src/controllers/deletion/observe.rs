@@ -55,7 +55,7 @@ impl<'a> Reconciler<'a> {
             .filter_map(|r| r.spec.deletion_protection.as_ref())
             .any(|p| p.sliding_window.is_some());
         if let (QueueKey::Physical(id), true) = (key, has_window) {
-            proven.fired = BatchLog::load(ctx, id).await?.unapproved_deletions();
+            proven.submitted = BatchLog::load(ctx, id).await?.unapproved_deletions();
         }
         let mut uncached = Uncached::default();
         if let Some(lease) = &mut lease {

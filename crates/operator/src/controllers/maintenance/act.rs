@@ -125,7 +125,7 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
     mover.annotate(names::MAINTENANCE_SLOT, choice.slot);
     mover.annotate(names::MAINTENANCE_MODE, choice.effort.as_str());
     let request = maintenance.annotations().get(names::RUN_REQUESTED);
-    if let Some(value) = request.filter(|_| choice.asked) {
+    if let Some(value) = request.filter(|_| choice.requested) {
         mover.annotate(names::MAINTENANCE_REQUEST, value);
     }
     mover

@@ -23,7 +23,7 @@ pub async fn write(
     let mut status = before.clone();
     change(&mut status);
     status.observed_generation = view.metadata.generation;
-    let state = match reason.means() {
+    let state = match reason.class() {
         ReasonClass::Ready => State::Ready,
         ReasonClass::Reconciling => State::Reconciling,
         ReasonClass::Stalled => State::Stalled,

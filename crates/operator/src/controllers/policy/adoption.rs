@@ -223,8 +223,8 @@ mod tests {
             let repository = repository(Value::Null, json!({ "lastRefreshAt": AT, left: 3 }));
             let new = policy(Value::Null, Value::Null);
             assert_eq!(decide(&new, &repository), Action::Scan(WANTED.into()), "{left}");
-            let asked = policy(Value::Null, json!(WANTED));
-            assert_eq!(decide(&asked, &repository), Action::Nothing);
+            let requested = policy(Value::Null, json!(WANTED));
+            assert_eq!(decide(&requested, &repository), Action::Nothing);
             let moved = policy(Value::Null, json!("p@a:/pvc/other in id"));
             assert_eq!(decide(&moved, &repository), Action::Scan(WANTED.into()));
         }
@@ -264,8 +264,8 @@ mod tests {
             let repository = repository(theirs, left.clone());
             let new = decide(&policy(own.clone(), Value::Null), &repository);
             assert_eq!(new != Action::Nothing, adopts, "{own}");
-            let asked = decide(&policy(own.clone(), json!(WANTED)), &repository);
-            assert_eq!(asked == Action::Forget, !adopts);
+            let requested = decide(&policy(own.clone(), json!(WANTED)), &repository);
+            assert_eq!(requested == Action::Forget, !adopts);
             let mut skipping = policy(own, Value::Null);
             let status = json!({ "adoption": { "skippedByRetention": 7 } });
             skipping.status = serde_json::from_value(status).unwrap();

@@ -81,7 +81,7 @@ pub async fn report_success(ctx: &Context, view: &RepositoryView, was_degraded: 
     if was_degraded {
         let note = "The repository is reachable again. Pending operations will resume.";
         ctx.events
-            .publish(view, EventType::Normal, "Reachable", note, "GoOn")
+            .publish(view, EventType::Normal, "Reachable", note, "Probe")
             .await;
     }
 }

@@ -46,7 +46,7 @@ pub async fn reconcile(
     let other = other(ctx, view, own);
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
-    let (action, mut reason) = managed::provide(&Facts {
+    let (action, mut reason) = managed::decide(&Facts {
         enabled: match view.s3().and_then(|s3| s3.point_in_time) {
             Some(_) => Some(false),
             None => spec.map(|s| s.enabled),

@@ -162,7 +162,7 @@ pub async fn end(
     message: &str,
     now: Timestamp,
 ) -> Result<Next, Error> {
-    let failed = reason.means() == ReasonClass::Failed;
+    let failed = reason.class() == ReasonClass::Failed;
     cleanup(ctx, facts).await?;
     let written = report::write(ctx, facts, |status| {
         status.failure = failed.then(|| RunFailure {
@@ -201,7 +201,7 @@ async fn publish_result(ctx: &Context, facts: &Facts, reason: Reason, message: &
     if facts.lists_files() {
         return;
     }
-    let failed = reason.means() == ReasonClass::Failed;
+    let failed = reason.class() == ReasonClass::Failed;
     let (kind, action, result) = if failed {
         (EventType::Warning, "ReadConditions", BackupResult::Failed)
     } else {

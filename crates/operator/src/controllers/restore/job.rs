@@ -45,8 +45,8 @@ pub fn is_written(restore: &Restore) -> bool {
 
 #[must_use]
 pub fn projects_credentials(restore: &Restore) -> bool {
-    let asked = restore.spec.credential_projection.as_ref();
-    asked.is_some_and(|projection| projection.enabled)
+    let requested = restore.spec.credential_projection.as_ref();
+    requested.is_some_and(|projection| projection.enabled)
 }
 
 /// The name of the current Job. Once the files are written, spec changes no longer affect it.

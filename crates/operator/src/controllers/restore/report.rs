@@ -46,7 +46,7 @@ pub async fn write(
 pub fn set_phase(status: &mut RestoreStatus, facts: &Facts, reason: Reason, message: &str, now: Timestamp) {
     let restoring = matches!(reason, Reason::Restoring | Reason::WaitingForVolume);
     let started = status.resolved.is_some() && status.job.is_some();
-    let (phase, state) = match reason.means() {
+    let (phase, state) = match reason.class() {
         ReasonClass::Running if !restoring => (RestorePhase::Resolving, State::Reconciling),
         ReasonClass::Waiting if !restoring && !started => (RestorePhase::Pending, State::Reconciling),
         ReasonClass::Running | ReasonClass::Waiting => (RestorePhase::Restoring, State::Reconciling),

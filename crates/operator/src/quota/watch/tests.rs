@@ -95,10 +95,10 @@ impl Server {
 }
 
 fn length(query: &str) -> Duration {
-    let asked = query
+    let requested = query
         .split('&')
         .find_map(|part| part.strip_prefix("timeoutSeconds="));
-    Duration::from_secs(asked.expect("a watch timeout").parse().expect("a number"))
+    Duration::from_secs(requested.expect("a watch timeout").parse().expect("a number"))
 }
 
 /// Starts the watches and waits for the initial sync.

@@ -80,7 +80,7 @@ struct Inner {
     /// Number of requests by which watch events are delayed.
     lag: usize,
     /// When each event was first polled, so that it is delivered even if no more requests arrive.
-    noticed: Mutex<BTreeMap<u64, Instant>>,
+    first_seen: Mutex<BTreeMap<u64, Instant>>,
 }
 
 /// Delay per unit of lag while the server is idle.
@@ -113,7 +113,7 @@ impl Server {
             cache,
             changed: watch::Sender::new(()),
             lag,
-            noticed: Mutex::default(),
+            first_seen: Mutex::default(),
         }))
     }
 
@@ -160,8 +160,8 @@ impl Server {
         if lag == 0 || served >= event.after + lag {
             return Lag::Due;
         }
-        let mut noticed = self.0.noticed.lock().unwrap();
-        let since = *noticed.entry(event.version).or_insert_with(Instant::now);
+        let mut first_seen = self.0.first_seen.lock().unwrap();
+        let since = *first_seen.entry(event.version).or_insert_with(Instant::now);
         let at = since + LAG_TIME * u32::try_from(lag).unwrap_or(u32::MAX);
         if Instant::now() >= at {
             Lag::Due

@@ -200,9 +200,9 @@ const JOB_NAMESPACE: Column = Column {
     ],
 };
 
-fn stamp(scenario: &mut Scenario, stamp: PrunedBy) {
+fn pruned_by(scenario: &mut Scenario, pruned_by: PrunedBy) {
     scenario.change(|member| {
-        member.stamp = stamp;
+        member.pruned_by = pruned_by;
         member.pruned_at = Some(DELETED);
     });
 }
@@ -211,18 +211,18 @@ const PRUNED_BY: Column = Column {
     name: "`pruned-by`",
     values: &[
         ("none", |_| {}),
-        ("another value", |s| stamp(s, PrunedBy::Unknown)),
+        ("another value", |s| pruned_by(s, PrunedBy::Unknown)),
         ("stale", |s| {
-            stamp(s, PrunedBy::Retention);
+            pruned_by(s, PrunedBy::Retention);
             s.change(|m| m.pruned_at = Some(jiff::Timestamp::UNIX_EPOCH));
         }),
-        ("`retention`", |s| stamp(s, PrunedBy::Retention)),
+        ("`retention`", |s| pruned_by(s, PrunedBy::Retention)),
         ("`retention`, but a kept snapshot vanished", |s| {
-            stamp(s, PrunedBy::Unjustified);
+            pruned_by(s, PrunedBy::Unjustified);
         }),
-        ("`failed-history`", |s| stamp(s, PrunedBy::FailedHistory)),
-        ("`policy-cascade`", |s| stamp(s, PrunedBy::PolicyCascade)),
-        ("`replaced-run`", |s| stamp(s, PrunedBy::ReplacedRun)),
+        ("`failed-history`", |s| pruned_by(s, PrunedBy::FailedHistory)),
+        ("`policy-cascade`", |s| pruned_by(s, PrunedBy::PolicyCascade)),
+        ("`replaced-run`", |s| pruned_by(s, PrunedBy::ReplacedRun)),
     ],
 };
 
@@ -230,7 +230,7 @@ const PRUNE: Column = Column {
     name: "requested by",
     values: &[
         ("external client", |_| {}),
-        ("retention", |s| stamp(s, PrunedBy::Retention)),
+        ("retention", |s| pruned_by(s, PrunedBy::Retention)),
     ],
 };
 
@@ -316,7 +316,7 @@ const COUNT: Column = Column {
                         threshold: 2,
                     });
                 });
-                s.queue.fired = vec![SubmittedDeletion {
+                s.queue.submitted = vec![SubmittedDeletion {
                     uid: "z".into(),
                     at: DELETED,
                 }];

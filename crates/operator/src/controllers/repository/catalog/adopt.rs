@@ -236,7 +236,7 @@ fn evaluate(
         remembered,
         pinned: listed.pinned,
         taken_since: taken_since(adopter, listed),
-        let_go: deleted_under_policy(
+        retained: deleted_under_policy(
             adopter,
             listed,
             tagged,
