@@ -165,6 +165,13 @@ spec:
                 - name
                 - uid
                 type: object
+              storage:
+                description: |-
+                  For a Holdfast snapshot in a bucket, the repository's `s3://BUCKET/PREFIX`. BackupStores do not charge the
+                  repository's files again.
+                maxLength: 2048
+                nullable: true
+                type: string
               strategy:
                 description: Strategy that wrote the data. Unset if a running backup's strategy is unknown.
                 nullable: true

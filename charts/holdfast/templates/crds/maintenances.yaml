@@ -167,66 +167,97 @@ spec:
                     nullable: true
                     properties:
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       fsGroup:
+                        description: A special supplemental group that applies to all containers in a pod.
                         format: int64
                         type: integer
                       fsGroupChangePolicy:
+                        description: >-
+                          fsGroupChangePolicy defines behavior of changing ownership and permission of
+                          the volume before being exposed inside Pod.
                         enum:
                         - OnRootMismatch
                         - Always
                         type: string
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxChangePolicy:
+                        description: >-
+                          seLinuxChangePolicy defines how the container's SELinux label is applied to all
+                          volumes used by the Pod.
                         type: string
                       seLinuxOptions:
+                        description: The SELinux context to be applied to all containers.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       supplementalGroups:
+                        description: >-
+                          A list of groups applied to the first process run in each container, in
+                          addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
                           type: integer
                         maxItems: 32
                         type: array
                       supplementalGroupsPolicy:
+                        description: Defines how supplemental groups of the first container processes are calculated.
                         type: string
                       sysctls:
+                        description: Sysctls hold a list of namespaced sysctls used for the pod.
                         items:
+                          description: Sysctl defines a kernel parameter to be set
                           properties:
                             name:
+                              description: Name of a property to set
                               type: string
                             value:
+                              description: Value of a property to set
                               type: string
                           required:
                           - name
@@ -234,14 +265,24 @@ spec:
                           type: object
                         type: array
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -298,70 +339,105 @@ spec:
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
+                        description: >-
+                          AllowPrivilegeEscalation controls whether a process can gain more privileges
+                          than its parent process.
                         type: boolean
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by this container.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       capabilities:
+                        description: The capabilities to add/drop when running containers.
                         properties:
                           add:
+                            description: Added capabilities
                             items:
                               type: string
                             type: array
                           drop:
+                            description: Removed capabilities
                             items:
                               type: string
                             type: array
                         type: object
                       privileged:
+                        description: Run container in privileged mode.
                         type: boolean
                       procMount:
+                        description: procMount denotes the type of proc mount to use for the containers.
                         type: string
                       readOnlyRootFilesystem:
+                        description: Whether this container has a read-only root filesystem.
                         type: boolean
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxOptions:
+                        description: The SELinux context to be applied to the container.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by this container.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -386,34 +462,22 @@ spec:
                         triple <key,value,effect> using the matching operator <operator>.
                       properties:
                         effect:
-                          description: >-
-                            Effect indicates the taint effect to match. Empty means match all taint
-                            effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
+                          description: Effect indicates the taint effect to match.
                           type: string
                         key:
-                          description: >-
-                            Key is the taint key that the toleration applies to. Empty means match all
-                            taint keys. If the key is empty, operator must be Exists; this combination means to
-                            match all values and all keys.
+                          description: Key is the taint key that the toleration applies to.
                           type: string
                         operator:
-                          description: >-
-                            Operator represents a key's relationship to the value. Valid operators are
-                            Exists and Equal. Defaults to Equal. Exists is equivalent to wildcard for value, so
-                            that a pod can tolerate all taints of a particular category.
+                          description: Operator represents a key's relationship to the value.
                           type: string
                         tolerationSeconds:
                           description: >-
                             TolerationSeconds represents the period of time the toleration (which must be
-                            of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
-                            default, it is not set, which means tolerate the taint forever (do not evict). Zero
-                            and negative values will be treated as 0 (evict immediately) by the system.
+                            of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
                           type: integer
                         value:
-                          description: >-
-                            Value is the taint value the toleration matches to. If the operator is Exists,
-                            the value should be empty, otherwise just a regular string.
+                          description: Value is the taint value the toleration matches to.
                           type: string
                       type: object
                     maxItems: 32
@@ -452,6 +516,16 @@ spec:
                     minLength: 1
                     nullable: true
                     type: string
+                  ownerAliases:
+                    description: >-
+                      Earlier values of `owner`. Ownership recorded under one of these names is taken
+                      over.
+                    items:
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    maxItems: 16
+                    type: array
                   takeoverPolicy:
                     default: Never
                     description: |-
@@ -589,29 +663,22 @@ spec:
                     lastTransitionTime:
                       description: >-
                         lastTransitionTime is the last time the condition transitioned from one status
-                        to another. This should be when the underlying condition changed.  If that is not
-                        known, then using the time when the API field changed is acceptable.
+                        to another.
                       format: date-time
                       type: string
                     message:
-                      description: >-
-                        message is a human readable message indicating details about the transition.
-                        This may be an empty string.
+                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
                       description: >-
                         observedGeneration represents the .metadata.generation that the condition was
-                        set based upon. For instance, if .metadata.generation is currently 12, but the
-                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
-                        respect to the current state of the instance.
+                        set based upon.
                       format: int64
                       type: integer
                     reason:
                       description: >-
                         reason contains a programmatic identifier indicating the reason for the
-                        condition's last transition. Producers of specific condition types may define expected
-                        values and meanings for this field, and whether the values are considered a
-                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                        condition's last transition.
                       type: string
                     status:
                       description: status of the condition, one of True, False, Unknown.
@@ -680,22 +747,21 @@ spec:
                 nullable: true
                 properties:
                   message:
+                    default: ""
                     description: Human-readable result.
                     type: string
                   mode:
+                    default: ""
                     description: "`quick` or `full`."
                     type: string
                   requestedAt:
+                    default: ""
                     description: Exact value of the `run-requested` annotation.
                     type: string
                   succeeded:
+                    default: false
                     description: Whether the run succeeded.
                     type: boolean
-                required:
-                - message
-                - mode
-                - requestedAt
-                - succeeded
                 type: object
               observedGeneration:
                 description: Generation most recently observed by the operator.
@@ -712,10 +778,9 @@ spec:
                     nullable: true
                     type: string
                   owner:
+                    default: ""
                     description: Owner name recorded in the repository.
                     type: string
-                required:
-                - owner
                 type: object
               quick:
                 description: Status of quick maintenance.

@@ -369,7 +369,7 @@ spec:
                     6h
                   rule: "!has(self.refreshInterval) || (self.refreshInterval.matches('^([0-9]+(h|m|s))+$') && duration(self.refreshInterval) >= duration('30s'))"
                 - message: "spec.catalog.refreshInterval has no effect without periodicRefresh: true: set it, or remove the interval"
-                  rule: "!has(self.refreshInterval) || (has(self.periodicRefresh) && self.periodicRefresh)"
+                  rule: "!has(self.refreshInterval) || self.refreshInterval == '1h' || (has(self.periodicRefresh) && self.periodicRefresh)"
                 - message: "spec.catalog.fallbackNamespace is only for a ClusterRepository: remove the field"
                   rule: "!has(self.fallbackNamespace)"
               concurrency:
@@ -554,7 +554,12 @@ spec:
                 nullable: true
                 properties:
                   indexBlobWarnThreshold:
-                    description: Not supported.
+                    description: >-
+                      Warns above this number of index blobs. Kopia only. Defaults to 1000. 0
+                      disables the warning.
+                    maximum: 4294967295.0
+                    minimum: 0.0
+                    nullable: true
                     type: integer
                   probe:
                     description: Periodic connection check. Enabled by default.
@@ -589,9 +594,6 @@ spec:
                     - message: spec.health.probe.interval must be a duration of at least 30s, such as 90s or 2h
                       rule: "!has(self.interval) || (self.interval.matches('^([0-9]+(h|m|s))+$') && duration(self.interval) >= duration('30s'))"
                 type: object
-                x-kubernetes-validations:
-                - message: "spec.health.indexBlobWarnThreshold is not supported by this release: remove the field"
-                  rule: "!has(self.indexBlobWarnThreshold)"
               identityDefaults:
                 description: Defaults for the username and hostname recorded with each snapshot.
                 nullable: true
@@ -669,39 +671,35 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       cache:
-                        description: Local cache of repository data. Kopia only.
+                        description: Local cache of repository data.
                         nullable: true
                         properties:
                           capacity:
-                            description: Size of the cache volume, such as 2Gi. The cache limits are reduced to fit.
+                            description: Size of the cache volume, such as 2Gi.
                             maxLength: 32
                             nullable: true
                             type: string
                           contentCacheSizeMb:
-                            description: Size of the content cache in MiB. Defaults to 128.
+                            description: Size of the content cache in MiB.
                             maximum: 1048576.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           metadataCacheSizeMb:
-                            description: Size of the metadata cache in MiB. Defaults to 512.
+                            description: Size of the metadata cache in MiB.
                             maximum: 1048576.0
                             minimum: 1.0
                             nullable: true
                             type: integer
                           mode:
-                            description: |-
-                              Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
-                              and maintenance on a PVC that the SnapshotPolicy or Maintenance owns.
+                            description: Lifetime of the cache.
                             enum:
                             - Ephemeral
                             - Persistent
                             nullable: true
                             type: string
                           storageClassName:
-                            description: >-
-                              StorageClass of the cache volume. Defaults to an emptyDir, or to the default
-                              class if Persistent.
+                            description: StorageClass of the cache volume.
                             maxLength: 253
                             minLength: 1
                             nullable: true
@@ -735,72 +733,101 @@ spec:
                         nullable: true
                         type: object
                       podSecurityContext:
-                        description: >-
-                          Pod security context, as in a Pod, with the same restrictions. `fsGroup`
-                          defaults to 65532.
+                        description: Pod security context, as in a Pod, with the same restrictions.
                         nullable: true
                         properties:
                           appArmorProfile:
+                            description: appArmorProfile is the AppArmor options to use by the containers in this pod.
                             properties:
                               localhostProfile:
+                                description: localhostProfile indicates a profile loaded on the node that should be used.
                                 type: string
                               type:
+                                description: type indicates which kind of AppArmor profile will be applied.
                                 type: string
                             required:
                             - type
                             type: object
                           fsGroup:
+                            description: A special supplemental group that applies to all containers in a pod.
                             format: int64
                             type: integer
                           fsGroupChangePolicy:
+                            description: >-
+                              fsGroupChangePolicy defines behavior of changing ownership and permission of
+                              the volume before being exposed inside Pod.
                             enum:
                             - OnRootMismatch
                             - Always
                             type: string
                           runAsGroup:
+                            description: The GID to run the entrypoint of the container process.
                             format: int64
                             type: integer
                           runAsNonRoot:
+                            description: Indicates that the container must run as a non-root user.
                             type: boolean
                           runAsUser:
+                            description: The UID to run the entrypoint of the container process.
                             format: int64
                             type: integer
                           seLinuxChangePolicy:
+                            description: >-
+                              seLinuxChangePolicy defines how the container's SELinux label is applied to all
+                              volumes used by the Pod.
                             type: string
                           seLinuxOptions:
+                            description: The SELinux context to be applied to all containers.
                             properties:
                               level:
+                                description: Level is SELinux level label that applies to the container.
                                 type: string
                               role:
+                                description: Role is a SELinux role label that applies to the container.
                                 type: string
                               type:
+                                description: Type is a SELinux type label that applies to the container.
                                 type: string
                               user:
+                                description: User is a SELinux user label that applies to the container.
                                 type: string
                             type: object
                           seccompProfile:
+                            description: The seccomp options to use by the containers in this pod.
                             properties:
                               localhostProfile:
+                                description: >-
+                                  localhostProfile indicates a profile defined in a file on the node should be
+                                  used.
                                 type: string
                               type:
+                                description: type indicates which kind of seccomp profile will be applied.
                                 type: string
                             required:
                             - type
                             type: object
                           supplementalGroups:
+                            description: >-
+                              A list of groups applied to the first process run in each container, in
+                              addition to the container's primary GID and fsGroup (if specified).
                             items:
                               format: int64
                               type: integer
                             maxItems: 32
                             type: array
                           supplementalGroupsPolicy:
+                            description: Defines how supplemental groups of the first container processes are calculated.
                             type: string
                           sysctls:
+                            description: Sysctls hold a list of namespaced sysctls used for the pod.
                             items:
+                              description: Sysctl defines a kernel parameter to be set
                               properties:
                                 name:
+                                  description: Name of a property to set
                                   type: string
                                 value:
+                                  description: Value of a property to set
                                   type: string
                               required:
                               - name
@@ -808,14 +835,24 @@ spec:
                               type: object
                             type: array
                           windowsOptions:
+                            description: The Windows specific settings applied to all containers.
                             properties:
                               gmsaCredentialSpec:
+                                description: >-
+                                  GMSACredentialSpec is where the GMSA admission webhook
+                                  (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                                  by the GMSACredentialSpecName field.
                                 type: string
                               gmsaCredentialSpecName:
+                                description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                                 type: string
                               hostProcess:
+                                description: >-
+                                  HostProcess determines if a container should be run as a 'Host Process'
+                                  container.
                                 type: boolean
                               runAsUserName:
+                                description: The UserName in Windows to run the entrypoint of the container process.
                                 type: string
                             type: object
                         type: object
@@ -834,20 +871,14 @@ spec:
                             type: array
                           limits:
                             additionalProperties:
-                              description: >-
-                                IntOrString is a type that can hold an int32 or a string.  When used in JSON or
-                                YAML marshalling and unmarshalling, it produces or consumes the inner type. 
-                                This allows you to have, for example, a JSON field that can accept a name or number.
+                              description: IntOrString is a type that can hold an int32 or a string.
                               x-kubernetes-int-or-string: true
                             description: Maximum compute resources allowed.
                             nullable: true
                             type: object
                           requests:
                             additionalProperties:
-                              description: >-
-                                IntOrString is a type that can hold an int32 or a string.  When used in JSON or
-                                YAML marshalling and unmarshalling, it produces or consumes the inner type. 
-                                This allows you to have, for example, a JSON field that can accept a name or number.
+                              description: IntOrString is a type that can hold an int32 or a string.
                               x-kubernetes-int-or-string: true
                             description: Minimum compute resources required.
                             nullable: true
@@ -861,76 +892,109 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       securityContext:
-                        description: |-
-                          Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
-                          elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
+                        description: Container security context, as in a Pod.
                         nullable: true
                         properties:
                           allowPrivilegeEscalation:
+                            description: >-
+                              AllowPrivilegeEscalation controls whether a process can gain more privileges
+                              than its parent process.
                             type: boolean
                           appArmorProfile:
+                            description: appArmorProfile is the AppArmor options to use by this container.
                             properties:
                               localhostProfile:
+                                description: localhostProfile indicates a profile loaded on the node that should be used.
                                 type: string
                               type:
+                                description: type indicates which kind of AppArmor profile will be applied.
                                 type: string
                             required:
                             - type
                             type: object
                           capabilities:
+                            description: The capabilities to add/drop when running containers.
                             properties:
                               add:
+                                description: Added capabilities
                                 items:
                                   type: string
                                 type: array
                               drop:
+                                description: Removed capabilities
                                 items:
                                   type: string
                                 type: array
                             type: object
                           privileged:
+                            description: Run container in privileged mode.
                             type: boolean
                           procMount:
+                            description: procMount denotes the type of proc mount to use for the containers.
                             type: string
                           readOnlyRootFilesystem:
+                            description: Whether this container has a read-only root filesystem.
                             type: boolean
                           runAsGroup:
+                            description: The GID to run the entrypoint of the container process.
                             format: int64
                             type: integer
                           runAsNonRoot:
+                            description: Indicates that the container must run as a non-root user.
                             type: boolean
                           runAsUser:
+                            description: The UID to run the entrypoint of the container process.
                             format: int64
                             type: integer
                           seLinuxOptions:
+                            description: The SELinux context to be applied to the container.
                             properties:
                               level:
+                                description: Level is SELinux level label that applies to the container.
                                 type: string
                               role:
+                                description: Role is a SELinux role label that applies to the container.
                                 type: string
                               type:
+                                description: Type is a SELinux type label that applies to the container.
                                 type: string
                               user:
+                                description: User is a SELinux user label that applies to the container.
                                 type: string
                             type: object
                           seccompProfile:
+                            description: The seccomp options to use by this container.
                             properties:
                               localhostProfile:
+                                description: >-
+                                  localhostProfile indicates a profile defined in a file on the node should be
+                                  used.
                                 type: string
                               type:
+                                description: type indicates which kind of seccomp profile will be applied.
                                 type: string
                             required:
                             - type
                             type: object
                           windowsOptions:
+                            description: The Windows specific settings applied to all containers.
                             properties:
                               gmsaCredentialSpec:
+                                description: >-
+                                  GMSACredentialSpec is where the GMSA admission webhook
+                                  (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                                  by the GMSACredentialSpecName field.
                                 type: string
                               gmsaCredentialSpecName:
+                                description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                                 type: string
                               hostProcess:
+                                description: >-
+                                  HostProcess determines if a container should be run as a 'Host Process'
+                                  container.
                                 type: boolean
                               runAsUserName:
+                                description: The UserName in Windows to run the entrypoint of the container process.
                                 type: string
                             type: object
                         type: object
@@ -950,34 +1014,22 @@ spec:
                             triple <key,value,effect> using the matching operator <operator>.
                           properties:
                             effect:
-                              description: >-
-                                Effect indicates the taint effect to match. Empty means match all taint
-                                effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
+                              description: Effect indicates the taint effect to match.
                               type: string
                             key:
-                              description: >-
-                                Key is the taint key that the toleration applies to. Empty means match all
-                                taint keys. If the key is empty, operator must be Exists; this combination means to
-                                match all values and all keys.
+                              description: Key is the taint key that the toleration applies to.
                               type: string
                             operator:
-                              description: >-
-                                Operator represents a key's relationship to the value. Valid operators are
-                                Exists and Equal. Defaults to Equal. Exists is equivalent to wildcard for value, so
-                                that a pod can tolerate all taints of a particular category.
+                              description: Operator represents a key's relationship to the value.
                               type: string
                             tolerationSeconds:
                               description: >-
                                 TolerationSeconds represents the period of time the toleration (which must be
-                                of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
-                                default, it is not set, which means tolerate the taint forever (do not evict). Zero
-                                and negative values will be treated as 0 (evict immediately) by the system.
+                                of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                               format: int64
                               type: integer
                             value:
-                              description: >-
-                                Value is the taint value the toleration matches to. If the operator is Exists,
-                                the value should be empty, otherwise just a regular string.
+                              description: Value is the taint value the toleration matches to.
                               type: string
                           type: object
                         maxItems: 32
@@ -1005,9 +1057,9 @@ spec:
                     - message: "spec.maintenance.mover.podAnnotations has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
                       rule: "!has(self.podAnnotations) || self.podAnnotations.all(k, !k.startsWith('kopiur.home-operations.com/') && !k.startsWith('batch.kubernetes.io/') && !k.startsWith('container.apparmor.security.') && !k.startsWith('container.seccomp.security.') && !k.startsWith('seccomp.security.') && k != 'app.kubernetes.io/managed-by' && k != 'job-name' && k != 'controller-uid')"
                   namespace:
-                    description: >-
-                      Namespace of the Maintenance. Must be where the repository's Jobs run, which is
-                      the default.
+                    description: |-
+                      Namespace of the Maintenance and its Jobs. For a ClusterRepository, an allowed namespace that has the
+                      repository's Secrets; defaults to the operator's namespace. For a Repository, its own namespace.
                     maxLength: 63
                     minLength: 1
                     nullable: true
@@ -1023,12 +1075,12 @@ spec:
                         nullable: true
                         properties:
                           cron:
-                            description: Five-field cron expression. `H` is a stable value derived from the object's UID.
+                            description: Five-field cron expression.
                             maxLength: 128
                             minLength: 1
                             type: string
                           jitter:
-                            description: Maximum delay added to each run, such as `5m`. At most 24h.
+                            description: Maximum delay added to each run, such as `5m`.
                             maxLength: 32
                             nullable: true
                             type: string
@@ -1179,66 +1231,97 @@ spec:
                     nullable: true
                     properties:
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       fsGroup:
+                        description: A special supplemental group that applies to all containers in a pod.
                         format: int64
                         type: integer
                       fsGroupChangePolicy:
+                        description: >-
+                          fsGroupChangePolicy defines behavior of changing ownership and permission of
+                          the volume before being exposed inside Pod.
                         enum:
                         - OnRootMismatch
                         - Always
                         type: string
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxChangePolicy:
+                        description: >-
+                          seLinuxChangePolicy defines how the container's SELinux label is applied to all
+                          volumes used by the Pod.
                         type: string
                       seLinuxOptions:
+                        description: The SELinux context to be applied to all containers.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       supplementalGroups:
+                        description: >-
+                          A list of groups applied to the first process run in each container, in
+                          addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
                           type: integer
                         maxItems: 32
                         type: array
                       supplementalGroupsPolicy:
+                        description: Defines how supplemental groups of the first container processes are calculated.
                         type: string
                       sysctls:
+                        description: Sysctls hold a list of namespaced sysctls used for the pod.
                         items:
+                          description: Sysctl defines a kernel parameter to be set
                           properties:
                             name:
+                              description: Name of a property to set
                               type: string
                             value:
+                              description: Value of a property to set
                               type: string
                           required:
                           - name
@@ -1246,14 +1329,24 @@ spec:
                           type: object
                         type: array
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -1320,70 +1413,105 @@ spec:
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
+                        description: >-
+                          AllowPrivilegeEscalation controls whether a process can gain more privileges
+                          than its parent process.
                         type: boolean
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by this container.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       capabilities:
+                        description: The capabilities to add/drop when running containers.
                         properties:
                           add:
+                            description: Added capabilities
                             items:
                               type: string
                             type: array
                           drop:
+                            description: Removed capabilities
                             items:
                               type: string
                             type: array
                         type: object
                       privileged:
+                        description: Run container in privileged mode.
                         type: boolean
                       procMount:
+                        description: procMount denotes the type of proc mount to use for the containers.
                         type: string
                       readOnlyRootFilesystem:
+                        description: Whether this container has a read-only root filesystem.
                         type: boolean
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxOptions:
+                        description: The SELinux context to be applied to the container.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by this container.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -1418,34 +1546,22 @@ spec:
                         triple <key,value,effect> using the matching operator <operator>.
                       properties:
                         effect:
-                          description: >-
-                            Effect indicates the taint effect to match. Empty means match all taint
-                            effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
+                          description: Effect indicates the taint effect to match.
                           type: string
                         key:
-                          description: >-
-                            Key is the taint key that the toleration applies to. Empty means match all
-                            taint keys. If the key is empty, operator must be Exists; this combination means to
-                            match all values and all keys.
+                          description: Key is the taint key that the toleration applies to.
                           type: string
                         operator:
-                          description: >-
-                            Operator represents a key's relationship to the value. Valid operators are
-                            Exists and Equal. Defaults to Equal. Exists is equivalent to wildcard for value, so
-                            that a pod can tolerate all taints of a particular category.
+                          description: Operator represents a key's relationship to the value.
                           type: string
                         tolerationSeconds:
                           description: >-
                             TolerationSeconds represents the period of time the toleration (which must be
-                            of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
-                            default, it is not set, which means tolerate the taint forever (do not evict). Zero
-                            and negative values will be treated as 0 (evict immediately) by the system.
+                            of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
                           type: integer
                         value:
-                          description: >-
-                            Value is the taint value the toleration matches to. If the operator is Exists,
-                            the value should be empty, otherwise just a regular string.
+                          description: Value is the taint value the toleration matches to.
                           type: string
                       type: object
                     maxItems: 32
@@ -1598,9 +1714,359 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               server:
-                description: Not supported.
+                description: Runs kopia's web UI. Requires the Helm value `features.kopiaUi.enabled`.
+                nullable: true
+                properties:
+                  auth:
+                    description: Login. Set at most one field. Defaults to `generate`.
+                    nullable: true
+                    properties:
+                      generate:
+                        description: Stores a random password in the Secret `<repository>-kopia-ui-auth`.
+                        nullable: true
+                        properties:
+                          username:
+                            description: Defaults to `kopia`.
+                            maxLength: 253
+                            minLength: 1
+                            nullable: true
+                            type: string
+                        type: object
+                      insecure:
+                        description: Requires no login.
+                        nullable: true
+                        properties:
+                          acknowledgeInsecure:
+                            default: false
+                            description: "Must be true: every client that reaches the Service can read all backups."
+                            type: boolean
+                        type: object
+                        x-kubernetes-validations:
+                        - message: "spec.server.auth.insecure exposes all backups without a login: set acknowledgeInsecure: true"
+                          rule: self.acknowledgeInsecure
+                      secretRef:
+                        description: Reads the login from a Secret in the UI's namespace.
+                        nullable: true
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            maxLength: 253
+                            minLength: 1
+                            type: string
+                          passwordKey:
+                            description: Defaults to `password`.
+                            nullable: true
+                            type: string
+                          usernameKey:
+                            description: Defaults to `username`.
+                            nullable: true
+                            type: string
+                        required:
+                        - name
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: spec.server.auth accepts at most one of generate, secretRef and insecure
+                      rule: "(has(self.generate) ? 1 : 0) + (has(self.secretRef) ? 1 : 0) + (has(self.insecure) ? 1 : 0) <= 1"
+                  namespace:
+                    description: >-
+                      Namespace of the Deployment and Service. ClusterRepository only. Defaults to
+                      the operator's namespace.
+                    maxLength: 63
+                    minLength: 1
+                    nullable: true
+                    type: string
+                  podSecurityContext:
+                    description: Overrides `moverDefaults.podSecurityContext`.
+                    nullable: true
+                    properties:
+                      appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by the containers in this pod.
+                        properties:
+                          localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
+                            type: string
+                          type:
+                            description: type indicates which kind of AppArmor profile will be applied.
+                            type: string
+                        required:
+                        - type
+                        type: object
+                      fsGroup:
+                        description: A special supplemental group that applies to all containers in a pod.
+                        format: int64
+                        type: integer
+                      fsGroupChangePolicy:
+                        description: >-
+                          fsGroupChangePolicy defines behavior of changing ownership and permission of
+                          the volume before being exposed inside Pod.
+                        enum:
+                        - OnRootMismatch
+                        - Always
+                        type: string
+                      runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
+                        format: int64
+                        type: integer
+                      runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
+                        type: boolean
+                      runAsUser:
+                        description: The UID to run the entrypoint of the container process.
+                        format: int64
+                        type: integer
+                      seLinuxChangePolicy:
+                        description: >-
+                          seLinuxChangePolicy defines how the container's SELinux label is applied to all
+                          volumes used by the Pod.
+                        type: string
+                      seLinuxOptions:
+                        description: The SELinux context to be applied to all containers.
+                        properties:
+                          level:
+                            description: Level is SELinux level label that applies to the container.
+                            type: string
+                          role:
+                            description: Role is a SELinux role label that applies to the container.
+                            type: string
+                          type:
+                            description: Type is a SELinux type label that applies to the container.
+                            type: string
+                          user:
+                            description: User is a SELinux user label that applies to the container.
+                            type: string
+                        type: object
+                      seccompProfile:
+                        description: The seccomp options to use by the containers in this pod.
+                        properties:
+                          localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
+                            type: string
+                          type:
+                            description: type indicates which kind of seccomp profile will be applied.
+                            type: string
+                        required:
+                        - type
+                        type: object
+                      supplementalGroups:
+                        description: >-
+                          A list of groups applied to the first process run in each container, in
+                          addition to the container's primary GID and fsGroup (if specified).
+                        items:
+                          format: int64
+                          type: integer
+                        maxItems: 32
+                        type: array
+                      supplementalGroupsPolicy:
+                        description: Defines how supplemental groups of the first container processes are calculated.
+                        type: string
+                      sysctls:
+                        description: Sysctls hold a list of namespaced sysctls used for the pod.
+                        items:
+                          description: Sysctl defines a kernel parameter to be set
+                          properties:
+                            name:
+                              description: Name of a property to set
+                              type: string
+                            value:
+                              description: Value of a property to set
+                              type: string
+                          required:
+                          - name
+                          - value
+                          type: object
+                        type: array
+                      windowsOptions:
+                        description: The Windows specific settings applied to all containers.
+                        properties:
+                          gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
+                            type: string
+                          gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            type: string
+                          hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
+                            type: boolean
+                          runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
+                            type: string
+                        type: object
+                    type: object
+                  readOnly:
+                    default: false
+                    description: >-
+                      Opens the repository read-only. Otherwise UI users can delete snapshots without
+                      deletion protection.
+                    type: boolean
+                  resources:
+                    description: Overrides `moverDefaults.resources`.
+                    nullable: true
+                    properties:
+                      claims:
+                        description: Not supported.
+                        items:
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        type: array
+                      limits:
+                        additionalProperties:
+                          description: IntOrString is a type that can hold an int32 or a string.
+                          x-kubernetes-int-or-string: true
+                        description: Maximum compute resources allowed.
+                        nullable: true
+                        type: object
+                      requests:
+                        additionalProperties:
+                          description: IntOrString is a type that can hold an int32 or a string.
+                          x-kubernetes-int-or-string: true
+                        description: Minimum compute resources required.
+                        nullable: true
+                        type: object
+                    type: object
+                    x-kubernetes-validations:
+                    - message: "spec.server.resources.claims is not supported by this release: remove the field"
+                      rule: "!has(self.claims)"
+                  securityContext:
+                    description: Overrides `moverDefaults.securityContext`.
+                    nullable: true
+                    properties:
+                      allowPrivilegeEscalation:
+                        description: >-
+                          AllowPrivilegeEscalation controls whether a process can gain more privileges
+                          than its parent process.
+                        type: boolean
+                      appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by this container.
+                        properties:
+                          localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
+                            type: string
+                          type:
+                            description: type indicates which kind of AppArmor profile will be applied.
+                            type: string
+                        required:
+                        - type
+                        type: object
+                      capabilities:
+                        description: The capabilities to add/drop when running containers.
+                        properties:
+                          add:
+                            description: Added capabilities
+                            items:
+                              type: string
+                            type: array
+                          drop:
+                            description: Removed capabilities
+                            items:
+                              type: string
+                            type: array
+                        type: object
+                      privileged:
+                        description: Run container in privileged mode.
+                        type: boolean
+                      procMount:
+                        description: procMount denotes the type of proc mount to use for the containers.
+                        type: string
+                      readOnlyRootFilesystem:
+                        description: Whether this container has a read-only root filesystem.
+                        type: boolean
+                      runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
+                        format: int64
+                        type: integer
+                      runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
+                        type: boolean
+                      runAsUser:
+                        description: The UID to run the entrypoint of the container process.
+                        format: int64
+                        type: integer
+                      seLinuxOptions:
+                        description: The SELinux context to be applied to the container.
+                        properties:
+                          level:
+                            description: Level is SELinux level label that applies to the container.
+                            type: string
+                          role:
+                            description: Role is a SELinux role label that applies to the container.
+                            type: string
+                          type:
+                            description: Type is a SELinux type label that applies to the container.
+                            type: string
+                          user:
+                            description: User is a SELinux user label that applies to the container.
+                            type: string
+                        type: object
+                      seccompProfile:
+                        description: The seccomp options to use by this container.
+                        properties:
+                          localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
+                            type: string
+                          type:
+                            description: type indicates which kind of seccomp profile will be applied.
+                            type: string
+                        required:
+                        - type
+                        type: object
+                      windowsOptions:
+                        description: The Windows specific settings applied to all containers.
+                        properties:
+                          gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
+                            type: string
+                          gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
+                            type: string
+                          hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
+                            type: boolean
+                          runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
+                            type: string
+                        type: object
+                    type: object
+                  service:
+                    description: Service settings.
+                    nullable: true
+                    properties:
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        description: Annotations of the Service.
+                        nullable: true
+                        type: object
+                      port:
+                        description: Defaults to 51515.
+                        maximum: 65535.0
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      type:
+                        description: ClusterIP (default), NodePort or LoadBalancer.
+                        nullable: true
+                        pattern: ^(ClusterIP|NodePort|LoadBalancer)$
+                        type: string
+                    type: object
                 type: object
-                x-kubernetes-preserve-unknown-fields: true
+                x-kubernetes-validations:
+                - message: "spec.server.namespace is only for a ClusterRepository: remove the field"
+                  rule: "!has(self.__namespace__)"
               suspend:
                 default: false
                 description: Suspends connections to the repository and all deletions from it.
@@ -1610,8 +2076,6 @@ spec:
             - encryption
             type: object
             x-kubernetes-validations:
-            - message: "spec.server is not supported by this release: remove the field"
-              rule: "!has(self.server)"
             - message: "spec.seed is not supported by this release: remove the field"
               rule: "!has(self.seed)"
             - message: "spec.moverDefaults.cache requires engine Kopia, because the Restic engine uses no cache: remove the field"
@@ -1622,6 +2086,12 @@ spec:
               rule: >-
                 self.engine == 'Kopia' || !has(self.maintenance) ||
                 !has(self.maintenance.takeoverPolicy)
+            - message: "spec.server requires engine Kopia: remove the field"
+              rule: self.engine == 'Kopia' || !has(self.server)
+            - message: "spec.health.indexBlobWarnThreshold requires engine Kopia: remove the field"
+              rule: >-
+                self.engine == 'Kopia' || !has(self.health) ||
+                !has(self.health.indexBlobWarnThreshold)
             - message: "spec.create: encryption, splitter, hash and ecc require engine Kopia: remove these fields"
               rule: >-
                 self.engine == 'Kopia' || !has(self.create) || (!has(self.create.encryption) &&
@@ -1706,6 +2176,13 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
+                  otherClusters:
+                    description: |-
+                      IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
+                      `replaces-clusters` annotation lists the ID.
+                    items:
+                      type: string
+                    type: array
                   progress:
                     description: Progress of the running scan.
                     nullable: true
@@ -1772,29 +2249,22 @@ spec:
                     lastTransitionTime:
                       description: >-
                         lastTransitionTime is the last time the condition transitioned from one status
-                        to another. This should be when the underlying condition changed.  If that is not
-                        known, then using the time when the API field changed is acceptable.
+                        to another.
                       format: date-time
                       type: string
                     message:
-                      description: >-
-                        message is a human readable message indicating details about the transition.
-                        This may be an empty string.
+                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
                       description: >-
                         observedGeneration represents the .metadata.generation that the condition was
-                        set based upon. For instance, if .metadata.generation is currently 12, but the
-                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
-                        respect to the current state of the instance.
+                        set based upon.
                       format: int64
                       type: integer
                     reason:
                       description: >-
                         reason contains a programmatic identifier indicating the reason for the
-                        condition's last transition. Producers of specific condition types may define expected
-                        values and meanings for this field, and whether the values are considered a
-                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                        condition's last transition.
                       type: string
                     status:
                       description: status of the condition, one of True, False, Unknown.
@@ -1970,10 +2440,44 @@ spec:
                 description: resourceVersion of the password Secret that was last tried.
                 nullable: true
                 type: string
+              server:
+                description: Location of kopia's web UI.
+                nullable: true
+                properties:
+                  authMode:
+                    description: Generate, SecretRef or Insecure.
+                    nullable: true
+                    type: string
+                  endpoint:
+                    description: "`host:port` of the Service."
+                    nullable: true
+                    type: string
+                  generatedSecretRef:
+                    description: Secret with the generated login.
+                    nullable: true
+                    properties:
+                      name:
+                        description: Name of the referent.
+                        maxLength: 253
+                        minLength: 1
+                        type: string
+                    required:
+                    - name
+                    type: object
+                  namespace:
+                    description: Namespace of the Deployment and Service.
+                    nullable: true
+                    type: string
+                type: object
               storageStats:
                 description: Last observed size of the repository.
                 nullable: true
                 properties:
+                  indexBlobCount:
+                    description: Active kopia index blobs at the last health probe.
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
                   lastObservedAt:
                     description: Time of the observation.
                     format: date-time
@@ -1984,7 +2488,7 @@ spec:
                     format: int64
                     nullable: true
                     type: integer
-                  totalSize:
+                  totalSizeBytes:
                     description: Total logical size of the snapshots, in bytes.
                     format: int64
                     nullable: true

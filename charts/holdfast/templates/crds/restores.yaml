@@ -146,9 +146,78 @@ spec:
                     - message: spec.mover.cache.capacity must be a size such as 5Gi
                       rule: "!has(self.capacity) || self.capacity.matches('^[1-9][0-9]*(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')"
                   inheritSecurityContextFrom:
-                    description: Not supported.
+                    description: >-
+                      Run with a workload's UID, GID, fsGroup and supplemental groups. Explicit
+                      settings here take precedence.
+                    nullable: true
+                    properties:
+                      pvcConsumer:
+                        description: Not supported.
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      snapshot:
+                        description: Inherit from the backup that took the snapshot. Restores only.
+                        nullable: true
+                        type: object
+                      workloadSelector:
+                        description: Inherit from a pod in the same namespace, selected by label.
+                        nullable: true
+                        properties:
+                          container:
+                            description: Name of the container. Defaults to the first container.
+                            nullable: true
+                            type: string
+                          podSelector:
+                            description: Labels of the pod.
+                            properties:
+                              matchExpressions:
+                                description: Requirements that must all be met.
+                                items:
+                                  description: A requirement on one label.
+                                  properties:
+                                    key:
+                                      description: Label key.
+                                      maxLength: 317
+                                      minLength: 1
+                                      type: string
+                                    operator:
+                                      description: Relationship of the label to `values`.
+                                      enum:
+                                      - In
+                                      - NotIn
+                                      - Exists
+                                      - DoesNotExist
+                                      type: string
+                                    values:
+                                      description: Required for In and NotIn; otherwise must be empty.
+                                      items:
+                                        maxLength: 63
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                  required:
+                                  - key
+                                  - operator
+                                  type: object
+                                maxItems: 32
+                                type: array
+                              matchLabels:
+                                additionalProperties:
+                                  type: string
+                                description: Labels that must all match.
+                                type: object
+                            type: object
+                        required:
+                        - podSelector
+                        type: object
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: "spec.mover.inheritSecurityContextFrom.pvcConsumer is not supported by this release: use snapshot or workloadSelector"
+                      rule: "!has(self.pvcConsumer)"
+                    - message: >-
+                        spec.mover.inheritSecurityContextFrom needs snapshot or workloadSelector, but
+                        not both
+                      rule: "(has(self.pvcConsumer) ? 1 : 0) + (has(self.workloadSelector) ? 1 : 0) + (has(self.snapshot) ? 1 : 0) == 1"
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -176,66 +245,97 @@ spec:
                     nullable: true
                     properties:
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       fsGroup:
+                        description: A special supplemental group that applies to all containers in a pod.
                         format: int64
                         type: integer
                       fsGroupChangePolicy:
+                        description: >-
+                          fsGroupChangePolicy defines behavior of changing ownership and permission of
+                          the volume before being exposed inside Pod.
                         enum:
                         - OnRootMismatch
                         - Always
                         type: string
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxChangePolicy:
+                        description: >-
+                          seLinuxChangePolicy defines how the container's SELinux label is applied to all
+                          volumes used by the Pod.
                         type: string
                       seLinuxOptions:
+                        description: The SELinux context to be applied to all containers.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       supplementalGroups:
+                        description: >-
+                          A list of groups applied to the first process run in each container, in
+                          addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
                           type: integer
                         maxItems: 32
                         type: array
                       supplementalGroupsPolicy:
+                        description: Defines how supplemental groups of the first container processes are calculated.
                         type: string
                       sysctls:
+                        description: Sysctls hold a list of namespaced sysctls used for the pod.
                         items:
+                          description: Sysctl defines a kernel parameter to be set
                           properties:
                             name:
+                              description: Name of a property to set
                               type: string
                             value:
+                              description: Value of a property to set
                               type: string
                           required:
                           - name
@@ -243,14 +343,24 @@ spec:
                           type: object
                         type: array
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -305,70 +415,105 @@ spec:
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
+                        description: >-
+                          AllowPrivilegeEscalation controls whether a process can gain more privileges
+                          than its parent process.
                         type: boolean
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by this container.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       capabilities:
+                        description: The capabilities to add/drop when running containers.
                         properties:
                           add:
+                            description: Added capabilities
                             items:
                               type: string
                             type: array
                           drop:
+                            description: Removed capabilities
                             items:
                               type: string
                             type: array
                         type: object
                       privileged:
+                        description: Run container in privileged mode.
                         type: boolean
                       procMount:
+                        description: procMount denotes the type of proc mount to use for the containers.
                         type: string
                       readOnlyRootFilesystem:
+                        description: Whether this container has a read-only root filesystem.
                         type: boolean
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxOptions:
+                        description: The SELinux context to be applied to the container.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by this container.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -388,34 +533,22 @@ spec:
                         triple <key,value,effect> using the matching operator <operator>.
                       properties:
                         effect:
-                          description: >-
-                            Effect indicates the taint effect to match. Empty means match all taint
-                            effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
+                          description: Effect indicates the taint effect to match.
                           type: string
                         key:
-                          description: >-
-                            Key is the taint key that the toleration applies to. Empty means match all
-                            taint keys. If the key is empty, operator must be Exists; this combination means to
-                            match all values and all keys.
+                          description: Key is the taint key that the toleration applies to.
                           type: string
                         operator:
-                          description: >-
-                            Operator represents a key's relationship to the value. Valid operators are
-                            Exists and Equal. Defaults to Equal. Exists is equivalent to wildcard for value, so
-                            that a pod can tolerate all taints of a particular category.
+                          description: Operator represents a key's relationship to the value.
                           type: string
                         tolerationSeconds:
                           description: >-
                             TolerationSeconds represents the period of time the toleration (which must be
-                            of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
-                            default, it is not set, which means tolerate the taint forever (do not evict). Zero
-                            and negative values will be treated as 0 (evict immediately) by the system.
+                            of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
                           type: integer
                         value:
-                          description: >-
-                            Value is the taint value the toleration matches to. If the operator is Exists,
-                            the value should be empty, otherwise just a regular string.
+                          description: Value is the taint value the toleration matches to.
                           type: string
                       type: object
                     maxItems: 32
@@ -436,8 +569,6 @@ spec:
                   rule: "!has(self.scratch)"
                 - message: "spec.mover.sourceColocation is not supported by this release: remove the field; it applies only to backups"
                   rule: "!has(self.sourceColocation)"
-                - message: "spec.mover.inheritSecurityContextFrom is not supported by this release: set spec.mover.securityContext"
-                  rule: "!has(self.inheritSecurityContextFrom)"
                 - message: "spec.mover.throttle is not supported by this release: remove the field"
                   rule: "!has(self.throttle)"
                 - message: "spec.mover: runAsUser must not be negative, and 0 requires privilegedMode: true or unset"
@@ -630,6 +761,13 @@ spec:
                         maximum: 4294967295.0
                         minimum: 0.0
                         type: integer
+                      sourcePath:
+                        description: >-
+                          Selects one of several sources by path, such as `/pvc/data`. Defaults to the
+                          source with the target PVC's name.
+                        maxLength: 4096
+                        nullable: true
+                        type: string
                     required:
                     - name
                     type: object
@@ -705,8 +843,24 @@ spec:
                 - message: spec.source needs exactly one of snapshotRef, fromPolicy, identity
                   rule: "(has(self.snapshotRef) ? 1 : 0) + (has(self.fromPolicy) ? 1 : 0) + (has(self.identity) ? 1 : 0) == 1"
               target:
-                description: Destination. Set exactly one of `pvc`, `pvcRef` and `populator`.
+                description: Destination. Set exactly one of `pvc`, `pvcRef`, `populator` and `listing`.
                 properties:
+                  listing:
+                    description: >-
+                      Restore nothing, and write a list of the files to the Job's log. Used by
+                      `kubectl holdfast ls`.
+                    nullable: true
+                    properties:
+                      path:
+                        default: ""
+                        description: Directory or file, relative to the volume's root. Defaults to the root.
+                        maxLength: 1024
+                        type: string
+                      recursive:
+                        default: false
+                        description: Also list the contents of subdirectories.
+                        type: boolean
+                    type: object
                   populator:
                     description: >-
                       Populate each PVC whose `dataSourceRef` names this Restore, before the PVC is
@@ -773,13 +927,15 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.target.stream is not supported by this release: restore to a PVC and read the data from there"
                   rule: "!has(self.stream)"
-                - message: spec.target needs exactly one of pvc, pvcRef, populator
-                  rule: "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) == 1"
+                - message: spec.target needs exactly one of pvc, pvcRef, populator, listing
+                  rule: "(has(self.pvc) ? 1 : 0) + (has(self.pvcRef) ? 1 : 0) + (has(self.populator) ? 1 : 0) + (has(self.listing) ? 1 : 0) == 1"
             required:
             - source
             - target
             type: object
             x-kubernetes-validations:
+            - message: "spec.target.listing writes no files: remove spec.selection and spec.options"
+              rule: "!has(self.target.listing) || !(has(self.selection) || has(self.options))"
             - message: "spec.repository is required with source.identity: name the repository"
               rule: "!has(self.source.identity) || has(self.repository)"
             - message: "spec.repository is not allowed with source.snapshotRef, because the Snapshot determines the repository: remove the field"
@@ -807,29 +963,22 @@ spec:
                     lastTransitionTime:
                       description: >-
                         lastTransitionTime is the last time the condition transitioned from one status
-                        to another. This should be when the underlying condition changed.  If that is not
-                        known, then using the time when the API field changed is acceptable.
+                        to another.
                       format: date-time
                       type: string
                     message:
-                      description: >-
-                        message is a human readable message indicating details about the transition.
-                        This may be an empty string.
+                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
                       description: >-
                         observedGeneration represents the .metadata.generation that the condition was
-                        set based upon. For instance, if .metadata.generation is currently 12, but the
-                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
-                        respect to the current state of the instance.
+                        set based upon.
                       format: int64
                       type: integer
                     reason:
                       description: >-
                         reason contains a programmatic identifier indicating the reason for the
-                        condition's last transition. Producers of specific condition types may define expected
-                        values and meanings for this field, and whether the values are considered a
-                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                        condition's last transition.
                       type: string
                     status:
                       description: status of the condition, one of True, False, Unknown.
@@ -869,10 +1018,9 @@ spec:
                 nullable: true
                 properties:
                   name:
+                    default: ""
                     description: Name of the Job, in this object's namespace.
                     type: string
-                required:
-                - name
                 type: object
               nextAttemptAt:
                 description: Earliest time of the next retry.
@@ -955,6 +1103,28 @@ spec:
                 description: Snapshot selected for this restore.
                 nullable: true
                 properties:
+                  backupUser:
+                    description: >-
+                      The user and groups that the backup ran with, if the repository was queried and
+                      records them.
+                    nullable: true
+                    properties:
+                      fsGroup:
+                        description: The pod's `fsGroup`.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      gid:
+                        description: Group ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                      uid:
+                        description: User ID.
+                        format: int64
+                        nullable: true
+                        type: integer
+                    type: object
                   identity:
                     description: Username, hostname and path of the snapshot.
                     nullable: true
@@ -963,6 +1133,7 @@ spec:
                         description: Hostname recorded with the snapshot, usually the namespace.
                         type: string
                       sourcePath:
+                        default: ""
                         description: Source path recorded with the snapshot, such as `/pvc/data`.
                         type: string
                       username:
@@ -970,7 +1141,6 @@ spec:
                         type: string
                     required:
                     - hostname
-                    - sourcePath
                     - username
                     type: object
                   kopiaSnapshotID:
@@ -978,6 +1148,7 @@ spec:
                     nullable: true
                     type: string
                   pinnedAt:
+                    default: "1970-01-01T00:00:00Z"
                     description: Time the snapshot was selected.
                     format: date-time
                     type: string
@@ -1008,6 +1179,7 @@ spec:
                     - name
                     type: object
                   resolution:
+                    default: Snapshot
                     description: Whether a matching snapshot was found.
                     enum:
                     - Snapshot
@@ -1039,9 +1211,6 @@ spec:
                     description: Unique id of the physical repository.
                     nullable: true
                     type: string
-                required:
-                - pinnedAt
-                - resolution
                 type: object
               sourceKind:
                 description: Which key of `spec.source` is set.

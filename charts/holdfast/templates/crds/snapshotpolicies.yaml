@@ -195,14 +195,213 @@ spec:
                 - message: "spec.files.ignoreRules: a pattern must not start with '!' or '#', or end with '\\'; list only the paths to exclude"
                   rule: "!has(self.ignoreRules) || self.ignoreRules.all(r, !r.startsWith('!') && !r.startsWith('#') && !r.endsWith('\\\\'))"
               groupBy:
-                description: "Only None is supported: each source gets its own VolumeSnapshot."
+                description: |-
+                  None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted only with a single source,
+                  where it has the same result.
                 maxLength: 32
                 nullable: true
                 type: string
               hooks:
-                description: Not supported.
+                description: >-
+                  Commands to run in application pods around each backup. Requires the Helm value
+                  `features.hooks.enabled`.
+                nullable: true
+                properties:
+                  afterSnapshot:
+                    description: >-
+                      Run in order once the VolumeSnapshot is taken, or else when the backup ends,
+                      also after a failure.
+                    items:
+                      description: One hook.
+                      properties:
+                        httpRequest:
+                          description: Not supported.
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        runJob:
+                          description: Not supported.
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        workloadExec:
+                          description: Runs a command in a pod of the policy's namespace. Required.
+                          nullable: true
+                          properties:
+                            command:
+                              description: Program and arguments. No shell is involved.
+                              items:
+                                maxLength: 16384
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              type: array
+                            container:
+                              description: Container name. Defaults to the container that `kubectl exec` would use.
+                              maxLength: 63
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            continueOnFailure:
+                              description: Continue the backup if this `beforeSnapshot` hook fails.
+                              type: boolean
+                            podSelector:
+                              description: Selects one running pod. A pod that mounts the source PVC is preferred.
+                              properties:
+                                matchExpressions:
+                                  description: Requirements that must all be met.
+                                  items:
+                                    description: A requirement on one label.
+                                    properties:
+                                      key:
+                                        description: Label key.
+                                        maxLength: 317
+                                        minLength: 1
+                                        type: string
+                                      operator:
+                                        description: Relationship of the label to `values`.
+                                        enum:
+                                        - In
+                                        - NotIn
+                                        - Exists
+                                        - DoesNotExist
+                                        type: string
+                                      values:
+                                        description: Required for In and NotIn; otherwise must be empty.
+                                        items:
+                                          maxLength: 63
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  maxItems: 32
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  description: Labels that must all match.
+                                  type: object
+                              type: object
+                            timeout:
+                              description: >-
+                                Time after which the hook counts as failed. The command is not killed. Defaults
+                                to 5m.
+                              maxLength: 16
+                              nullable: true
+                              pattern: ^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$
+                              type: string
+                          required:
+                          - command
+                          - podSelector
+                          type: object
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "spec.hooks.afterSnapshot[].runJob is not supported by this release: use workloadExec"
+                        rule: "!has(self.runJob)"
+                      - message: "spec.hooks.afterSnapshot[].httpRequest is not supported by this release: use workloadExec"
+                        rule: "!has(self.httpRequest)"
+                      - message: spec.hooks.afterSnapshot[].workloadExec is required
+                        rule: has(self.workloadExec)
+                    maxItems: 16
+                    type: array
+                  beforeSnapshot:
+                    description: Run in order before the source is copied or read. A failure fails the backup.
+                    items:
+                      description: One hook.
+                      properties:
+                        httpRequest:
+                          description: Not supported.
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        runJob:
+                          description: Not supported.
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        workloadExec:
+                          description: Runs a command in a pod of the policy's namespace. Required.
+                          nullable: true
+                          properties:
+                            command:
+                              description: Program and arguments. No shell is involved.
+                              items:
+                                maxLength: 16384
+                                type: string
+                              maxItems: 64
+                              minItems: 1
+                              type: array
+                            container:
+                              description: Container name. Defaults to the container that `kubectl exec` would use.
+                              maxLength: 63
+                              minLength: 1
+                              nullable: true
+                              type: string
+                            continueOnFailure:
+                              description: Continue the backup if this `beforeSnapshot` hook fails.
+                              type: boolean
+                            podSelector:
+                              description: Selects one running pod. A pod that mounts the source PVC is preferred.
+                              properties:
+                                matchExpressions:
+                                  description: Requirements that must all be met.
+                                  items:
+                                    description: A requirement on one label.
+                                    properties:
+                                      key:
+                                        description: Label key.
+                                        maxLength: 317
+                                        minLength: 1
+                                        type: string
+                                      operator:
+                                        description: Relationship of the label to `values`.
+                                        enum:
+                                        - In
+                                        - NotIn
+                                        - Exists
+                                        - DoesNotExist
+                                        type: string
+                                      values:
+                                        description: Required for In and NotIn; otherwise must be empty.
+                                        items:
+                                          maxLength: 63
+                                          type: string
+                                        maxItems: 64
+                                        type: array
+                                    required:
+                                    - key
+                                    - operator
+                                    type: object
+                                  maxItems: 32
+                                  type: array
+                                matchLabels:
+                                  additionalProperties:
+                                    type: string
+                                  description: Labels that must all match.
+                                  type: object
+                              type: object
+                            timeout:
+                              description: >-
+                                Time after which the hook counts as failed. The command is not killed. Defaults
+                                to 5m.
+                              maxLength: 16
+                              nullable: true
+                              pattern: ^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$
+                              type: string
+                          required:
+                          - command
+                          - podSelector
+                          type: object
+                      type: object
+                      x-kubernetes-validations:
+                      - message: "spec.hooks.beforeSnapshot[].runJob is not supported by this release: use workloadExec"
+                        rule: "!has(self.runJob)"
+                      - message: "spec.hooks.beforeSnapshot[].httpRequest is not supported by this release: use workloadExec"
+                        rule: "!has(self.httpRequest)"
+                      - message: spec.hooks.beforeSnapshot[].workloadExec is required
+                        rule: has(self.workloadExec)
+                    maxItems: 16
+                    type: array
                 type: object
-                x-kubernetes-preserve-unknown-fields: true
               identity:
                 description: >-
                   Username and hostname recorded with each snapshot. Overrides the repository's
@@ -295,27 +494,77 @@ spec:
                     nullable: true
                     properties:
                       pvcConsumer:
-                        description: >-
-                          Inherit from a pod that mounts the source PVC. The backup waits if there is
-                          none.
+                        description: Inherit from a pod that mounts the source PVC. Backups only.
                         nullable: true
+                        properties:
+                          container:
+                            description: Name of the container. Defaults to the first container that mounts the PVC.
+                            nullable: true
+                            type: string
                         type: object
                       snapshot:
                         description: Not supported.
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       workloadSelector:
-                        description: Not supported.
+                        description: Inherit from a pod in the same namespace, selected by label.
+                        nullable: true
+                        properties:
+                          container:
+                            description: Name of the container. Defaults to the first container.
+                            nullable: true
+                            type: string
+                          podSelector:
+                            description: Labels of the pod.
+                            properties:
+                              matchExpressions:
+                                description: Requirements that must all be met.
+                                items:
+                                  description: A requirement on one label.
+                                  properties:
+                                    key:
+                                      description: Label key.
+                                      maxLength: 317
+                                      minLength: 1
+                                      type: string
+                                    operator:
+                                      description: Relationship of the label to `values`.
+                                      enum:
+                                      - In
+                                      - NotIn
+                                      - Exists
+                                      - DoesNotExist
+                                      type: string
+                                    values:
+                                      description: Required for In and NotIn; otherwise must be empty.
+                                      items:
+                                        maxLength: 63
+                                        type: string
+                                      maxItems: 64
+                                      type: array
+                                  required:
+                                  - key
+                                  - operator
+                                  type: object
+                                maxItems: 32
+                                type: array
+                              matchLabels:
+                                additionalProperties:
+                                  type: string
+                                description: Labels that must all match.
+                                type: object
+                            type: object
+                        required:
+                        - podSelector
                         type: object
-                        x-kubernetes-preserve-unknown-fields: true
                     type: object
                     x-kubernetes-validations:
-                    - message: "spec.mover.inheritSecurityContextFrom.workloadSelector is not supported by this release: use pvcConsumer"
-                      rule: "!has(self.workloadSelector)"
-                    - message: "spec.mover.inheritSecurityContextFrom.snapshot is not supported by this release: use pvcConsumer"
+                    - message: "spec.mover.inheritSecurityContextFrom.snapshot is not supported by this release: use pvcConsumer or workloadSelector"
                       rule: "!has(self.snapshot)"
-                    - message: spec.mover.inheritSecurityContextFrom needs pvcConsumer
-                      rule: has(self.pvcConsumer) || has(self.workloadSelector) || has(self.snapshot)
+                    - message: >-
+                        spec.mover.inheritSecurityContextFrom needs pvcConsumer or workloadSelector,
+                        but not both
+                      rule: "(has(self.pvcConsumer) ? 1 : 0) + (has(self.workloadSelector) ? 1 : 0) + (has(self.snapshot) ? 1 : 0) == 1"
                   nodeSelector:
                     additionalProperties:
                       type: string
@@ -343,66 +592,97 @@ spec:
                     nullable: true
                     properties:
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       fsGroup:
+                        description: A special supplemental group that applies to all containers in a pod.
                         format: int64
                         type: integer
                       fsGroupChangePolicy:
+                        description: >-
+                          fsGroupChangePolicy defines behavior of changing ownership and permission of
+                          the volume before being exposed inside Pod.
                         enum:
                         - OnRootMismatch
                         - Always
                         type: string
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxChangePolicy:
+                        description: >-
+                          seLinuxChangePolicy defines how the container's SELinux label is applied to all
+                          volumes used by the Pod.
                         type: string
                       seLinuxOptions:
+                        description: The SELinux context to be applied to all containers.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by the containers in this pod.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       supplementalGroups:
+                        description: >-
+                          A list of groups applied to the first process run in each container, in
+                          addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
                           type: integer
                         maxItems: 32
                         type: array
                       supplementalGroupsPolicy:
+                        description: Defines how supplemental groups of the first container processes are calculated.
                         type: string
                       sysctls:
+                        description: Sysctls hold a list of namespaced sysctls used for the pod.
                         items:
+                          description: Sysctl defines a kernel parameter to be set
                           properties:
                             name:
+                              description: Name of a property to set
                               type: string
                             value:
+                              description: Value of a property to set
                               type: string
                           required:
                           - name
@@ -410,14 +690,24 @@ spec:
                           type: object
                         type: array
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -472,70 +762,105 @@ spec:
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
+                        description: >-
+                          AllowPrivilegeEscalation controls whether a process can gain more privileges
+                          than its parent process.
                         type: boolean
                       appArmorProfile:
+                        description: appArmorProfile is the AppArmor options to use by this container.
                         properties:
                           localhostProfile:
+                            description: localhostProfile indicates a profile loaded on the node that should be used.
                             type: string
                           type:
+                            description: type indicates which kind of AppArmor profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       capabilities:
+                        description: The capabilities to add/drop when running containers.
                         properties:
                           add:
+                            description: Added capabilities
                             items:
                               type: string
                             type: array
                           drop:
+                            description: Removed capabilities
                             items:
                               type: string
                             type: array
                         type: object
                       privileged:
+                        description: Run container in privileged mode.
                         type: boolean
                       procMount:
+                        description: procMount denotes the type of proc mount to use for the containers.
                         type: string
                       readOnlyRootFilesystem:
+                        description: Whether this container has a read-only root filesystem.
                         type: boolean
                       runAsGroup:
+                        description: The GID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       runAsNonRoot:
+                        description: Indicates that the container must run as a non-root user.
                         type: boolean
                       runAsUser:
+                        description: The UID to run the entrypoint of the container process.
                         format: int64
                         type: integer
                       seLinuxOptions:
+                        description: The SELinux context to be applied to the container.
                         properties:
                           level:
+                            description: Level is SELinux level label that applies to the container.
                             type: string
                           role:
+                            description: Role is a SELinux role label that applies to the container.
                             type: string
                           type:
+                            description: Type is a SELinux type label that applies to the container.
                             type: string
                           user:
+                            description: User is a SELinux user label that applies to the container.
                             type: string
                         type: object
                       seccompProfile:
+                        description: The seccomp options to use by this container.
                         properties:
                           localhostProfile:
+                            description: >-
+                              localhostProfile indicates a profile defined in a file on the node should be
+                              used.
                             type: string
                           type:
+                            description: type indicates which kind of seccomp profile will be applied.
                             type: string
                         required:
                         - type
                         type: object
                       windowsOptions:
+                        description: The Windows specific settings applied to all containers.
                         properties:
                           gmsaCredentialSpec:
+                            description: >-
+                              GMSACredentialSpec is where the GMSA admission webhook
+                              (https://github.com/kubernetes-sigs/windows-gmsa) inlines the contents of the GMSA credential spec named
+                              by the GMSACredentialSpecName field.
                             type: string
                           gmsaCredentialSpecName:
+                            description: GMSACredentialSpecName is the name of the GMSA credential spec to use.
                             type: string
                           hostProcess:
+                            description: >-
+                              HostProcess determines if a container should be run as a 'Host Process'
+                              container.
                             type: boolean
                           runAsUserName:
+                            description: The UserName in Windows to run the entrypoint of the container process.
                             type: string
                         type: object
                     type: object
@@ -565,34 +890,22 @@ spec:
                         triple <key,value,effect> using the matching operator <operator>.
                       properties:
                         effect:
-                          description: >-
-                            Effect indicates the taint effect to match. Empty means match all taint
-                            effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
+                          description: Effect indicates the taint effect to match.
                           type: string
                         key:
-                          description: >-
-                            Key is the taint key that the toleration applies to. Empty means match all
-                            taint keys. If the key is empty, operator must be Exists; this combination means to
-                            match all values and all keys.
+                          description: Key is the taint key that the toleration applies to.
                           type: string
                         operator:
-                          description: >-
-                            Operator represents a key's relationship to the value. Valid operators are
-                            Exists and Equal. Defaults to Equal. Exists is equivalent to wildcard for value, so
-                            that a pod can tolerate all taints of a particular category.
+                          description: Operator represents a key's relationship to the value.
                           type: string
                         tolerationSeconds:
                           description: >-
                             TolerationSeconds represents the period of time the toleration (which must be
-                            of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
-                            default, it is not set, which means tolerate the taint forever (do not evict). Zero
-                            and negative values will be treated as 0 (evict immediately) by the system.
+                            of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
                           type: integer
                         value:
-                          description: >-
-                            Value is the taint value the toleration matches to. If the operator is Exists,
-                            the value should be empty, otherwise just a regular string.
+                          description: Value is the taint value the toleration matches to.
                           type: string
                       type: object
                     maxItems: 32
@@ -624,13 +937,42 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               repositories:
-                description: Not supported.
+                description: >-
+                  Repositories that each receive an independent backup of every source. Replaces
+                  `repository`.
                 items:
+                  description: Reference to a repository object.
+                  properties:
+                    kind:
+                      default: Repository
+                      description: Repository (default) or ClusterRepository.
+                      enum:
+                      - Repository
+                      - ClusterRepository
+                      type: string
+                    name:
+                      description: Name of the repository.
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    namespace:
+                      description: >-
+                        Namespace of the Repository. Defaults to this object's namespace. Not allowed
+                        for a ClusterRepository.
+                      maxLength: 63
+                      nullable: true
+                      type: string
+                  required:
+                  - name
                   type: object
-                  x-kubernetes-preserve-unknown-fields: true
+                  x-kubernetes-validations:
+                  - message: "spec.repositories[].namespace is not allowed with kind ClusterRepository: remove it"
+                    rule: self.kind != 'ClusterRepository' || !has(self.__namespace__)
+                maxItems: 8
+                minItems: 1
                 type: array
               repository:
-                description: Repository that stores the snapshots. Required.
+                description: Repository that stores the snapshots. Required unless `repositories` is set.
                 nullable: true
                 properties:
                   kind:
@@ -711,7 +1053,9 @@ spec:
                     self.keepWeekly > 0) || (has(self.keepMonthly) && self.keepMonthly > 0) ||
                     (has(self.keepAnnual) && self.keepAnnual > 0)
               sources:
-                description: Volumes to back up. Exactly one source is supported.
+                description: >-
+                  Volumes to back up. Each gets its own Snapshots, and retention applies to each
+                  separately.
                 items:
                   description: A volume to back up.
                   properties:
@@ -750,7 +1094,9 @@ spec:
                       nullable: true
                       type: string
                     sourcePathStrategy:
-                      description: Not supported.
+                      description: "Only PvcName, the default, is supported: the recorded path is `/pvc/<name>`."
+                      maxLength: 32
+                      nullable: true
                       type: string
                     stream:
                       description: Not supported.
@@ -764,14 +1110,14 @@ spec:
                     rule: "!has(self.nfs)"
                   - message: "spec.sources[].stream is not supported by this release: use sources[].pvc"
                     rule: "!has(self.stream)"
-                  - message: "spec.sources[].sourcePathStrategy is not supported by this release: use sourcePathOverride"
-                    rule: "!has(self.sourcePathStrategy)"
                   - message: "spec.sources[].acknowledgeLiveMutation is not supported by this release: remove the field"
                     rule: "!has(self.acknowledgeLiveMutation)"
                   - message: >-
                       spec.sources[].sourcePathOverride must be an absolute path such as /data,
                       without empty, '.' or '..' segments
                     rule: "!has(self.sourcePathOverride) || (self.sourcePathOverride.matches('^(/[^/[:cntrl:]]+)+$') && !self.sourcePathOverride.matches('/[.][.]?(/|$)'))"
+                  - message: "spec.sources[].sourcePathStrategy supports only PvcName: use sourcePathOverride"
+                    rule: "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName'"
                   - message: "spec.sources[].pvc is required: name a PVC in this namespace"
                     rule: has(self.pvc)
                   - message: "spec.sources[].readOnly: false is not supported by this release: sources are mounted read-only"
@@ -866,7 +1212,7 @@ spec:
                         nullable: true
                         properties:
                           cron:
-                            description: Five-field cron expression. `H` is a stable value derived from the policy's UID.
+                            description: Five-field cron expression. `H` is a stable value derived from the object's UID.
                             maxLength: 128
                             minLength: 1
                             type: string
@@ -920,7 +1266,7 @@ spec:
                         nullable: true
                         properties:
                           cron:
-                            description: Five-field cron expression. `H` is a stable value derived from the policy's UID.
+                            description: Five-field cron expression. `H` is a stable value derived from the object's UID.
                             maxLength: 128
                             minLength: 1
                             type: string
@@ -974,24 +1320,28 @@ spec:
             - sources
             type: object
             x-kubernetes-validations:
-            - message: "spec.repositories is not supported by this release: use spec.repository, with a policy for each repository"
-              rule: "!has(self.repositories)"
             - message: "spec.preflight is not supported by this release: remove the field"
               rule: "!has(self.preflight)"
-            - message: "spec.hooks is not supported by this release: remove the field"
-              rule: "!has(self.hooks)"
             - message: "spec.extraArgs is not supported by this release: remove the field"
               rule: "!has(self.extraArgs)"
-            - message: "spec.repository is required: name the repository"
-              rule: has(self.repository)
-            - message: "spec.sources: more than one source is not supported by this release: create one SnapshotPolicy per source"
-              rule: size(self.sources) == 1
+            - message: spec needs exactly one of repository and repositories
+              rule: has(self.repository) != has(self.repositories)
+            - message: "spec.repositories lists a repository twice: remove the duplicate"
+              rule: "!has(self.repositories) || self.repositories.all(a, self.repositories.exists_one(b, a.kind == b.kind && a.name == b.name))"
+            - message: "spec.sources and spec.repositories make more than 100 combinations: split the policy"
+              rule: "!has(self.repositories) || size(self.repositories) * size(self.sources) <= 100"
+            - message: "spec.hooks cannot be combined with spec.repositories: create one SnapshotPolicy per repository"
+              rule: "!has(self.repositories) || !has(self.hooks)"
+            - message: "spec.sources lists a PVC twice: remove the duplicate"
+              rule: >-
+                self.sources.all(a, !has(a.pvc) || self.sources.exists_one(b, has(b.pvc) &&
+                a.pvc.name == b.pvc.name))
             - message: "spec.staging does not apply to copyMethod: Direct: remove it"
               rule: self.copyMethod != 'Direct' || !has(self.staging)
-            - message: "spec.groupBy: group snapshots are not supported by this release: use None"
-              rule: "!has(self.groupBy) || self.groupBy == 'None'"
+            - message: "spec.groupBy: group snapshots of several sources are not supported by this release: use None"
+              rule: "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1)"
             - message: "spec.credentialProjection.enabled requires a ClusterRepository, because a Repository's Secret is already in this namespace: remove the field"
-              rule: "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository')"
+              rule: "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))"
           status:
             description: Observed state of a policy.
             nullable: true
@@ -1016,6 +1366,13 @@ spec:
                       Whether the last adoption was incomplete, in which case pruning requires
                       approval.
                     type: boolean
+                  repositories:
+                    description: >-
+                      With `spec.repositories`, the repositories from which snapshots are being
+                      adopted.
+                    items:
+                      type: string
+                    type: array
                   skippedByRetention:
                     description: >-
                       Snapshots not adopted because retention would immediately prune the object and
@@ -1029,6 +1386,48 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              alsoResolved:
+                description: Snapshot identities in the other entries of `spec.repositories`.
+                items:
+                  description: Snapshot identity in effect for a policy.
+                  properties:
+                    allowedIdentityChange:
+                      description: Last consumed value of this policy's `allow-identity-change` annotation.
+                      nullable: true
+                      type: string
+                    allowedIdentityChangeOfRepository:
+                      description: Last consumed value of the repository's `allow-identity-change` annotation.
+                      nullable: true
+                      type: string
+                    identity:
+                      description: Username and hostname in effect.
+                      nullable: true
+                      properties:
+                        hostname:
+                          description: Hostname recorded with each snapshot.
+                          type: string
+                        username:
+                          description: Username recorded with each snapshot.
+                          type: string
+                      required:
+                      - hostname
+                      - username
+                      type: object
+                    otherSourcePaths:
+                      description: Paths of the other entries of `spec.sources`.
+                      items:
+                        type: string
+                      type: array
+                    sourcePath:
+                      description: Source path recorded with each snapshot.
+                      nullable: true
+                      type: string
+                    uniqueId:
+                      description: Unique ID of the repository that the identity applies to.
+                      nullable: true
+                      type: string
+                  type: object
+                type: array
               conditions:
                 description: >-
                   Latest observations of the object's state, including Ready, Reconciling and
@@ -1041,29 +1440,22 @@ spec:
                     lastTransitionTime:
                       description: >-
                         lastTransitionTime is the last time the condition transitioned from one status
-                        to another. This should be when the underlying condition changed.  If that is not
-                        known, then using the time when the API field changed is acceptable.
+                        to another.
                       format: date-time
                       type: string
                     message:
-                      description: >-
-                        message is a human readable message indicating details about the transition.
-                        This may be an empty string.
+                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
                       description: >-
                         observedGeneration represents the .metadata.generation that the condition was
-                        set based upon. For instance, if .metadata.generation is currently 12, but the
-                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
-                        respect to the current state of the instance.
+                        set based upon.
                       format: int64
                       type: integer
                     reason:
                       description: >-
                         reason contains a programmatic identifier indicating the reason for the
-                        condition's last transition. Producers of specific condition types may define expected
-                        values and meanings for this field, and whether the values are considered a
-                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                        condition's last transition.
                       type: string
                     status:
                       description: status of the condition, one of True, False, Unknown.
@@ -1107,7 +1499,9 @@ spec:
                 - jobUid
                 type: object
               lastSuccessfulSnapshot:
-                description: Time the last successful backup finished.
+                description: >-
+                  Time the last successful backup finished. With several sources or repositories,
+                  the earliest such time.
                 format: date-time
                 nullable: true
                 type: string
@@ -1176,6 +1570,11 @@ spec:
                     - hostname
                     - username
                     type: object
+                  otherSourcePaths:
+                    description: Paths of the other entries of `spec.sources`.
+                    items:
+                      type: string
+                    type: array
                   sourcePath:
                     description: Source path recorded with each snapshot.
                     nullable: true
@@ -1228,6 +1627,37 @@ spec:
                       - name
                       type: object
                     type: array
+                type: object
+              verifications:
+                additionalProperties:
+                  description: The last verification of one mode.
+                  properties:
+                    damage:
+                      description: Damaged snapshots found by the last complete run.
+                      nullable: true
+                      type: string
+                    error:
+                      description: Why the run could not complete.
+                      nullable: true
+                      type: string
+                    finishedAt:
+                      description: Time the result was recorded.
+                      format: date-time
+                      type: string
+                    jobUid:
+                      description: UID of the Job.
+                      type: string
+                    request:
+                      description: Value of the `run-requested` annotation when the run started.
+                      nullable: true
+                      type: string
+                  required:
+                  - finishedAt
+                  - jobUid
+                  type: object
+                description: >-
+                  With several sources or repositories, the last verifications by
+                  `<mode>/<kind>/<repository>/<PVC>`.
                 type: object
             type: object
         required:

@@ -21,17 +21,30 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
+    - jsonPath: .spec.policyRef.name
+      name: Policy
+      type: string
     - jsonPath: .status.phase
       name: Phase
       type: string
     - jsonPath: .status.origin
       name: Origin
       type: string
+    - jsonPath: .status.display.size
+      name: Size
+      type: string
+    - jsonPath: .status.display.duration
+      name: Duration
+      type: string
+    - jsonPath: .status.display.id
+      name: ID
+      type: string
     - jsonPath: .status.snapshot.kopiaSnapshotID
       name: Snapshot
+      priority: 1
       type: string
     - jsonPath: .status.stats.sizeBytes
-      name: Size
+      name: Bytes
       priority: 1
       type: integer
     - jsonPath: .status.conditions[?(@.type=='DeletionHeld')].status
@@ -126,10 +139,48 @@ spec:
                 required:
                 - name
                 type: object
-              repository:
-                description: Not supported.
+              pvc:
+                description: |-
+                  Selects one of the policy's sources. If unset, the operator selects the first and creates Snapshots for
+                  the others.
+                nullable: true
+                properties:
+                  name:
+                    description: Name of the referent.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - name
                 type: object
-                x-kubernetes-preserve-unknown-fields: true
+              repository:
+                description: |-
+                  Selects one of the policy's repositories. If unset, the operator selects the first and creates Snapshots
+                  for the others.
+                nullable: true
+                properties:
+                  kind:
+                    default: Repository
+                    description: Repository (default) or ClusterRepository.
+                    enum:
+                    - Repository
+                    - ClusterRepository
+                    type: string
+                  name:
+                    description: Name of the repository.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  namespace:
+                    description: >-
+                      Namespace of the Repository. Defaults to this object's namespace. Not allowed
+                      for a ClusterRepository.
+                    maxLength: 63
+                    nullable: true
+                    type: string
+                required:
+                - name
+                type: object
               tags:
                 additionalProperties:
                   maxLength: 256
@@ -139,8 +190,6 @@ spec:
                 type: object
             type: object
             x-kubernetes-validations:
-            - message: "spec.repository is not supported by this release: remove the field; the SnapshotPolicy determines the repository"
-              rule: "!has(self.repository)"
             - message: >-
                 spec.tags allows at most 10 tags; keys must have 1 to 63 bytes, contain no ':'
                 or '=' and not start with kopiur or holdfast; values must have at most 256 bytes
@@ -161,29 +210,22 @@ spec:
                     lastTransitionTime:
                       description: >-
                         lastTransitionTime is the last time the condition transitioned from one status
-                        to another. This should be when the underlying condition changed.  If that is not
-                        known, then using the time when the API field changed is acceptable.
+                        to another.
                       format: date-time
                       type: string
                     message:
-                      description: >-
-                        message is a human readable message indicating details about the transition.
-                        This may be an empty string.
+                      description: message is a human readable message indicating details about the transition.
                       type: string
                     observedGeneration:
                       description: >-
                         observedGeneration represents the .metadata.generation that the condition was
-                        set based upon. For instance, if .metadata.generation is currently 12, but the
-                        .status.conditions[x].observedGeneration is 9, the condition is out of date with
-                        respect to the current state of the instance.
+                        set based upon.
                       format: int64
                       type: integer
                     reason:
                       description: >-
                         reason contains a programmatic identifier indicating the reason for the
-                        condition's last transition. Producers of specific condition types may define expected
-                        values and meanings for this field, and whether the values are considered a
-                        guaranteed API. The value should be a CamelCase string. This field may not be empty.
+                        condition's last transition.
                       type: string
                     status:
                       description: status of the condition, one of True, False, Unknown.
@@ -233,6 +275,23 @@ spec:
                     nullable: true
                     type: string
                 type: object
+              display:
+                description: Values formatted for `kubectl get`. Do not parse them.
+                nullable: true
+                properties:
+                  duration:
+                    description: Duration of the backup, such as `2m5s`.
+                    nullable: true
+                    type: string
+                  id:
+                    description: First eight characters of the snapshot ID.
+                    nullable: true
+                    type: string
+                  size:
+                    description: Size of the source, such as `1.4 GiB`.
+                    nullable: true
+                    type: string
+                type: object
               failure:
                 description: Why the run failed.
                 nullable: true
@@ -246,6 +305,116 @@ spec:
                 required:
                 - kopiaErrorClass
                 - message
+                type: object
+              hooks:
+                description: Progress of the policy's hooks.
+                nullable: true
+                properties:
+                  afterSnapshot:
+                    description: Hooks that still have to run, even if the policy is changed or deleted.
+                    items:
+                      description: A command to run in an existing container.
+                      properties:
+                        command:
+                          description: Program and arguments. No shell is involved.
+                          items:
+                            maxLength: 16384
+                            type: string
+                          maxItems: 64
+                          minItems: 1
+                          type: array
+                        container:
+                          description: Container name. Defaults to the container that `kubectl exec` would use.
+                          maxLength: 63
+                          minLength: 1
+                          nullable: true
+                          type: string
+                        continueOnFailure:
+                          description: Continue the backup if this `beforeSnapshot` hook fails.
+                          type: boolean
+                        podSelector:
+                          description: Selects one running pod. A pod that mounts the source PVC is preferred.
+                          properties:
+                            matchExpressions:
+                              description: Requirements that must all be met.
+                              items:
+                                description: A requirement on one label.
+                                properties:
+                                  key:
+                                    description: Label key.
+                                    maxLength: 317
+                                    minLength: 1
+                                    type: string
+                                  operator:
+                                    description: Relationship of the label to `values`.
+                                    enum:
+                                    - In
+                                    - NotIn
+                                    - Exists
+                                    - DoesNotExist
+                                    type: string
+                                  values:
+                                    description: Required for In and NotIn; otherwise must be empty.
+                                    items:
+                                      maxLength: 63
+                                      type: string
+                                    maxItems: 64
+                                    type: array
+                                required:
+                                - key
+                                - operator
+                                type: object
+                              maxItems: 32
+                              type: array
+                            matchLabels:
+                              additionalProperties:
+                                type: string
+                              description: Labels that must all match.
+                              type: object
+                          type: object
+                        timeout:
+                          description: >-
+                            Time after which the hook counts as failed. The command is not killed. Defaults
+                            to 5m.
+                          maxLength: 16
+                          nullable: true
+                          pattern: ^[1-9][0-9]{0,4}(s|m|h)([0-9]{1,2}(s|m))*$
+                          type: string
+                      required:
+                      - command
+                      - podSelector
+                      type: object
+                    type: array
+                  pods:
+                    description: >-
+                      Pods chosen for the `beforeSnapshot` hooks, which the `afterSnapshot` hooks
+                      prefer.
+                    items:
+                      type: string
+                    type: array
+                  postAttempts:
+                    default: 0
+                    description: Number of times that the `afterSnapshot` hooks were started since then.
+                    minimum: 0.0
+                    type: integer
+                  postCompletedAt:
+                    description: Time the `afterSnapshot` hooks completed.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  preAttempts:
+                    default: 0
+                    description: Number of times that the `beforeSnapshot` hooks were started.
+                    minimum: 0.0
+                    type: integer
+                  preCompletedAt:
+                    description: Time the `beforeSnapshot` hooks completed.
+                    format: date-time
+                    nullable: true
+                    type: string
+                  volumeSnapshotTaken:
+                    description: Whether the VolumeSnapshot was taken before the `afterSnapshot` hooks started.
+                    type: boolean
                 type: object
               interrupted:
                 description: Retry state of a backup that could not reach the repository.
@@ -272,10 +441,9 @@ spec:
                 nullable: true
                 properties:
                   name:
+                    default: ""
                     description: Name of the Job, in this object's namespace.
                     type: string
-                required:
-                - name
                 type: object
               observedGeneration:
                 description: Generation most recently observed by the operator.
@@ -367,6 +535,7 @@ spec:
                         description: Hostname recorded with the snapshot, usually the namespace.
                         type: string
                       sourcePath:
+                        default: ""
                         description: Source path recorded with the snapshot, such as `/pvc/data`.
                         type: string
                       username:
@@ -374,7 +543,6 @@ spec:
                         type: string
                     required:
                     - hostname
-                    - sourcePath
                     - username
                     type: object
                   repository:
@@ -409,14 +577,13 @@ spec:
                       description: One source of a run.
                       properties:
                         pvc:
+                          default: ""
                           description: Name of the PVC.
                           type: string
                         sourcePath:
+                          default: ""
                           description: Source path recorded with the snapshot.
                           type: string
-                      required:
-                      - pvc
-                      - sourcePath
                       type: object
                     type: array
                   uniqueId:
@@ -440,6 +607,7 @@ spec:
                         description: Hostname recorded with the snapshot, usually the namespace.
                         type: string
                       sourcePath:
+                        default: ""
                         description: Source path recorded with the snapshot, such as `/pvc/data`.
                         type: string
                       username:
@@ -447,7 +615,6 @@ spec:
                         type: string
                     required:
                     - hostname
-                    - sourcePath
                     - username
                     type: object
                   kopiaSnapshotID:
