@@ -7,7 +7,7 @@ pub mod history;
 
 use super::identity::{IdentityError, Resolved};
 use crate::facts::{deletes_data, protected_until};
-use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::keys::{ObjectKey, RepositoryKey};
 use crate::targets::{self, Target};
 use crate::views::SnapshotView;
 use crate::{Cache, identity};
@@ -33,6 +33,8 @@ pub struct Facts {
     pub targets: Vec<TargetFacts>,
     /// The strictest mass-deletion threshold of the repositories involved. 0 disables the check.
     pub threshold: u32,
+    /// The threshold of each repository that a Snapshot records, which takes precedence.
+    pub thresholds: BTreeMap<RepositoryKey, u32>,
     /// Every Snapshot that names this policy.
     pub snapshots: Vec<Arc<SnapshotView>>,
     /// When each Snapshot, by UID, reaches its repository's minimum age.
@@ -146,6 +148,16 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> F
     let repository = policy.spec.repository.as_ref();
     let repository = repository.and_then(|r| crate::keys::resolve(r, &key.namespace));
     let snapshots = cache.snapshots_of_policy(key);
+    let mut thresholds = BTreeMap::new();
+    for key in snapshots
+        .iter()
+        .filter_map(|s| s.recorded_repository())
+        .chain(repository.clone())
+    {
+        thresholds
+            .entry(key)
+            .or_insert_with_key(|key| threshold(cache, key));
+    }
     Facts {
         targets: targets::of(&policy)
             .into_iter()
@@ -159,29 +171,20 @@ pub fn observe(cache: &Cache, key: &ObjectKey, policy: Arc<SnapshotPolicy>) -> F
             })
             .collect(),
         histories: Histories::new(),
-        threshold: threshold(cache, repository.as_ref(), &snapshots),
+        threshold: strictest(thresholds.values().copied().map(Some), names::DEFAULT_THRESHOLD),
+        thresholds,
         snapshots,
         policy,
     }
 }
 
-/// The strictest threshold among the repositories of the policy and of its Snapshots.
-fn threshold(cache: &Cache, repository: Option<&RepositoryKey>, snapshots: &[Arc<SnapshotView>]) -> u32 {
-    let recorded: BTreeSet<RepositoryKey> =
-        snapshots.iter().filter_map(|s| s.recorded_repository()).collect();
-    let queues: BTreeSet<QueueKey> = recorded
+/// The strictest threshold among the objects that point to the same storage.
+fn threshold(cache: &Cache, repository: &RepositoryKey) -> u32 {
+    let objects = cache.repositories_of(&cache.queue_of(repository));
+    let configured = objects
         .iter()
-        .chain(repository)
-        .map(|key| cache.queue_of(key))
-        .collect();
-    let thresholds = queues.iter().map(|queue| {
-        let objects = cache.repositories_of(queue);
-        let configured = objects
-            .iter()
-            .map(|r| r.spec.deletion_protection.as_ref()?.threshold);
-        Some(strictest(configured, names::DEFAULT_THRESHOLD))
-    });
-    strictest(thresholds, names::DEFAULT_THRESHOLD)
+        .map(|r| r.spec.deletion_protection.as_ref()?.threshold);
+    strictest(configured, names::DEFAULT_THRESHOLD)
 }
 
 /// Evaluates the policy at `now`.

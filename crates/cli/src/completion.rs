@@ -8,7 +8,6 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{CommandFactory as _, FromArgMatches as _};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
-use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use crate::kinds::Kind;
@@ -118,14 +117,9 @@ async fn names(before: &[String], id: &str, partial: &str) -> Result<Vec<String>
         .ignore_errors(true)
         .try_get_matches_from(line)?;
     let connection = connect::Args::from_arg_matches(&matches)?.connect().await?;
-    let (namespace, params) = (
-        Some(connection.namespace.as_str()),
-        ListParams::default().limit(500),
-    );
+    let namespace = Some(connection.namespace.as_str());
     if id == "namespace" {
-        let all = Api::<Namespace>::all(connection.client.clone())
-            .list(&params)
-            .await?;
+        let all = connect::list(&Api::<Namespace>::all(connection.client.clone())).await?;
         return Ok(all.iter().map(|found| found.name_any()).collect());
     }
     if id == "to" || id == "pvc" {
@@ -135,10 +129,7 @@ async fn names(before: &[String], id: &str, partial: &str) -> Result<Vec<String>
     let (kind, prefix) = partial
         .split_once('/')
         .map_or(("policy", String::new()), |(kind, _)| (kind, format!("{kind}/")));
-    let all = Kind::named(kind)?
-        .api(&connection, namespace)
-        .list(&params)
-        .await?;
+    let all = connect::list(&Kind::named(kind)?.api(&connection, namespace)).await?;
     Ok(all
         .iter()
         .map(|found| format!("{prefix}{}", found.name_any()))

@@ -6,6 +6,7 @@ use crate::facts::deletes_data;
 use crate::views::SnapshotView;
 use holdfast_api::shared::Origin;
 use holdfast_api::{conditions, names};
+use holdfast_core::deletion::breaker::strictest;
 use holdfast_core::retention::KeepReason;
 use holdfast_core::retention::mass::{Evaluated, Fate, Hold, PruneBudget};
 use holdfast_core::retention::shrink::{Backup, SizeHistory};
@@ -47,6 +48,7 @@ pub fn key(view: &SnapshotView) -> Option<String> {
 #[must_use]
 pub fn estimate(mut facts: Facts, now: Timestamp) -> Histories {
     facts.threshold = 0;
+    facts.thresholds.clear();
     let mut histories = decide(&facts, now).histories;
     let status = facts.policy.status.as_ref();
     if status.is_some_and(|s| conditions::is_true(&s.conditions, conditions::MASS_PRUNE_HELD)) {
@@ -122,17 +124,17 @@ pub(super) fn limit_loss(facts: &Facts, decision: &mut Decision, now: Timestamp)
     let status = facts.policy.status.clone().unwrap_or_default();
     let partly_adopted = status.adoption.is_some_and(|a| a.partial)
         && status.retention.is_none_or(|r| r.completed_generation.is_none());
-    let threshold = if partly_adopted {
-        facts.threshold.min(1)
-    } else {
-        facts.threshold
-    };
+    let limit = if partly_adopted { 1 } else { u32::MAX };
     let views = facts
         .snapshots
         .iter()
         .filter(|view| counts(view) || deleted.contains(view.uid()));
     for (history, views) in members(views) {
         let belongs = |view: &SnapshotView| key(view).as_ref() == Some(&history);
+        let thresholds = views
+            .iter()
+            .map(|view| facts.thresholds.get(&view.recorded_repository()?).copied());
+        let threshold = strictest(thresholds, facts.threshold).min(limit);
         let evaluated: Vec<_> = views
             .into_iter()
             .filter_map(|view| {

@@ -62,6 +62,7 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
         }],
         policy,
         threshold: 10,
+        thresholds: Default::default(),
         protected_until: Default::default(),
         histories: Default::default(),
         snapshots,

@@ -313,3 +313,23 @@ async fn hold_reports_the_young_deletions_that_its_approval_would_cover() {
     let (_, _, message) = fixture.condition(&repository, "MassDeletionHeld");
     assert!(message.contains("17 "), "{message}");
 }
+
+#[tokio::test]
+async fn each_history_uses_the_threshold_of_its_own_repository() {
+    let fixture = with_backups(9, 1).await;
+    let mut other = fixture.server.get(&repository_path()).unwrap();
+    other["metadata"]["name"] = json!("other");
+    other["spec"]["deletionProtection"]["threshold"] = json!(0);
+    other["status"]["uniqueId"] = json!("other");
+    fixture
+        .server
+        .put(&repository_path().replace("/nas", "/other"), other);
+    edit_all(&fixture, 5, |s| {
+        s["status"]["resolved"]["repository"]["name"] = json!("other");
+        s["status"]["resolved"]["uniqueId"] = json!("other");
+    });
+    fixture.retention().await;
+    keep_latest(&fixture, 1).await;
+    assert_eq!(fixture.pruned_count(), 4);
+    assert!(is_true(&fixture, &policy_path(), "MassPruneHeld"));
+}
