@@ -11,7 +11,7 @@ use std::fs;
 use std::path::PathBuf;
 
 /// A blob that only the destination has.
-const EXTRA: &str = "copy/p/000/00000000000000000000000000000-s0.f";
+const EXTRA: &str = "copy/p00/000/000000000000000000000000000-s0.f";
 
 fn with_backup() -> Option<(Fixture, TakenSnapshot)> {
     let fixture = crate::kopia::is_available().then(|| Fixture::with(EngineKind::Kopia))?;
@@ -189,9 +189,9 @@ fn kopia_interrupted_copy_is_completed() {
         return;
     };
     replicate(&fixture, None);
-    for lost in ["copy/q", "copy/x", "copy"] {
-        for file in files(&fixture, lost) {
-            if !file.ends_with("kopia.repository.f") {
+    for lost in ["/copy/q", "/copy/x", "/copy/"] {
+        for file in files(&fixture, "copy") {
+            if file.to_string_lossy().contains(lost) && !file.ends_with("kopia.repository.f") {
                 fs::remove_file(file).unwrap();
             }
         }

@@ -3,7 +3,7 @@
 //! Publishing is best effort and never fails a reconcile. Text is truncated to the API's limits, and repeats
 //! within six minutes are merged into a series.
 
-use holdfast_api::{Maintenance, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule};
+use holdfast_api::{Maintenance, RepositoryReplication, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::api::events::v1;
@@ -58,7 +58,14 @@ macro_rules! subjects {
         }
     )+};
 }
-subjects!(Maintenance, Restore, Snapshot, SnapshotPolicy, SnapshotSchedule);
+subjects!(
+    Maintenance,
+    RepositoryReplication,
+    Restore,
+    Snapshot,
+    SnapshotPolicy,
+    SnapshotSchedule
+);
 
 /// Returns a reference to an object in Holdfast's API group.
 #[must_use]
