@@ -8,7 +8,7 @@
 //! - Two policies never use the same identity and path. The first to use them wins, and the older policy wins
 //!   a tie.
 //!
-//! Pass a policy with one source and one repository, as [`crate::targets::of`] returns.
+//! Pass a policy with one source and one repository, as [`crate::targets::Target::reduced`] returns.
 
 use crate::Cache;
 use crate::keys::{self, ObjectKey, RepositoryKey};

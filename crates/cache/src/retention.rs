@@ -60,7 +60,7 @@ impl TargetFacts {
     fn observe(cache: &Cache, key: &ObjectKey, target: Target) -> Self {
         let view = target.repository_key().and_then(|key| cache.repository(&key));
         Self {
-            identity: identity::of(cache, key, &target.policy),
+            identity: identity::of(cache, key, &target.reduced()),
             repository_exists: view.is_some(),
             unsupported: view.map_or_else(Vec::new, |view| view.unsupported_options(&target.policy.spec)),
             target,

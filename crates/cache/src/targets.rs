@@ -1,13 +1,14 @@
 //! Splits a SnapshotPolicy into backup targets: one for each combination of a source PVC and a repository.
 //!
 //! Each target has its own Snapshots, identity, retention and verification, so a failing target does not stop the
-//! others. A target carries a copy of the policy that lists only its source and repository.
+//! others.
 
 use crate::Cache;
 use crate::keys::{self, ObjectKey, RepositoryKey};
 use crate::retention;
 use crate::views::SnapshotView;
 use holdfast_api::SnapshotPolicy;
+use holdfast_api::policy::PolicySource;
 use holdfast_api::shared::{LocalRef, RepositoryKind, RepositoryRef};
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -15,8 +16,10 @@ use std::sync::Arc;
 /// One source in one repository.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// The policy, reduced to this source and repository. Validate the original instead of this copy.
+    /// The whole policy.
     pub policy: Arc<SnapshotPolicy>,
+    source_index: usize,
+    repository_index: usize,
     /// `spec.pvc` of the target's Snapshots. Set only if the policy has several sources.
     pub pvc: Option<LocalRef>,
     /// `spec.repository` of the target's Snapshots. Set only if the policy has `spec.repositories`.
@@ -27,27 +30,15 @@ pub struct Target {
 #[must_use]
 pub fn of(policy: &Arc<SnapshotPolicy>) -> Vec<Target> {
     let spec = &policy.spec;
-    if spec.sources.len() <= 1 && spec.repositories.is_empty() {
-        return vec![Target {
-            policy: Arc::clone(policy),
-            pvc: None,
-            repository: None,
-        }];
-    }
     let mut targets = Vec::new();
-    for repository in spec.repository_refs() {
-        for source in &spec.sources {
-            let mut copy = SnapshotPolicy::clone(policy);
-            copy.spec.sources = vec![source.clone()];
-            copy.spec.repository = Some(repository.clone());
-            copy.spec.repositories.clear();
-            if repository.kind != RepositoryKind::ClusterRepository {
-                copy.spec.credential_projection = None;
-            }
+    for repository_index in 0..spec.repositories.len().max(1) {
+        for (source_index, source) in spec.sources.iter().enumerate() {
             targets.push(Target {
-                policy: Arc::new(copy),
+                policy: Arc::clone(policy),
+                source_index,
+                repository_index,
                 pvc: source.pvc.clone().filter(|_| spec.sources.len() > 1),
-                repository: spec.repository.is_none().then(|| repository.clone()),
+                repository: spec.repositories.get(repository_index).cloned(),
             });
         }
     }
@@ -72,6 +63,36 @@ pub fn requested(policy: &Arc<SnapshotPolicy>, view: &SnapshotView) -> Vec<Targe
 }
 
 impl Target {
+    /// A copy of the policy with only this source and repository. Do not keep a copy for every target: a tenant can
+    /// make a policy larger than a megabyte. Validate the original instead of the copy.
+    #[must_use]
+    pub fn reduced(&self) -> Arc<SnapshotPolicy> {
+        if self.is_whole_policy() {
+            return Arc::clone(&self.policy);
+        }
+        let mut copy = SnapshotPolicy::clone(&self.policy);
+        copy.spec.sources = vec![self.source().clone()];
+        copy.spec.repository = self.reference().cloned();
+        copy.spec.repositories.clear();
+        if self
+            .reference()
+            .is_some_and(|r| r.kind != RepositoryKind::ClusterRepository)
+        {
+            copy.spec.credential_projection = None;
+        }
+        Arc::new(copy)
+    }
+
+    /// The entry of `spec.sources`.
+    #[must_use]
+    pub fn source(&self) -> &PolicySource {
+        &self.policy.spec.sources[self.source_index]
+    }
+
+    fn reference(&self) -> Option<&RepositoryRef> {
+        self.policy.spec.repository_refs().nth(self.repository_index)
+    }
+
     /// Whether the policy has just one source and `spec.repository`.
     #[must_use]
     pub fn is_whole_policy(&self) -> bool {
@@ -81,16 +102,16 @@ impl Target {
     /// The name of the source PVC; empty if the policy is invalid.
     #[must_use]
     pub fn pvc_name(&self) -> &str {
-        let source = self.policy.spec.sources.first();
-        source
-            .and_then(|source| source.pvc.as_ref())
-            .map_or("", |pvc| &pvc.name)
+        self.source().pvc.as_ref().map_or("", |pvc| &pvc.name)
     }
 
     /// The repository; `None` if the policy is invalid.
     #[must_use]
     pub fn repository_key(&self) -> Option<RepositoryKey> {
-        repositories(&self.policy).next()
+        keys::resolve(
+            self.reference()?,
+            self.policy.metadata.namespace.as_deref().unwrap_or_default(),
+        )
     }
 
     /// `<kind>/<repository>/<PVC>`, which is unique within a valid policy.

@@ -272,8 +272,8 @@ pub async fn cleanup(ctx: &Context, owner: &Owner) -> Result<(), Error> {
 /// Reclaims the retained PersistentVolumes and VolumeSnapshotContents of temporary copies that were garbage-collected,
 /// or deleted during provisioning.
 pub async fn reclaim_staged_volumes(ctx: &Context) -> Result<(), Error> {
-    let api = Api::<PersistentVolume>::all(ctx.client.clone());
-    for volume in list(&api, &ListParams::default()).await? {
+    let volumes = Api::<PersistentVolume>::all(ctx.client.clone());
+    for volume in list(&volumes, &ListParams::default()).await? {
         stop_retaining(ctx, &volume).await?;
     }
     let all = match list(&contents(ctx), &ListParams::default()).await {

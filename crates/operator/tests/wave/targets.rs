@@ -308,3 +308,20 @@ async fn restore_selects_source_and_repository_and_never_guesses() {
         }
     }
 }
+
+#[tokio::test]
+async fn targets_share_one_copy_of_the_policy() {
+    let policy = two_by_two()
+        .ctx
+        .cache
+        .policy(&ObjectKey::new("backup", "p"))
+        .unwrap();
+    let targets = holdfast_operator::cache::targets::of(&policy);
+    assert_eq!(
+        targets
+            .iter()
+            .filter(|t| std::sync::Arc::ptr_eq(&t.policy, &policy))
+            .count(),
+        4
+    );
+}

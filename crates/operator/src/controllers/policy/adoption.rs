@@ -113,7 +113,7 @@ pub async fn request_scan(
         else {
             continue;
         };
-        let source = source(&ctx.cache, key, &target.policy);
+        let source = source(&ctx.cache, key, &target.reduced());
         let action = decide(policy, source.as_ref(), repository);
         if matches!(action, Action::Scan(_)) {
             to_scan.insert(&repository.key, repository);

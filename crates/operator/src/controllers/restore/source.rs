@@ -88,7 +88,7 @@ fn from_policy(ctx: &Context, restore: &Restore, namespace: &str, spec: &FromPol
         return invalid(Vec::from_iter(errors.iter().map(ToString::to_string)).join("; "));
     }
     let policy = match select_target(targets::of(&policy), restore, spec) {
-        Ok(target) => target.policy,
+        Ok(target) => target.reduced(),
         Err(cause) => return invalid(cause),
     };
     let path = identity::path(&policy).unwrap_or_default();
@@ -142,9 +142,9 @@ fn query_for_user(restore: &Restore, namespace: &str, source: &Source) -> Option
 
 /// Chooses among a policy's sources and repositories, or explains what the Restore has to specify.
 fn select_target(mut all: Vec<Target>, restore: &Restore, spec: &FromPolicy) -> Result<Target, String> {
-    let paths: std::collections::BTreeSet<_> = all.iter().filter_map(|t| identity::path(&t.policy)).collect();
+    let paths: std::collections::BTreeSet<_> = all.iter().filter_map(|t| t.source().path()).collect();
     if spec.source_path.is_some() {
-        all.retain(|target| identity::path(&target.policy) == spec.source_path);
+        all.retain(|target| target.source().path() == spec.source_path);
     } else if paths.len() > 1 {
         let pvcs = super::observe::target_names(restore);
         all.retain(|target| pvcs.iter().any(|name| name == target.pvc_name()));

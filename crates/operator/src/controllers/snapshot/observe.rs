@@ -214,7 +214,7 @@ fn select_target(
         );
         return Err(blocked(Reason::NotInPolicy, message));
     };
-    Ok(Arc::clone(&target.policy))
+    Ok(target.reduced())
 }
 
 fn policy_repository(

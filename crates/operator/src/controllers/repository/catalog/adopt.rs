@@ -59,15 +59,12 @@ pub fn adopters(cache: &Cache, repository: &RepositoryView) -> Vec<AdoptingPolic
             && adoption::mode(policy, repository) == AdoptionMode::Adopt
     });
     selected
-        .flat_map(|policy| {
-            targets::of(&policy)
-                .into_iter()
-                .map(move |target| (Arc::clone(&policy), target))
-        })
-        .filter(|(_, target)| target.repository_key().as_ref() == Some(&repository.key))
-        .filter_map(|(policy, target)| {
+        .flat_map(|policy| targets::of(&policy))
+        .filter(|target| target.repository_key().as_ref() == Some(&repository.key))
+        .filter_map(|target| {
+            let policy = Arc::clone(&target.policy);
             let key = ObjectKey::of(policy.as_ref());
-            let source = crate::cache::identity::source(cache, &key, &target.policy)?;
+            let source = crate::cache::identity::source(cache, &key, &target.reduced())?;
             Some(AdoptingPolicy {
                 source,
                 snapshots: cache.snapshots_of_policy(&key),
