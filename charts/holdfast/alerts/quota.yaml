@@ -94,8 +94,8 @@
     labels:
       severity: warning
     annotations:
-      summary: 'BackupJobs are being rejected: {{ $labels.reason }}'
-      description: The admission webhook rejects BackupJobs because it cannot determine usage or limits.
+      summary: 'Backups cannot start: {{ $labels.reason }}'
+      description: BackupJobs are rejected and Snapshots wait because the operator cannot determine usage or limits.
       runbook_url: docs/runbooks/ledger-not-current.md
   - alert: BackupFigureRefused
     expr: max by (namespace, quota) (cozystack_backup_quota_write_refused) == 1

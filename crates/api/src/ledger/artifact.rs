@@ -46,7 +46,7 @@ pub struct ArtifactSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 2048))]
     pub key: Option<String>,
-    /// For a Holdfast snapshot in a bucket, the repository's `s3://BUCKET/PREFIX`. BackupStores do not charge the
+    /// For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`. BackupStores do not charge the
     /// repository's files again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 2048))]

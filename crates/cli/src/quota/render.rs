@@ -207,22 +207,24 @@ fn frees(suggestion: &Suggestion, style: Style) -> String {
         suggestion.how
     );
     match suggestion.way {
-        Remedy::DeleteBytes | Remedy::DeleteBytesAndWriteOff | Remedy::LookAtDriver => {
-            text.push_str(&format!(
-                "    {}\n",
-                style.strong(&format!(
-                    "kubectl holdfast quota write-off {}{}",
-                    suggestion.names.join(" "),
-                    if suggestion.artifacts > u64::try_from(suggestion.names.len()).unwrap_or(u64::MAX) {
-                        " ..."
-                    } else {
-                        ""
-                    }
-                ))
+        Remedy::DeleteBytes
+        | Remedy::DeleteBytesAndWriteOff
+        | Remedy::LookAtDriver
+        | Remedy::DeleteFromRepository => text.push_str(&format!(
+            "    {}\n",
+            style.strong(&format!(
+                "kubectl holdfast quota write-off {}{}",
+                suggestion.names.join(" "),
+                if suggestion.artifacts > u64::try_from(suggestion.names.len()).unwrap_or(u64::MAX) {
+                    " ..."
+                } else {
+                    ""
+                }
             ))
-        }
+        )),
         Remedy::WaitForDriver
         | Remedy::ShortenRetention
+        | Remedy::DeleteSnapshots
         | Remedy::DeleteBackups
         | Remedy::DeleteBackupsAndBytes
         | Remedy::DeleteBackupsAndWriteOff => {}

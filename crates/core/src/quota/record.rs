@@ -419,7 +419,7 @@ pub struct Record {
     pub job: Option<JobEntry>,
     /// UID of the namespace when it was last seen.
     pub namespace_uid: Option<String>,
-    /// For a Holdfast snapshot in a bucket, the repository's `s3://BUCKET/PREFIX`.
+    /// For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`.
     pub storage: Option<String>,
     /// Whether another namespace has a record for the same location.
     pub shared_across_namespaces: bool,

@@ -71,7 +71,7 @@ pub struct Stored {
     pub at: Location,
     /// Logical size in bytes, if known.
     pub bytes: Option<i64>,
-    /// `s3://BUCKET/PREFIX`, if the repository is in a bucket.
+    /// The repository's storage, such as `s3://BUCKET/PREFIX`, if known.
     pub storage: Option<String>,
 }
 

@@ -15,7 +15,7 @@ use holdfast_core::quota::snapshots::{self, Listing, Run, Runs, SnapshotFact, St
 use holdfast_core::quota::{Location, Usage};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// How often a listing is evaluated again after a write conflict.
@@ -183,6 +183,7 @@ impl SnapshotQuota for QuotaContext {
     }
 
     fn admit(&self, namespace: &str, run: Run) -> Decision {
+        let started = Instant::now();
         let quotas: Vec<Quota> = self
             .cache
             .quotas(namespace)
@@ -193,7 +194,7 @@ impl SnapshotQuota for QuotaContext {
             self.cache.namespaces(),
             self.ledger_state(namespace, Usage::default()),
         );
-        self.snapshots.with(namespace, |pending| {
+        let decision = self.snapshots.with(namespace, |pending| {
             let facts = self.snapshots.facts(namespace).unwrap_or_else(|| {
                 state = LedgerState::NotYetCounted;
                 Vec::new()
@@ -218,6 +219,10 @@ impl SnapshotQuota for QuotaContext {
                     self.clock.now(),
                 )
             })
-        })
+        });
+        self.metrics
+            .quota
+            .record_decision(decision.reason(), started.elapsed());
+        decision
     }
 }

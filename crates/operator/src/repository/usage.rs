@@ -85,10 +85,15 @@ pub fn exceeded_message(view: &SnapshotView) -> Option<&str> {
     waiting.then_some(ready.message.as_str())
 }
 
+/// Tells a repository from its replicas, which have the same unique ID.
 fn storage(repository: &RepositoryView) -> Option<String> {
-    repository
-        .s3()
-        .map(|s3| format!("s3://{}/{}", s3.bucket, s3.prefix))
+    if let Some(s3) = repository.s3() {
+        return Some(format!("s3://{}/{}", s3.bucket, s3.prefix));
+    }
+    Some(match &repository.filesystem()?.volume.nfs {
+        Some(nfs) => format!("nfs://{}{}", nfs.server, nfs.path),
+        None => format!("pvc://{}", repository.pvc_name()?),
+    })
 }
 
 fn shows_the_past(repository: &RepositoryView) -> bool {

@@ -38,6 +38,8 @@ const NOT_IN_DEMO: &[&str] = &[
     "_replication",
     "_protected_until_",
     "_lock_period_",
+    "_unaccounted_bytes",
+    "_records_removed_total",
     "cozystack_backup_store_",
 ];
 
