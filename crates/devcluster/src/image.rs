@@ -182,6 +182,52 @@ pub fn tools_reference(prefix: &str) -> String {
 
 /// Builds `<prefix>/holdfast-busybox:dev`, an image with a shell, in `directory`.
 pub fn tools(directory: &Path, prefix: &str) -> Result<Image> {
+    build(
+        directory,
+        &format!("{prefix}/holdfast-busybox"),
+        Some("dev"),
+        &shell()?,
+    )
+}
+
+/// The directory of the newest PostgreSQL server that Debian's packages have installed on this host.
+pub fn postgres_installation() -> Option<PathBuf> {
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .ok()?
+        .flatten()
+        .map(|entry| entry.path());
+    versions.filter(|path| path.join("bin/postgres").exists()).max()
+}
+
+/// Builds `localhost/holdfast-postgres:dev`, with a shell, PostgreSQL and pgbench, in `directory`.
+pub fn postgres(directory: &Path) -> Result<Image> {
+    let home =
+        postgres_installation().context("PostgreSQL is missing: install the Debian package postgresql")?;
+    let home = home.display().to_string();
+    let mut content = shell()?;
+    for file in [
+        "bin/postgres",
+        "bin/initdb",
+        "bin/psql",
+        "bin/pgbench",
+        "lib/plpgsql.so",
+        "lib/dict_snowball.so",
+    ] {
+        let path = format!("{home}/{file}");
+        content.add_program(Path::new(&path), &path[1..])?;
+        content.files.insert(file.to_owned(), Source::Link(path));
+    }
+    let share = home.replace("/lib/", "/share/");
+    let mut find = cmd("find", ["-L", &share, "/usr/share/zoneinfo/UTC", "-type", "f"]);
+    for path in run("list PostgreSQL's data files", &mut find)?.lines() {
+        content
+            .files
+            .insert(path[1..].to_owned(), Source::File(path.into(), 0o644));
+    }
+    build(directory, "localhost/holdfast-postgres", Some("dev"), &content)
+}
+
+fn shell() -> Result<Content> {
     let program = packages::busybox()?;
     let mut busybox = Content::program(&program)?;
     let applets = run("list busybox's programs", &mut cmd(&program, ["--list"]))?;
@@ -190,12 +236,7 @@ pub fn tools(directory: &Path, prefix: &str) -> Result<Image> {
         busybox.files.insert(format!("bin/{applet}"), link);
     }
     busybox.entrypoint.clear();
-    build(
-        directory,
-        &format!("{prefix}/holdfast-busybox"),
-        Some("dev"),
-        &busybox,
-    )
+    Ok(busybox)
 }
 
 /// The libraries that `program` is linked with, as absolute paths.

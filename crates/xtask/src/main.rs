@@ -7,6 +7,7 @@ mod demo;
 mod deploy;
 mod dist;
 mod docs;
+mod drill;
 mod generate;
 mod mutants;
 mod test;
@@ -40,6 +41,9 @@ enum Command {
     Docs,
     /// Demonstrate mass-deletion protection and backup quota on a real cluster.
     Demo(demo::Args),
+    /// Rehearse disaster recovery or a migration on clusters of its own.
+    #[command(subcommand)]
+    Drill(drill::Drill),
     /// Generate the CRDs, the chart's README and the reference pages.
     Generate(generate::Args),
     /// Run mutation testing on the deletion rules (about an hour).
@@ -57,6 +61,7 @@ fn main() -> ExitCode {
         Command::Dist(args) => dist::run(&args),
         Command::Docs => paths::workspace().and_then(|workspace| docs::run(&workspace)),
         Command::Demo(args) => demo::run(&args),
+        Command::Drill(drill) => drill::run(&drill),
         Command::Generate(args) => generate::run(&args),
         Command::Mutants(args) => mutants::run(&args),
         // Print no error after the summary line.
@@ -86,7 +91,7 @@ mod tests {
         command.build();
         command.clone().debug_assert();
         for name in [
-            "bench", "cluster", "demo", "deploy", "generate", "mutants", "test",
+            "bench", "cluster", "demo", "deploy", "drill", "generate", "mutants", "test",
         ] {
             let asked = Cli::try_parse_from(["xtask", name, "--help"]).expect_err("help");
             assert_eq!(asked.kind(), clap::error::ErrorKind::DisplayHelp, "{name}");

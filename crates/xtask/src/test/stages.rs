@@ -8,6 +8,7 @@ use super::report::Outcome;
 use super::runner::{self, Env, Runner};
 use super::{CLUSTER, Cleanup, Context, chart, control_planes};
 use crate::demo::EngineName;
+use crate::drill::{self, Drill};
 use crate::progress::say;
 use crate::{bench, checks, cluster, demo, deploy, generate, image, paths, sh};
 
@@ -90,6 +91,9 @@ pub const STAGES: &[Stage] = &[
     stage("demo-kopia",     Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    demo_kopia),
     stage("registry",       Tier::Full,    Needs::OwnCluster, Phase::Last,         registry),
     stage("two-clusters",   Tier::Full,    Needs::OwnCluster, Phase::Last,         two_clusters),
+    stage("disaster",       Tier::Full,    Needs::OwnCluster, Phase::Last,         disaster),
+    stage("migration",      Tier::Full,    Needs::OwnCluster, Phase::Last,         migration),
+    stage("corpus",         Tier::Full,    Needs::OwnCluster, Phase::Last,         corpus),
     stage("bench",          Tier::Full,    Needs::Source,     Phase::Last,         bench),
 ];
 
@@ -372,6 +376,38 @@ fn demo_args(context: &Context) -> demo::Args {
 
 fn two_clusters(context: &Context) -> Result<Outcome> {
     Ok(Outcome::of("two-clusters", cluster::selftest(&context.workspace)))
+}
+
+fn disaster(_: &Context) -> Result<Outcome> {
+    if image::postgres_installation().is_none() {
+        return Ok(Outcome::skip(
+            "disaster",
+            "no PostgreSQL (install the Debian package postgresql)",
+        ));
+    }
+    Ok(run_drill("disaster", &Drill::Disaster))
+}
+
+fn migration(_: &Context) -> Result<Outcome> {
+    Ok(run_drill("migration", &Drill::Migration))
+}
+
+fn corpus(_: &Context) -> Result<Outcome> {
+    if std::env::var_os(drill::CORPUS).is_none() {
+        return Ok(Outcome::skip(
+            "corpus",
+            "no Kopiur setups (HOLDFAST_CORPUS is not set)",
+        ));
+    }
+    Ok(run_drill("corpus", &Drill::Corpus { setups: Vec::new() }))
+}
+
+fn run_drill(name: &str, drill: &Drill) -> Outcome {
+    if demo::has_kopia() {
+        Outcome::of(name, drill::run(drill))
+    } else {
+        Outcome::skip(name, NO_KOPIA)
+    }
 }
 
 fn bench(_: &Context) -> Result<Outcome> {

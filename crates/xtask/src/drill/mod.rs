@@ -1,0 +1,112 @@
+//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, and real Kopiur setups.
+//!
+//! Each drill starts its own local clusters, drives them with kubectl and Helm as a user would, and checks the
+//! repository with the kopia CLI. Requires root, Go and `KOPIA_BIN`.
+
+mod corpus;
+mod disaster;
+mod kopia;
+mod migration;
+mod s3;
+mod site;
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result};
+use serde_json::Value;
+
+use crate::progress::{Step, say};
+use crate::{deploy, paths};
+
+/// Environment variable with the directory of Kopiur setups, one subdirectory of manifests each.
+pub const CORPUS: &str = "HOLDFAST_CORPUS";
+/// How long any one step may take.
+const TIMEOUT: Duration = Duration::from_secs(420);
+
+/// The drill to run.
+#[derive(Debug, clap::Subcommand)]
+pub enum Drill {
+    /// Destroy a cluster that runs PostgreSQL, and recover on two new clusters.
+    Disaster,
+    /// Take over a repository and objects as Kopiur leaves them.
+    Migration,
+    /// Validate every setup in $HOLDFAST_CORPUS, and back up and restore at least ten.
+    Corpus {
+        /// Back up and restore only these setups.
+        setups: Vec<String>,
+    },
+}
+
+/// The binaries and files that outlive a drill's clusters.
+struct Context {
+    workspace: PathBuf,
+    images: deploy::Images,
+    kopia: PathBuf,
+    testkit: PathBuf,
+    scratch: tempfile::TempDir,
+}
+
+/// Runs `cargo xtask drill`.
+pub fn run(drill: &Drill) -> Result<()> {
+    let workspace = paths::workspace()?;
+    let kopia = std::env::var_os("KOPIA_BIN").context("set KOPIA_BIN to the path of a kopia binary")?;
+    let step = Step::start("building the S3 server");
+    let testkit = deploy::build_binaries(&workspace, &step, &["holdfast-testkit"], &[])?.remove(0);
+    step.done("built");
+    let context = Context {
+        images: deploy::build_images(&workspace, "localhost")?,
+        scratch: tempfile::tempdir_in(workspace.join("target"))?,
+        kopia: kopia.into(),
+        testkit,
+        workspace,
+    };
+    match drill {
+        Drill::Disaster => disaster::run(&context),
+        Drill::Migration => migration::run(&context),
+        Drill::Corpus { setups } => corpus::run(&context, setups),
+    }
+}
+
+/// Repeats `check` until it succeeds. After the timeout, returns its last error.
+fn eventually<T>(expectation: &str, mut check: impl FnMut() -> Result<T>) -> Result<T> {
+    let started = Instant::now();
+    loop {
+        match check() {
+            Ok(value) => {
+                say(format!("ok ({} s): {expectation}", started.elapsed().as_secs()));
+                return Ok(value);
+            }
+            Err(error) if started.elapsed() > TIMEOUT => {
+                return Err(error.context(format!("timed out: {expectation}")));
+            }
+            Err(_) => std::thread::sleep(Duration::from_secs(3)),
+        }
+    }
+}
+
+fn parse(yaml: &str) -> Result<Vec<Value>> {
+    Ok(serde_saphyr::from_multiple(yaml)?)
+}
+
+/// A JSON string, or the empty string for any other value.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The elements of a JSON array, or none for any other value.
+fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+fn name(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+/// A condition from an object's status, or null.
+fn condition<'a>(status: &'a Value, kind: &str) -> &'a Value {
+    items(&status["conditions"])
+        .iter()
+        .find(|c| c["type"] == kind)
+        .unwrap_or(&Value::Null)
+}

@@ -1,0 +1,128 @@
+//! An S3 server on the host's loopback interface, which survives the clusters of a drill and can be shared by them.
+
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::{fs, io, thread};
+
+use anyhow::{Context as _, Result};
+use holdfast_e2e::{objects, testkit::KEYS};
+use serde_json::{Value, json};
+
+use super::site::Site;
+use super::{Context, eventually};
+use crate::sh;
+
+/// The environment, and the Secret data, that open every repository of a drill.
+pub const CREDENTIALS: [(&str, &str); 3] = [
+    ("AWS_ACCESS_KEY_ID", KEYS.0),
+    ("AWS_SECRET_ACCESS_KEY", KEYS.1),
+    (objects::PASSWORD_KEY, objects::PASSWORD),
+];
+
+pub fn secret(namespace: &str, name: &str) -> Value {
+    let mut secret = objects::secret(namespace, name, objects::PASSWORD);
+    secret["stringData"] = Value::from_iter(CREDENTIALS);
+    secret
+}
+
+/// A running server, stopped on drop.
+pub struct S3 {
+    /// The self-signed certificate as PEM, if the server uses TLS.
+    pub certificate: Option<String>,
+    service: &'static str,
+    address: SocketAddr,
+    directory: PathBuf,
+    process: Child,
+}
+
+impl S3 {
+    pub fn start(context: &Context, tls: bool) -> Result<Self> {
+        let service = if tls { "s3-tls" } else { "s3" };
+        let directory = context.scratch.path().join(service);
+        fs::create_dir(&directory)?;
+        let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let mut command = sh::cmd(
+            &context.testkit,
+            ["s3", &format!("--listen={address}"), "--folder"],
+        );
+        command.arg(&directory).envs(CREDENTIALS).stdout(Stdio::null());
+        let mut certificate = None;
+        if tls {
+            let pair = rcgen::generate_simple_self_signed([format!("{service}.default.svc")])?;
+            command.env("TLS_KEY", pair.signing_key.serialize_pem());
+            command.env("TLS_CERTIFICATE", certificate.insert(pair.cert.pem()));
+        }
+        let server = Self {
+            process: command.spawn()?,
+            certificate,
+            service,
+            address,
+            directory,
+        };
+        eventually("the S3 server listens", || Ok(TcpStream::connect(address)?))?;
+        Ok(server)
+    }
+
+    /// Creates a bucket unless it exists, and returns the kopia arguments that select it.
+    pub fn bucket(&self, name: &str) -> Result<Vec<String>> {
+        fs::create_dir_all(self.directory.join(name))?;
+        let tls = if self.certificate.is_some() {
+            "--disable-tls-verification"
+        } else {
+            "--disable-tls"
+        };
+        let (bucket, endpoint) = (format!("--bucket={name}"), format!("--endpoint={}", self.address));
+        Ok(["s3", &bucket, &endpoint, tls, "--region=us-east-1"]
+            .map(str::to_owned)
+            .into())
+    }
+
+    /// The address for pods, once the server is exposed.
+    pub fn endpoint(&self) -> String {
+        format!("{}.default.svc:9000", self.service)
+    }
+
+    /// Creates a Service that leads to the server through the host's end of the cluster's private link.
+    pub fn expose(&self, site: &Site<'_>) -> Result<()> {
+        let mut ip = site.running.inside(Path::new("ip"));
+        let route = sh::run("read the default route", ip.args(["route", "show", "default"]))?;
+        let host = route
+            .split_whitespace()
+            .nth(2)
+            .context("the node has no gateway")?;
+        let (listener, server) = (TcpListener::bind((host, 0))?, self.address);
+        let port = listener.local_addr()?.port();
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                // The client sees a closed connection.
+                let _ = forward(client, server);
+            }
+        });
+        let metadata =
+            json!({ "name": self.service, "labels": { "kubernetes.io/service-name": self.service } });
+        site.apply(&[
+            json!({ "apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": { "ports": [{ "port": 9000 }] } }),
+            json!({
+                "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "metadata": metadata,
+                "addressType": "IPv4", "endpoints": [{ "addresses": [host] }], "ports": [{ "port": port }],
+            }),
+        ])
+    }
+}
+
+fn forward(client: TcpStream, server: SocketAddr) -> io::Result<()> {
+    let server = TcpStream::connect(server)?;
+    for (mut from, mut to) in [(client.try_clone()?, server.try_clone()?), (server, client)] {
+        to.set_nodelay(true)?;
+        thread::spawn(move || io::copy(&mut from, &mut to).and(to.shutdown(Shutdown::Write)));
+    }
+    Ok(())
+}
+
+impl Drop for S3 {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
