@@ -75,7 +75,11 @@ pub async fn newest_pod(
     uids: &[String],
 ) -> Result<Option<Pod>> {
     // Admission reserves this label for the operator.
-    let mut jobs = objects::list::<Job>(connection, namespace, Some(names::OP_LABEL)).await?;
+    let mut selector = names::OP_LABEL.to_owned();
+    if let [uid] = uids {
+        selector.push_str(&format!(",{}={uid}", names::OWNER_UID_LABEL));
+    }
+    let mut jobs = objects::list::<Job>(connection, namespace, Some(&selector)).await?;
     jobs.retain(|job| {
         job.labels()
             .get(names::OWNER_UID_LABEL)

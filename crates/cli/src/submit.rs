@@ -12,13 +12,14 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::PostParams;
+use kube::api::{LogParams, PostParams};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::connect::{Connection, scoped};
 use crate::objects::{self, Object};
 use crate::output::{self, Output, printable};
+use crate::{logs, snapshots};
 
 /// Consecutive failed polls, one per second, after which waiting stops.
 const MAX_POLL_ERRORS: u32 = 30;
@@ -129,8 +130,12 @@ pub trait Run: Object + Serialize {
     fn conditions(&self) -> &[Condition];
     /// Whether the run succeeded; `None` until it ends.
     fn outcome(&self) -> Option<bool>;
-    /// Bytes done and in total, if known.
-    fn progress(&self) -> Option<(i64, i64)>;
+    /// Bytes done and, if known, in total.
+    async fn progress(&self, connection: &Connection) -> Option<(i64, Option<i64>)>;
+    /// An estimate of the total bytes, for a run that does not report the total.
+    async fn estimate(&self, _connection: &Connection) -> Option<i64> {
+        None
+    }
 }
 
 impl Run for Snapshot {
@@ -150,8 +155,48 @@ impl Run for Snapshot {
         }
     }
 
-    fn progress(&self) -> Option<(i64, i64)> {
-        None
+    /// Read from the Job's log, so that unattended backups cause no status updates.
+    async fn progress(&self, connection: &Connection) -> Option<(i64, Option<i64>)> {
+        let pod = logs::newest_pod(connection, self.metadata.namespace.as_deref(), &[self.uid()?])
+            .await
+            .ok()??;
+        let (params, mut last) = (
+            LogParams {
+                tail_lines: Some(1),
+                ..LogParams::default()
+            },
+            String::new(),
+        );
+        logs::read(connection, &pod, params, |line| {
+            last.push_str(line);
+            Ok(())
+        })
+        .await
+        .ok()?;
+        Some((
+            last.trim()
+                .strip_prefix(holdfast_protocol::BACKUP_PROGRESS_PREFIX)?
+                .parse()
+                .ok()?,
+            None,
+        ))
+    }
+
+    /// The size of the PVC's previous backup.
+    async fn estimate(&self, connection: &Connection) -> Option<i64> {
+        let mut all = objects::list::<Self>(connection, self.metadata.namespace.as_deref(), None)
+            .await
+            .ok()?;
+        all.retain(|other| {
+            snapshots::is_restore_point(other) && snapshots::pvc(other) == snapshots::pvc(self)
+        });
+        Some(
+            all.into_iter()
+                .max_by_key(snapshots::started)?
+                .status?
+                .stats?
+                .size_bytes,
+        )
     }
 }
 
@@ -170,9 +215,9 @@ impl Run for Restore {
         }
     }
 
-    fn progress(&self) -> Option<(i64, i64)> {
+    async fn progress(&self, _: &Connection) -> Option<(i64, Option<i64>)> {
         let progress = self.status.as_ref()?.progress.as_ref()?;
-        Some((progress.bytes_restored, progress.bytes_total?))
+        Some((progress.bytes_restored, progress.bytes_total))
     }
 }
 
@@ -219,7 +264,7 @@ pub async fn wait<K: Run>(
         "{spinner} {prefix} {elapsed}\n  {msg}",
     )?);
     bar.enable_steady_tick(Duration::from_millis(120));
-    let mut errors = 0;
+    let (mut errors, mut estimate) = (0, None);
     while object.outcome().is_none() {
         let message = message(&object);
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
@@ -229,12 +274,13 @@ pub async fn wait<K: Run>(
             eprintln!("{title}: {message}");
         }
         bar.set_message(message);
-        if let Some((done, total)) = object.progress() {
-            bar.set_style(ProgressStyle::with_template(
-                "{prefix} {bar:24} {bytes}/{total_bytes} {elapsed}\n  {msg}",
-            )?);
-            bar.set_length(total.unsigned_abs());
-            bar.set_position(done.unsigned_abs());
+        if !bar.is_hidden()
+            && let Some((done, total)) = object.progress(connection).await
+        {
+            if estimate.is_none() {
+                estimate = Some(object.estimate(connection).await);
+            }
+            show_bytes(&bar, done, total, estimate.flatten())?;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
         match api.get_opt(&object.name_any()).await {
@@ -257,4 +303,22 @@ pub async fn wait<K: Run>(
         }
     }
     Ok(object)
+}
+
+fn show_bytes(bar: &ProgressBar, done: i64, total: Option<i64>, estimate: Option<i64>) -> Result<()> {
+    let (length, template) = match (total, estimate) {
+        (Some(total), _) => (
+            total,
+            "{prefix} {bar:24} {bytes} of {total_bytes}, {elapsed}\n  {msg}",
+        ),
+        (None, Some(estimate)) if done <= estimate => (
+            estimate,
+            "{prefix} {bar:24} {bytes} of about {total_bytes}, {elapsed}\n  {msg}",
+        ),
+        (None, _) => (done, "{spinner} {prefix} {bytes}, {elapsed}\n  {msg}"),
+    };
+    bar.set_style(ProgressStyle::with_template(template)?);
+    bar.set_length(length.unsigned_abs());
+    bar.set_position(done.unsigned_abs());
+    Ok(())
 }

@@ -307,6 +307,9 @@ pub trait Repository: Send {
         taken: &mut dyn FnMut(usize, &SnapshotInfo),
     ) -> Result<(), EngineError>;
 
+    /// Makes later backups add the source bytes that they have processed, changed or not, to `counter`.
+    fn track_backups(&mut self, _counter: ProgressCounter) {}
+
     /// Deletes snapshots, ignoring absent and duplicate ids. Verify with [`Repository::list`]: success is not
     /// proof, and after an error any subset may be gone.
     fn delete(&self, ids: &[String]) -> Result<(), EngineError>;

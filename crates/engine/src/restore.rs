@@ -70,7 +70,7 @@ impl Default for RestoreOptions {
     }
 }
 
-/// Shared byte counters of a running restore.
+/// Shared byte counters of a running backup or restore.
 #[derive(Debug, Clone, Default)]
 pub struct ProgressCounter(Arc<Counters>);
 

@@ -50,11 +50,22 @@ pub(crate) fn run(
         }
     }
     let requests: Vec<BackupRequest> = todo.iter().map(|(_, r)| r.clone()).collect();
-    let done = repository.back_up(&requests, &mut |index, info| {
-        let Some((number, request)) = todo.get(index) else {
-            return;
-        };
-        report(&request.snapshot_uid, info, *number == 0, &mut taken, &mut first);
+    let counter = holdfast_engine::ProgressCounter::default();
+    repository.track_backups(counter.clone());
+    let log_progress = || {
+        log(&format!(
+            "{}{}",
+            holdfast_protocol::BACKUP_PROGRESS_PREFIX,
+            counter.done()
+        ))
+    };
+    let done = crate::ticker::run(log_progress, || {
+        repository.back_up(&requests, &mut |index, info| {
+            let Some((number, request)) = todo.get(index) else {
+                return;
+            };
+            report(&request.snapshot_uid, info, *number == 0, &mut taken, &mut first);
+        })
     });
     // The snapshots are committed, so a failed listing must not fail the backup.
     let vanished = match repository.list() {

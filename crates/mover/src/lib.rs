@@ -23,6 +23,7 @@ mod serve;
 mod settings;
 #[cfg(test)]
 mod test_support;
+mod ticker;
 mod verify;
 
 use holdfast_engine::Repository;

@@ -23,10 +23,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::Duration;
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum log lines about unrestored metadata.
 const MAX_LOG_LINES: usize = 10_000;
 /// Directories where file servers expose volume snapshots. On some servers, deleting an entry destroys the
@@ -315,42 +312,31 @@ fn with_progress<T>(
     client: Option<Result<ResultsClient, String>>,
     work: impl FnOnce() -> T,
 ) -> T {
-    let (done, finished) = channel::<()>();
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            let mut first_error = true;
-            loop {
-                match finished.recv_timeout(PROGRESS_INTERVAL) {
-                    Err(RecvTimeoutError::Timeout) => {}
-                    Ok(()) | Err(RecvTimeoutError::Disconnected) => return,
-                }
-                let progress = Progress {
-                    bytes_done: meter.done(),
-                    bytes_total: meter.total(),
-                };
-                log(&format!(
-                    "restored {} of {}",
-                    units::bytes(progress.bytes_done),
-                    units::bytes(progress.bytes_total)
-                ));
-                let reported = match &client {
-                    Some(Ok(client)) => client.post_progress(&progress),
-                    Some(Err(why)) => Err(why.clone()),
-                    None => Ok(()),
-                };
-                if let Err(why) = reported
-                    && std::mem::take(&mut first_error)
-                {
-                    log(&format!(
-                        "cannot post progress to the operator ({why}); the restore continues"
-                    ));
-                }
-            }
-        });
-        let result = work();
-        drop(done);
-        result
-    })
+    let mut first_error = true;
+    let report = move || {
+        let progress = Progress {
+            bytes_done: meter.done(),
+            bytes_total: meter.total(),
+        };
+        log(&format!(
+            "restored {} of {}",
+            units::bytes(progress.bytes_done),
+            units::bytes(progress.bytes_total)
+        ));
+        let reported = match &client {
+            Some(Ok(client)) => client.post_progress(&progress),
+            Some(Err(why)) => Err(why.clone()),
+            None => Ok(()),
+        };
+        if let Err(why) = reported
+            && std::mem::take(&mut first_error)
+        {
+            log(&format!(
+                "cannot post progress to the operator ({why}); the restore continues"
+            ));
+        }
+    };
+    crate::ticker::run(report, work)
 }
 
 #[cfg(test)]

@@ -64,3 +64,5 @@ pub const MESSAGE_LIMIT: usize = 3_500;
 
 /// Maximum job spec size in bytes. Delete batches are split to fit (`docs/design.md` 3.6).
 pub const WORK_LIMIT: usize = 128 * 1024;
+/// Start of the log line in which a running backup reports the source bytes processed, for the kubectl plugin.
+pub const BACKUP_PROGRESS_PREFIX: &str = "bytes processed: ";

@@ -114,6 +114,7 @@ pub struct Connection {
     point_in_time: Option<Timestamp>,
     at: Location,
     unique_id: String,
+    backup_progress: Option<ProgressCounter>,
 }
 
 impl Engine for Kopia {
@@ -232,6 +233,7 @@ impl Connection {
             point_in_time: engine.point_in_time,
             at,
             unique_id: String::new(),
+            backup_progress: None,
         })
     }
 
@@ -417,9 +419,7 @@ impl Connection {
             .map_err(|cause| unreadable(format!("{displayed}: {cause}")))?;
         let omitted = source_scan::omissions(&read_from, files, &request.options)?;
         let arguments = create_arguments(request, &read_from, omitted);
-        let result = self
-            .session
-            .run(&Call::new(&context, Access::ReadWrite, arguments).without_timeout())?;
+        let result = self.run_backup(&context, arguments)?;
         let manifest = output::parse::<Manifest>(&context, &result.stdout);
         if let Ok(manifest) = &manifest
             && let Some(read_errors) = manifest.read_errors()
@@ -453,6 +453,19 @@ impl Connection {
             return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
         }
         self.read_back(&context, source, &created.id)
+    }
+
+    fn run_backup(&self, context: &str, arguments: Vec<OsString>) -> Result<command::Output, EngineError> {
+        let counter = self.backup_progress.clone().unwrap_or_default();
+        let earlier = counter.done();
+        let on_progress = |done: u64| counter.add(done.saturating_sub(counter.done() - earlier));
+        let mut call = Call::new(context, Access::ReadWrite, arguments).without_timeout();
+        if self.backup_progress.is_some() {
+            // Progress updates must not push error messages out of the buffer.
+            call.stderr_limit = command::FULL_STDERR_LIMIT;
+            call = call.with_progress(&on_progress);
+        }
+        self.session.run(&call)
     }
 
     /// Reads the new snapshot back in a separate process, with the bytes added since its predecessor.
@@ -631,6 +644,10 @@ impl Repository for Connection {
         meter: &ProgressCounter,
     ) -> Result<Restored, EngineError> {
         self.restore_to(id, to, options, meter)
+    }
+
+    fn track_backups(&mut self, counter: ProgressCounter) {
+        self.backup_progress = Some(counter);
     }
 
     fn walk_files(

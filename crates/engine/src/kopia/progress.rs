@@ -1,4 +1,4 @@
-//! Parses the progress that `kopia snapshot restore` prints to stderr.
+//! Parses the progress that `kopia snapshot create` and `restore` print to stderr.
 //!
 //! Each update follows a carriage return and uses decimal units: `Processed 1 (62 MB) of 6 (360 MB) 27.4 MB/s
 //! (17.2%) remaining 10s.` Input may be cut at any byte.
@@ -7,13 +7,28 @@ pub(super) const ARGUMENTS: [&str; 2] = ["--progress", "--progress-update-interv
 
 const PREFIX: &str = "Processed ";
 
-/// Bytes restored according to the last complete update.
+/// Bytes processed according to the last complete update.
 pub(super) fn bytes_done(stderr: &str) -> Option<u64> {
     stderr.rsplit('\r').find_map(|update| {
+        if let Some((done, _)) = backup_update(update) {
+            return Some(done);
+        }
         let (_, rest) = update.strip_prefix(PREFIX)?.split_once(" (")?;
         let (size, _) = rest.split_once(") of ")?;
         bytes(size)
     })
+}
+
+/// Parses ` | 1 hashing, 2 hashed (3 MB), 0 cached (0 B), uploaded 188 B, estimating...` into the bytes done and
+/// the messages that follow the update.
+fn backup_update(update: &str) -> Option<(u64, &str)> {
+    let line = update.lines().next().filter(|line| line.contains(" hashing, "))?;
+    let size = |label: &str| bytes(line.split_once(label)?.1.split_once(')')?.0);
+    let ends = ["estimating...", " left"]
+        .into_iter()
+        .filter_map(|end| Some(line.find(end)? + end.len()));
+    let rest = update[ends.min().unwrap_or(line.len())..].trim_start();
+    Some((size(" hashed (")?.saturating_add(size(" cached (")?), rest))
 }
 
 /// `32.8 KB` in bytes.
@@ -33,6 +48,9 @@ pub(super) fn strip(stderr: &str) -> String {
     stderr
         .split('\r')
         .map(|update| {
+            if let Some((_, messages)) = backup_update(update) {
+                return messages;
+            }
             if !update.starts_with(PREFIX) {
                 return update;
             }
@@ -42,6 +60,10 @@ pub(super) fn strip(stderr: &str) -> String {
                 .find(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()));
             ends.unwrap_or_default().trim_start_matches(' ')
         })
+        .collect::<String>()
+        .split_inclusive('\n')
+        // With progress enabled, kopia puts a mark before each warning.
+        .map(|line| line.trim_start().strip_prefix("! ").unwrap_or(line))
         .collect()
 }
 
@@ -53,6 +75,17 @@ mod tests {
     const STDERR: &str = "Restoring to local filesystem (/to) with parallelism=8...\n\
         \rProcessed 1 (32.8 KB) of 6 (180 MB).\rProcessed 1 (3.8 MB) of 6 (180 MB). \
         \rProcessed 1 (101.1 MB) of 6 (180 MB) 33.7 MB/s (56.2%) remaining 2s.error restoring: restore error: copy file: no space left on device\n";
+
+    #[test]
+    fn backup_progress_is_parsed_and_messages_are_kept() {
+        let stderr = "Snapshotting a ...\n\r | 1 hashing, 1 hashed (0 B), 0 cached (0 B), uploaded 0 B, estimating...\n ! Ignored error when processing \"b\"\n\
+            \r * 0 hashing, 2 hashed (3 MB), 1 cached (1.5 KB), uploaded 188 B, estimated 6 MB (50.0%) 2s left  no space left\n";
+        assert_eq!(bytes_done(stderr), Some(3_001_500));
+        assert_eq!(
+            strip(stderr),
+            "Snapshotting a ...\nIgnored error when processing \"b\"\nno space left\n"
+        );
+    }
 
     #[test]
     fn last_complete_update_wins() {

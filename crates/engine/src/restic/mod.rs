@@ -54,6 +54,7 @@ struct Connection {
     unique_id: String,
     opened: Opened,
     source_errors: Arc<SourceErrors>,
+    backup_progress: ProgressCounter,
 }
 
 /// Turns a panic inside rustic into an error.
@@ -168,6 +169,7 @@ fn connection(storage: Storage, opened: Opened, source_errors: Arc<SourceErrors>
         unique_id: opened.config().id.to_hex().as_str().to_owned(),
         opened,
         source_errors,
+        backup_progress: ProgressCounter::default(),
     }
 }
 
@@ -246,9 +248,15 @@ impl Connection {
 
     /// Loads a fresh index, reusing the master key to skip key derivation.
     fn indexed(&self) -> RusticResult<Indexed> {
-        unopened(self.storage.backend(&self.source_errors)?)?
-            .open(&Credentials::Masterkey(self.opened.key()))?
-            .to_indexed_ids()
+        let backends = RepositoryBackends::new(self.storage.backend(&self.source_errors)?, None);
+        let bars = restore::Bars(self.backup_progress.clone(), Arc::default());
+        rustic_core::Repository::new_with_progress(
+            &RepositoryOptions::default().no_cache(true),
+            &backends,
+            bars,
+        )?
+        .open(&Credentials::Masterkey(self.opened.key()))?
+        .to_indexed_ids()
     }
 
     fn take(
@@ -492,6 +500,10 @@ impl Repository for Connection {
         const CONTEXT: &str = "cannot restore the snapshot";
         let id = parse_id(CONTEXT, id)?;
         catch_panic(CONTEXT, || self.restore_to(id, to, options, meter))
+    }
+
+    fn track_backups(&mut self, counter: ProgressCounter) {
+        self.backup_progress = counter;
     }
 
     fn walk_files(

@@ -33,7 +33,7 @@ const CONTEXT: &str = "cannot restore the snapshot";
 
 /// Forwards rustic's byte progress.
 #[derive(Debug)]
-struct Bars(ProgressCounter, Arc<MemoryBudget>);
+pub(super) struct Bars(pub(super) ProgressCounter, pub(super) Arc<MemoryBudget>);
 
 #[derive(Debug)]
 struct Bytes(ProgressCounter, Arc<MemoryBudget>);

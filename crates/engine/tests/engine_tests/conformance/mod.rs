@@ -211,7 +211,10 @@ pub fn changes_are_deduplicated(engine: &dyn Engine) {
     let mut repository = engine.create(&fixture.repository(), &password()).unwrap();
     let before = back_up(&fixture, repository.as_mut(), &["one"]);
     fs::write(fixture.source().join("c"), "c".repeat(2000)).unwrap();
+    let progress = holdfast_engine::ProgressCounter::default();
+    repository.track_backups(progress.clone());
     let taken = back_up(&fixture, repository.as_mut(), &["two", "three"]);
+    assert_eq!(progress.done(), 2 * 3500, "unchanged files count as progress");
     assert_eq!(taken[0].root, taken[1].root, "the same files");
     assert_ne!(taken[0].root, before[0].root, "other files");
     assert_eq!(taken[0].sizes.unwrap().files_new, 1);
