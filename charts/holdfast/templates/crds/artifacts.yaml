@@ -167,7 +167,7 @@ spec:
                 type: object
               storage:
                 description: |-
-                  For a Holdfast snapshot in a bucket, the repository's `s3://BUCKET/PREFIX`. BackupStores do not charge the
+                  For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`. BackupStores do not charge the
                   repository's files again.
                 maxLength: 2048
                 nullable: true
