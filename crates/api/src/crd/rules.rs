@@ -385,12 +385,12 @@ pub const POLICY: &[Rule] = with_mover!(
     ),
     rule(
         "spec.hooks.beforeSnapshot[]",
-        "has(self.workloadExec)",
+        "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)",
         "spec.hooks.beforeSnapshot[].workloadExec is required"
     ),
     rule(
         "spec.hooks.afterSnapshot[]",
-        "has(self.workloadExec)",
+        "has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)",
         "spec.hooks.afterSnapshot[].workloadExec is required"
     ),
     rule(

@@ -276,6 +276,7 @@ async fn back_up_with_crash(method: &str, at: usize, fault: Handling) -> usize {
             Handling::Normal
         }
     }));
+    test.fixture.ctx.client = client.clone();
     test.fixture.ctx.writer = Writer::new(client, Leadership::always());
     let key = ObjectKey::new("backup", "a");
     for _ in 0..22 {

@@ -213,6 +213,8 @@ async fn retention_and_mass_prune_hold_apply_per_target() {
     ] {
         backups(&fixture, repository, pvc, count);
     }
+    // Backups that retention sees for the first time would make up for the prunes.
+    fixture.retention().await;
     assert_eq!(
         keep_one(&fixture).await,
         ["far-logs-1", "nas-data-1", "nas-data-2"]
