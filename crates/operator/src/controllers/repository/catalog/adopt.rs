@@ -154,7 +154,10 @@ pub fn decide<'a>(
         let (key, matching) = (adopter.key(), &policies[&adopter.source]);
         let ambiguity = ambiguities.about(&key, &adopter.source);
         let (mut selected, mut contested, mut paused) = (Vec::new(), false, None);
-        for listed in by_source.get(&adopter.source).into_iter().flatten() {
+        for listed in candidates(
+            inputs,
+            by_source.get(&adopter.source).cloned().unwrap_or_default(),
+        ) {
             let protection = protection_of(&listed.snapshot_id);
             match evaluate(inputs, adopter, listed, matching.len() > 1, ambiguity.is_some()) {
                 Adoption::Adopt { policy, pinned } => selected.push(Adoptee {
@@ -198,6 +201,18 @@ fn merge_reports(next: &mut PolicyReport, report: &mut PolicyReport) -> bool {
     same
 }
 
+/// Leaves out the untagged snapshots of a source that another cluster also backs up. They may be that cluster's history
+/// from before its migration to Holdfast.
+fn candidates<'a>(inputs: &Inputs<'_>, mut of_source: Vec<&'a ListedSnapshot>) -> Vec<&'a ListedSnapshot> {
+    if of_source
+        .iter()
+        .any(|listed| tagged(inputs, listed) == Tagged::OtherCluster)
+    {
+        of_source.retain(|listed| listed.cluster.is_some());
+    }
+    of_source
+}
+
 fn evaluate(
     inputs: &Inputs<'_>,
     adopter: &AdoptingPolicy,
@@ -205,12 +220,7 @@ fn evaluate(
     contested: bool,
     ambiguous: bool,
 ) -> Adoption {
-    let tagged = match listed.cluster.as_deref() {
-        None => Tagged::Untagged,
-        Some(cluster) if cluster == inputs.cluster => Tagged::ThisCluster,
-        Some(_) if is_of_replaced_cluster(inputs, listed) => Tagged::ReplacedCluster,
-        Some(_) => Tagged::OtherCluster,
-    };
+    let tagged = tagged(inputs, listed);
     let entry = inputs.journal.get(listed);
     let remembered = if inputs.incomplete {
         JournalEntry::Unreadable
@@ -291,7 +301,8 @@ fn pruned_immediately(
     let pruned: BTreeSet<String> = retain(&all, keep.as_ref()).prune.into_iter().collect();
     // The acknowledgement asks for these prunes. A prune that keeps the data would only be adopted again.
     let may_prune = |entry: &Adoptee<'_>| {
-        entry.deletion_policy == DeletionPolicy::Delete && is_of_replaced_cluster(inputs, entry.listed)
+        entry.deletion_policy == DeletionPolicy::Delete
+            && tagged(inputs, entry.listed) == Tagged::ReplacedCluster
     };
     let ids = selected
         .iter()
@@ -300,9 +311,13 @@ fn pruned_immediately(
     ids.filter(|id| pruned.contains(&adopted::uid(id))).collect()
 }
 
-fn is_of_replaced_cluster(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> bool {
-    let other = listed.cluster.as_ref().filter(|id| *id != inputs.cluster);
-    other.is_some_and(|id| inputs.repository.replaced_clusters().contains(id))
+fn tagged(inputs: &Inputs<'_>, listed: &ListedSnapshot) -> Tagged {
+    match &listed.cluster {
+        None => Tagged::Untagged,
+        Some(id) if id == inputs.cluster => Tagged::ThisCluster,
+        Some(id) if inputs.repository.replaced_clusters().contains(id) => Tagged::ReplacedCluster,
+        Some(_) => Tagged::OtherCluster,
+    }
 }
 
 fn identity(source: &Source) -> Identity<'_> {

@@ -629,3 +629,13 @@ fn only_replaced_clusters_are_adopted_for_pruning() {
         assert_eq!(ids(&planned(&listing, &given, &repository)), expected);
     }
 }
+
+#[test]
+fn untagged_history_is_left_to_another_cluster_that_continues_it() {
+    let listing = [(None, 4), (Some("live"), 3)].map(|(cluster, days)| ListedSnapshot {
+        cluster: cluster.map(str::to_owned),
+        ..listed(&days.to_string(), days)
+    });
+    assert_eq!(adopts(&listing[..1], vec![adopter(|_| {})]), ["4"]);
+    assert!(adopts(&listing, vec![adopter(|_| {})]).is_empty());
+}
