@@ -230,3 +230,29 @@ fn is_repository_blob(id: &str) -> bool {
             .strip_prefix(['x', 'n', 'm', 'l'])
             .is_some_and(|rest| rest.len() >= 32 && consists_of(rest, b"-_nrs"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::is_repository_blob;
+
+    #[test]
+    fn only_kopia_blob_ids_may_be_deleted() {
+        let hash = "bba143b33f4a45f79863443e47b07318";
+        for id in [
+            "xe12",
+            "xw1766657326",
+            "xn0_#-s8f63-c1",
+            "xs3_#-s8f63-c2",
+            "xr0_7_#-s8f63-c1",
+            "n#",
+            "q#-s8f63",
+            "s#",
+            "_log_20261225_#",
+        ] {
+            assert!(is_repository_blob(&id.replace('#', hash)), "{id}");
+        }
+        for id in ["notes", "xen", "photos/", "x#/", "p#.jpg"] {
+            assert!(!is_repository_blob(&id.replace('#', hash)), "{id}");
+        }
+    }
+}

@@ -231,3 +231,41 @@ fn kopia_occupied_destination_is_rejected_unchanged() {
     .unwrap();
     assert_rejected("another repository");
 }
+
+#[test]
+fn kopia_copy_follows_maintenance() {
+    let Some((fixture, taken)) = with_backup() else {
+        return;
+    };
+    let kopia = |arguments: &str| {
+        let output = std::process::Command::new(std::env::var_os("KOPIA_BIN").unwrap())
+            .args(arguments.split(' '))
+            .env_clear()
+            .env("HOME", fixture.path("home"))
+            .env("KOPIA_PASSWORD", crate::support::PASSWORD)
+            .env("KOPIA_CHECK_FOR_UPDATES", "false")
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    write(&fixture, "source/garbage");
+    let pruned = fixture.back_up(1..2).remove(0);
+    replicate(&fixture, None);
+    assert_eq!(fixture.run(batch(vec![member(&pruned)])).result_codes(), "D");
+    kopia(&format!(
+        "repository connect filesystem --path={}",
+        fixture.path("repository").display()
+    ));
+    kopia("maintenance run --full --force --safety=none");
+    let rules = DeleteExtra {
+        deleted: [snapshot_key(&source(), pruned.start_time)].into(),
+        ..DeleteExtra::default()
+    };
+    let result = replicate(&fixture, Some(rules));
+    assert!(
+        matches!(result, Replicated::Copied { deleted: 1.., .. }),
+        "{result:?}"
+    );
+    assert_eq!(files(&fixture, "copy").len(), files(&fixture, "repository").len());
+    assert_copy_restores(&fixture, &taken);
+}

@@ -6,7 +6,7 @@ mod seaweed;
 mod weed;
 
 use crate::conformance::{self, Fixture, PASSWORD, back_up, password};
-use holdfast_engine::kopia::Kopia;
+use holdfast_engine::kopia::{Kopia, Replica};
 use holdfast_engine::restic::Restic;
 use holdfast_engine::{
     Bucket, Engine, EngineError, ErrorClass, Location, Password, Repository, S3Credentials,
@@ -487,4 +487,48 @@ fn kopia_prefix_without_slash_is_used_as_written() {
         .reclaim(holdfast_engine::Effort::Full, None)
         .unwrap_err();
     assert!(error.to_string().contains("_2020.tar"), "{error}");
+}
+
+#[test]
+fn kopia_replicates_between_servers_with_different_credentials() {
+    let Some(kopia) = kopia() else { return };
+    let (fixture, remote) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let mut repository = InBuckets::new(&kopia)
+        .create(&fixture.repository(), &password())
+        .unwrap();
+    back_up(&fixture, repository.as_mut(), &["one"]);
+    let (root, objects) = (remote.path().to_owned(), remote.path().join("copy"));
+    let (server, ca) = with_tls(listen(async move |listener| {
+        let _ = s3::serve_with_errors(listener, &root, "far-id", "far-secret", Arc::new(|_| None)).await;
+    }));
+    let keys = S3Credentials {
+        id: "far-id".to_owned(),
+        secret: Password::new("far-secret"),
+        session: None,
+    };
+    let at = Location::Bucket(Bucket {
+        keys,
+        disable_tls: false,
+        ca_bundle: Some(ca),
+        ..bucket(server, "copy", "a-")
+    });
+    let source = &*repository.as_kopia().unwrap();
+    let open = || Replica::open(source, &at, &password());
+    let assert_foreign_object_is_rejected = || {
+        fs::write(objects.join("a-photo.jpg"), "x").unwrap();
+        let error = open().err().unwrap();
+        assert!(error.to_string().contains("photo.jpg"), "{error}");
+        fs::remove_file(objects.join("a-photo.jpg")).unwrap();
+    };
+    fs::create_dir(&objects).unwrap();
+    fs::write(objects.join("neighbour"), "x").unwrap();
+    assert_foreign_object_is_rejected();
+    assert!(!objects.join("a-kopia.repository").exists());
+    open().unwrap().copy(2).unwrap();
+    assert_foreign_object_is_rejected();
+
+    let extra = objects.join(format!("a-p{}", "0".repeat(32)));
+    fs::write(&extra, "x").unwrap();
+    assert_eq!(open().unwrap().delete_extra().unwrap(), source.list().unwrap());
+    assert!(!extra.exists() && objects.join("neighbour").exists());
 }
