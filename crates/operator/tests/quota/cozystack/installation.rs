@@ -159,7 +159,14 @@ impl Cozystack {
             "{}",
             String::from_utf8_lossy(&output.stderr)
         );
-        String::from_utf8_lossy(&output.stdout)
+        // The YAML parser rejects the charts' long runs of comments.
+        let text = String::from_utf8_lossy(&output.stdout);
+        let lines: Vec<&str> = text
+            .lines()
+            .filter(|line| !line.trim_start().starts_with('#'))
+            .collect();
+        lines
+            .join("\n")
             .split("\n---\n")
             .filter(|document| document.contains("apiVersion:"))
             .map(|document| serde_saphyr::from_str(document).expect("YAML"))
