@@ -24,9 +24,10 @@ use std::collections::BTreeMap;
     printcolumn = r#"{"name":"Policy","type":"string","jsonPath":".spec.policyRef.name"}"#,
     printcolumn = r#"{"name":"Phase","type":"string","jsonPath":".status.phase"}"#,
     printcolumn = r#"{"name":"Origin","type":"string","jsonPath":".status.origin"}"#,
-    printcolumn = r#"{"name":"Size","type":"string","jsonPath":".status.display.size"}"#,
-    printcolumn = r#"{"name":"Duration","type":"string","jsonPath":".status.display.duration"}"#,
-    printcolumn = r#"{"name":"ID","type":"string","jsonPath":".status.display.id"}"#,
+    // A column shows the first match, so Snapshots that predate `status.display` show the raw values.
+    printcolumn = r#"{"name":"Size","type":"string","jsonPath":".status['display.size','stats.sizeBytes']"}"#,
+    printcolumn = r#"{"name":"Duration","type":"string","jsonPath":".status['display.duration','timing.durationSeconds']"}"#,
+    printcolumn = r#"{"name":"ID","type":"string","jsonPath":".status['display.id','snapshot.kopiaSnapshotID']"}"#,
     printcolumn = r#"{"name":"Snapshot","type":"string","priority":1,"jsonPath":".status.snapshot.kopiaSnapshotID"}"#,
     printcolumn = r#"{"name":"Bytes","type":"integer","priority":1,"jsonPath":".status.stats.sizeBytes"}"#,
     printcolumn = r#"{"name":"Held","type":"string","priority":1,"jsonPath":".status.conditions[?(@.type=='DeletionHeld')].status"}"#,

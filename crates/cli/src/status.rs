@@ -13,7 +13,7 @@ use kube::ResourceExt as _;
 use serde::Serialize;
 
 use crate::connect::Connection;
-use crate::doctor::{Finding, Severity, checks};
+use crate::doctor::{Finding, checks};
 use crate::inventory::{Inventory, Limit, conditions_of};
 use crate::objects::Scope;
 use crate::output::{Output, cell, table};
@@ -220,11 +220,12 @@ impl Report {
                 shown.join(", ")
             ));
         }
-        let errors = self
-            .problems
-            .iter()
-            .filter(|finding| finding.severity == Severity::Error);
-        lines.extend(errors.take(limit).map(|finding| finding.headline(style)));
+        lines.extend(
+            self.problems
+                .iter()
+                .take(limit)
+                .map(|finding| finding.headline(style)),
+        );
         lines.push(match self.problems.as_slice() {
             [] => style.good("No problems found."),
             found => format!(
@@ -284,6 +285,9 @@ fn policy_rows(
             let mut state = state(&status.conditions);
             if state == "Ready" && failures.last().copied() > last_good {
                 "BackupFailed".clone_into(&mut state);
+            }
+            if state == "Ready" && last_good.is_none() {
+                "NoBackup".clone_into(&mut state);
             }
             rows.push(PolicyRow {
                 namespace: policy.namespace(),

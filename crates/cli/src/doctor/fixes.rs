@@ -86,6 +86,9 @@ fn commands(finding: &Finding, kind: &Kind, object: &DynamicObject) -> Option<Ve
         "ReplicationFailed" | "MaintenanceFailed" | "SourceDamaged" => {
             format!("kubectl holdfast logs {this}")
         }
+        "MaintenanceDisabled" => format!(
+            r#"kubectl patch {this} --type=merge -p '{{"spec":{{"maintenance":{{"enabled":true}}}}}}'"#
+        ),
         "ReleaseWaits" => format!("kubectl holdfast quota approve {}", object.name_any()),
         reason if reason.contains("Quota") => format!("kubectl holdfast quota -n {namespace}"),
         _ if failed && kind.name == "Snapshot" => {
