@@ -366,3 +366,37 @@ async fn backup_requests_a_daily_scan_and_records_its_bucket() {
         "{artifacts:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_source_of_a_policy_replaces_only_its_own_snapshots() {
+    let cluster = Cluster::new(2, json!({ QUOTA_COUNT: "2" })).await;
+    let Fixture { server, .. } = &cluster.fixture;
+    server.edit(&snapshot_path("s1"), |s| {
+        s["status"]["snapshot"]["identity"]["sourcePath"] = json!("/pvc/logs")
+    });
+    let sources = ["new", "data", "logs"];
+    for name in sources {
+        cluster.fixture.run(name);
+        server.edit(&snapshot_path(name), |s| {
+            s["spec"]["pvc"] = json!({ "name": name })
+        });
+        server.put(
+            &format!("/api/v1/namespaces/backup/persistentvolumeclaims/{name}"),
+            json!({ "metadata": { "name": name } }),
+        );
+    }
+    cluster.fixture.policy(1, 2);
+    server.edit(
+        &snapshot_path("p").replace("/snapshots/", "/snapshotpolicies/"),
+        |p| {
+            p["spec"]["sources"] = sources
+                .iter()
+                .map(|name| json!({ "pvc": { "name": name } }))
+                .collect();
+            p["spec"]["groupBy"] = json!("None");
+        },
+    );
+    for (name, reason) in sources.into_iter().zip(["QuotaExceeded", "Running", "Running"]) {
+        assert_eq!(cluster.reconcile(name).await, reason, "{name}");
+    }
+}
