@@ -280,3 +280,21 @@ async fn deleted_job_of_a_destructive_restore_is_not_recreated() {
         assert_eq!(fixture.server.get(&job).is_none(), overwrite);
     }
 }
+
+#[tokio::test]
+async fn waiting_deletion_reports_a_later_pod_rejection() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", Value::Null);
+    fixture.reconcile().await;
+    fixture.reconcile().await;
+    let blocked = || {
+        fixture.condition(
+            &fixture.server.get(&snapshot_path("a")).unwrap(),
+            "DeletionBlocked",
+        )
+    };
+    assert_eq!(blocked().1, "JobNotStarted");
+    reject_pods(&fixture, &fixture.job().unwrap().0, 30);
+    fixture.reconcile().await;
+    assert!(blocked().2.contains("limits.cpu"), "{:?}", blocked());
+}

@@ -77,7 +77,7 @@ impl Reconciler<'_> {
             return Some(update.held(decision.verdict.reason(), &message(), decision.repository.clone()));
         }
         Some(match decision.waits_for() {
-            Some(wait) if should_report(wait, view, report_short) => {
+            Some(wait) if should_report(wait, view, report_short) || self.has_new_cause(wait, view) => {
                 update.blocked(wait.reason(), &self.wait_message(wait, message()))
             }
             Some(_) => update,
@@ -98,9 +98,25 @@ impl Reconciler<'_> {
         created.is_some_and(|t| self.now.duration_since(t.0) > SLOW_JOB)
     }
 
+    /// Why a slow delete Job has not started.
+    fn startup_obstacle(&self, wait: Wait) -> Option<&str> {
+        let cause = self.observed.jobs.first()?.pending_reason.as_str();
+        (wait == Wait::JobNotStarted && self.job_is_slow() && !cause.is_empty()).then_some(cause)
+    }
+
+    /// Compares only the summary before the colon, because the details name a different pod on every attempt.
+    fn has_new_cause(&self, wait: Wait, view: &SnapshotView) -> bool {
+        let summary = self
+            .startup_obstacle(wait)
+            .and_then(|cause| cause.split_once(':'));
+        let mut reported = view.status.iter().flat_map(|status| &status.conditions);
+        summary.is_some_and(|(summary, _)| {
+            !reported.any(|c| c.type_ == DELETION_BLOCKED && c.message.contains(summary))
+        })
+    }
+
     fn wait_message(&self, wait: Wait, message: String) -> String {
-        let cause = self.observed.jobs.first().map_or("", |job| &job.pending_reason);
-        if wait == Wait::JobNotStarted && self.job_is_slow() && !cause.is_empty() {
+        if let Some(cause) = self.startup_obstacle(wait) {
             format!("{}: {cause}", message.trim_end_matches('.'))
         } else if matches!(wait, Wait::RepositoryBackingOff(_)) {
             // Omits the retry time, which would rewrite every Snapshot after each attempt.
