@@ -44,12 +44,7 @@ fn api(tenant: &Tenant, value: &Value) -> Api<DynamicObject> {
     let version = value["apiVersion"].as_str().expect("a version");
     let (group, version) = version.split_once('/').unwrap_or(("", version));
     let kind = value["kind"].as_str().expect("a kind");
-    // An application kind may have the same name as a strategy kind.
-    let plural = if group == "apps.cozystack.io" {
-        format!("{}s", kind.to_lowercase())
-    } else {
-        plural(kind)
-    };
+    let plural = plural(kind);
     let resource = ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), &plural);
     match value["metadata"]["namespace"].as_str() {
         Some(namespace) => Api::namespaced_with(tenant.fixture.client.clone(), namespace, &resource),
@@ -64,7 +59,10 @@ async fn cozystack_manifests_are_applied_and_counted() {
     };
     let client = tenant.fixture.client.clone();
     let namespaces: Api<Namespace> = Api::all(client.clone());
-    let of_manifests = ["tenant-root", "tenant-acme", "tenant-acme-dev", "tenant-beta"];
+    // The Cozystack tests share the root tenant, so this test does not delete it.
+    let root = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": { "name": "tenant-root" } });
+    super::operator::apply(&client, "Namespace", "v1", "namespaces", root).await;
+    let of_manifests = ["tenant-acme", "tenant-acme-dev", "tenant-beta"];
     for name in of_manifests {
         let namespace: Namespace =
             serde_json::from_value(json!({ "metadata": { "name": name } })).expect("a Namespace");
@@ -74,7 +72,7 @@ async fn cozystack_manifests_are_applied_and_counted() {
             .expect("created");
     }
     for kind in ["Bucket", "MariaDB", "MongoDB", "Postgres", "Tenant"] {
-        let plural = format!("{}s", kind.to_lowercase());
+        let plural = plural(kind);
         install_crd(
             &client,
             permissive("apps.cozystack.io", "v1alpha1", kind, &plural, "Namespaced"),
