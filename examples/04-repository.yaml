@@ -16,6 +16,9 @@ spec:
       name: backups
   create:
     enabled: true
+  # Frees the space of deleted snapshots. With Restic, enable it in only one cluster per repository.
+  maintenance:
+    enabled: true
   deletionProtection:
     threshold: 10
     # Also holds deletions that arrive a few at a time.

@@ -22,7 +22,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Name of a SnapshotPolicy, or KIND/NAME such as snapshot/NAME or restore/NAME.
+    /// Name of a SnapshotPolicy, Snapshot or Restore, or KIND/NAME such as maintenance/NAME.
     object: String,
     /// Stream the log.
     #[arg(short, long)]
@@ -34,7 +34,15 @@ pub struct Args {
 
 /// Runs `logs`.
 pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
-    let (kind, object) = Kind::get(connection, &args.object).await?;
+    let mut found = Kind::get(connection, &args.object).await;
+    for kind in ["snapshot", "restore"] {
+        if found.is_err() && !args.object.contains('/') {
+            found = Kind::get(connection, &format!("{kind}/{}", args.object))
+                .await
+                .or(found);
+        }
+    }
+    let (kind, object) = found?;
     let (name, namespace) = (object.name_any(), object.namespace());
     let mut uids = Vec::from_iter(object.uid());
     if kind.name == "SnapshotPolicy" {

@@ -311,7 +311,8 @@ fn show_bytes(bar: &ProgressBar, done: i64, total: Option<i64>, estimate: Option
             total,
             "{prefix} {bar:24} {bytes} of {total_bytes}, {elapsed}\n  {msg}",
         ),
-        (None, Some(estimate)) if done <= estimate => (
+        // Allow for some growth, and for kopia rounding its counts.
+        (None, Some(estimate)) if done - done / 10 <= estimate => (
             estimate,
             "{prefix} {bar:24} {bytes} of about {total_bytes}, {elapsed}\n  {msg}",
         ),

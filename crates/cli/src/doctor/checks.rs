@@ -52,8 +52,9 @@ const BRIEF: &[&str] = &[
 pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
     let mut findings = of_objects(inventory, now);
     let all_schedules = inventory.typed::<SnapshotSchedule>();
-    for policy in inventory.typed::<SnapshotPolicy>() {
-        if !all_schedules.iter().any(|schedule| schedules(schedule, &policy)) {
+    let policies = inventory.typed::<SnapshotPolicy>();
+    for policy in &policies {
+        if !all_schedules.iter().any(|schedule| schedules(schedule, policy)) {
             let object = format!(
                 "snapshotpolicy/{} -n {}",
                 policy.name_any(),
@@ -71,14 +72,23 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
         .iter()
         .filter(|limit| limit.used >= Some(limit.hard))
     {
+        // Retention can keep a policy running exactly at the limit. A Snapshot that has to wait reports that itself.
+        let has_policy = policies
+            .iter()
+            .any(|policy| policy.metadata.namespace.as_ref() == Some(&limit.namespace));
+        let severity = if has_policy && limit.used == Some(limit.hard) {
+            Warning
+        } else {
+            Error
+        };
         let object = format!("resourcequota/{} -n {}", limit.name, limit.namespace);
         let message = format!(
-            "{} is at {}. If the quota is enforced, new backups do not run.",
+            "{} is at {}. If the quota is enforced, backups that add to the usage do not run.",
             limit.resource,
             limit.usage()
         );
         findings.push(
-            Finding::new(Error, &object, "QuotaReached", &message)
+            Finding::new(severity, &object, "QuotaReached", &message)
                 .command(format!(
                     "kubectl holdfast quota -n {}  # shows how to free space",
                     limit.namespace
@@ -333,6 +343,13 @@ mod tests {
         let policy = json!({ "repository": { "name": "vault" }, "sources": [{ "pvc": { "name": "db" } }] });
         for (kind, status, reason, message, expected) in [
             ("Ready", "True", "PolicyReady", "", None),
+            (
+                "IdentityChangeHeld",
+                "True",
+                "Held",
+                "Path /kubectl delete x --overwrite. Run: kubectl annotate x --overwrite",
+                Some((Error, "kubectl describe")),
+            ),
             ("Ready", "False", "Running", "Job x is running.", None),
             ("MassPruneHeld", "False", "None", "", None),
             (
@@ -404,7 +421,7 @@ mod tests {
         let reasons = Vec::from_iter(all(&inventory, now()).into_iter().map(|finding| finding.reason));
         assert_eq!(
             reasons,
-            ["NotReconciled", "UndecodableObject", "QuotaReached", "NoSchedule"]
+            ["NotReconciled", "UndecodableObject", "NoSchedule", "QuotaReached"]
         );
         assert_eq!(operator(None, "x").unwrap().severity, Error);
     }

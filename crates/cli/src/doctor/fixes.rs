@@ -49,9 +49,11 @@ fn commands(finding: &Finding, kind: &Kind, object: &DynamicObject) -> Option<Ve
         }
         c::DELETION_HELD | c::DELETION_BLOCKED | c::STATUS_LOST => format!("kubectl holdfast why {this}"),
         c::STORAGE_AT_RISK => message[message.rfind("kubectl patch pv ")?..].to_owned(),
-        reason if reason.ends_with("Held") || reason == c::KEPT_MEMORY_INCOMPLETE => {
-            // The operator's command follows any names that the message quotes.
-            command_in(&message[message.rfind("kubectl ")?..])?
+        // A second command can only come from a name or path that a tenant chose.
+        c::MASS_PRUNE_HELD | c::IDENTITY_CHANGE_HELD | c::KEPT_MEMORY_INCOMPLETE
+            if message.matches("kubectl ").count() == 1 =>
+        {
+            command_in(message)?
         }
         "Suspended" => format!("kubectl holdfast resume {this}"),
         "PolicySuspended" => format!("kubectl holdfast resume {}", policy?),
@@ -86,7 +88,7 @@ fn commands(finding: &Finding, kind: &Kind, object: &DynamicObject) -> Option<Ve
         "ReplicationFailed" | "MaintenanceFailed" | "SourceDamaged" => {
             format!("kubectl holdfast logs {this}")
         }
-        "MaintenanceDisabled" => format!(
+        "MaintenanceDisabled" | "MaintenanceNotConfigured" => format!(
             r#"kubectl patch {this} --type=merge -p '{{"spec":{{"maintenance":{{"enabled":true}}}}}}'"#
         ),
         "ReleaseWaits" => format!("kubectl holdfast quota approve {}", object.name_any()),

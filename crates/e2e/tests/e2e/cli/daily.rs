@@ -43,6 +43,7 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
         .expect("backup data --name first --timeout 4m", 0, "KiB")
         .await?;
     tenant.expect("logs data", 0, "taken").await?;
+    tenant.expect("logs first", 0, "taken").await?;
     let listed: Value = serde_json::from_str(&viewer.expect("snapshots -o json", 0, "first").await?)?;
     let status = &listed["items"][0]["status"];
     let size = status["display"]["size"].as_str().context("no display size")?;
