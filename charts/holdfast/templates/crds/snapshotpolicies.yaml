@@ -302,7 +302,7 @@ spec:
                       - message: "spec.hooks.afterSnapshot[].httpRequest is not supported by this release: use workloadExec"
                         rule: "!has(self.httpRequest)"
                       - message: spec.hooks.afterSnapshot[].workloadExec is required
-                        rule: has(self.workloadExec)
+                        rule: has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)
                     maxItems: 16
                     type: array
                   beforeSnapshot:
@@ -398,7 +398,7 @@ spec:
                       - message: "spec.hooks.beforeSnapshot[].httpRequest is not supported by this release: use workloadExec"
                         rule: "!has(self.httpRequest)"
                       - message: spec.hooks.beforeSnapshot[].workloadExec is required
-                        rule: has(self.workloadExec)
+                        rule: has(self.workloadExec) || has(self.runJob) || has(self.httpRequest)
                     maxItems: 16
                     type: array
                 type: object
