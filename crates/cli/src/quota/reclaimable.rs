@@ -79,7 +79,8 @@ impl Remedy {
             }
             Self::DeleteBytes => {
                 "the Backups are deleted but the driver keeps their data: delete the data from the \
-                 bucket (quota is freed after two complete listings), or write the artifacts off"
+                 bucket (quota is freed after two complete listings; a large release needs approval), \
+                 or write the artifacts off"
             }
             Self::DeleteBackups => "delete the Backups; the backup driver then deletes their data",
             Self::DeleteBackupsAndBytes => {
