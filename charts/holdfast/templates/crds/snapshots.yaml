@@ -30,13 +30,13 @@ spec:
     - jsonPath: .status.origin
       name: Origin
       type: string
-    - jsonPath: .status.display.size
+    - jsonPath: .status['display.size','stats.sizeBytes']
       name: Size
       type: string
-    - jsonPath: .status.display.duration
+    - jsonPath: .status['display.duration','timing.durationSeconds']
       name: Duration
       type: string
-    - jsonPath: .status.display.id
+    - jsonPath: .status['display.id','snapshot.kopiaSnapshotID']
       name: ID
       type: string
     - jsonPath: .status.snapshot.kopiaSnapshotID
