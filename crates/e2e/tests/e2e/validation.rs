@@ -410,6 +410,11 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
         (
             "Restore",
             "spec.mover",
+            Some(json!({ "inheritSecurityContextFrom": {} })),
+        ),
+        (
+            "Restore",
+            "spec.mover",
             Some(json!({ "securityContext": { "runAsUser": -1 } })),
         ),
         (

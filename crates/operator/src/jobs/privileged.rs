@@ -100,6 +100,7 @@ mod tests {
     fn job(mover: &Mover, target: Option<&str>) -> Result<Job, BuildError> {
         let mut mover = mover.clone();
         (mover.privileged, mover.target) = (true, target.map(str::to_owned));
+        mover.op = target.map_or(names::OP_BACKUP, |_| names::OP_RESTORE);
         mover.job()
     }
 

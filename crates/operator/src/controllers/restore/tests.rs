@@ -363,7 +363,7 @@ fn message_distinguishes_unrestored_from_unverified_metadata() {
         done_message(&facts(json!({}), status))
     };
     let none = json!({ "owners": 0, "modes": 0, "times": 0, "xattrs": 0, "specialFiles": 0 });
-    assert!(message_for(none.clone()).ends_with(" bytes)."));
+    assert!(message_for(none.clone()).ends_with("B)."));
     let mut some = none;
     some["owners"] = json!(3);
     assert!(message_for(some).contains("3 file attributes or special files were not restored"));

@@ -98,6 +98,7 @@ async fn backups_survive_stolen_credentials() -> Result<()> {
     live["spec"]["parameters"] = locks("24h");
     live["spec"]["deletionProtection"] = json!({ "threshold": 1 });
     lab.create(live).await?;
+    s.repository_ready().await?;
     lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
         .await?;
     s.back_up("one", POLICY).await?;
