@@ -28,6 +28,7 @@ const WIRING: &[&str] = &["worker", "watch"];
 /// Imports from a higher layer, mostly for the fields of aggregate types.
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository::lock::Locks"),
+    ("context", "jobs::exec::HookRunner"),
     ("settings", "quota::settings"),
     // Shared with the kubectl plugin, and independent of the cached objects.
     ("runtime", "cache::decode"),

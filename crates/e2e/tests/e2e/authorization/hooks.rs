@@ -9,9 +9,10 @@ use serde_json::json;
 async fn hook_author_needs_pods_exec() -> Result<()> {
     with("hooks", async |fixture| {
 let user = fixture.user_without_roles("author").await?.dry();
+let [author, exec] = ["author", "exec"].map(|role| format!("{}-{role}", fixture.namespace));
 let resources = ["snapshotpolicies", "snapshots/status"];
-fixture.role("author", json!([{ "apiGroups": [names::GROUP], "resources": resources, "verbs": ["create", "patch"] }])).await?;
-fixture.bind(&user.name, "Role", "author", "author").await?;
+fixture.role(&author, json!([{ "apiGroups": [names::GROUP], "resources": resources, "verbs": ["create", "patch"] }])).await?;
+fixture.bind(&user.name, "RoleBinding", &author, "author").await?;
 fixture.until("the role to apply", async || user.create(fixture.policy("plain")).await.is_ok()).await?;
 
 let command = json!({ "podSelector": {}, "command": ["sync"] });
@@ -29,8 +30,8 @@ fixture.admin.create(snapshot("forged", json!({}))).await?;
 let status = json!({ "hooks": { "preAttempts": 1, "afterSnapshot": [command] } });
 rejected("a hook in the status", user.patch_status("Snapshot", "forged", status).await, &["pods/exec"])?;
 
-fixture.role("exec", json!([{ "apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"] }])).await?;
-fixture.bind(&user.name, "Role", "exec", "exec").await?;
+fixture.role(&exec, json!([{ "apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"] }])).await?;
+fixture.bind(&user.name, "RoleBinding", &exec, "exec").await?;
 fixture.until("the hook to be accepted", async || edit(change.clone()).await.is_ok()).await
 }).await
 }
