@@ -38,8 +38,8 @@ pub struct Args {
 enum Command {
     /// Show how each installed backup strategy deletes, sizes and prunes its data.
     Capabilities(capabilities::Args),
-    /// Stop counting the data of deleted Backups against quota. Deletes no data. Requires the write-off RBAC
-    /// verb.
+    /// Stop counting the data of deleted Backups or Snapshots against quota. Deletes no data. Requires the
+    /// write-off RBAC verb.
     WriteOff(write_off::Args),
     /// Free the quota of backups that a BackupStore reports as missing from its bucket. Requires the
     /// write-off RBAC verb.

@@ -400,3 +400,54 @@ async fn each_source_of_a_policy_replaces_only_its_own_snapshots() {
         assert_eq!(cluster.reconcile(name).await, reason, "{name}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn admitted_backup_starts_despite_later_usage_or_a_restart() {
+    for restart in [false, true] {
+        let mut cluster = Cluster::new(1, json!({ QUOTA_SIZE: "150" })).await;
+        let server = cluster.fixture.server.clone();
+        cluster.fixture.run("a");
+        cluster.fixture.reconcile_snapshot("a").await;
+        assert_eq!(
+            server.get(&snapshot_path("a")).unwrap()["status"]["phase"],
+            "Running"
+        );
+        assert!(server.under(JOBS).is_empty());
+        if restart {
+            cluster = cluster.restarted();
+        } else {
+            cluster.scan(&[(0, 200)]).await;
+            assert_eq!(cluster.used().await, (200, 1));
+        }
+        assert_eq!(cluster.reconcile("a").await, "Running", "restart: {restart}");
+    }
+}
+
+/// Follows the advice of `kubectl holdfast quota` and `docs/runbooks/storage-near-limit.md`.
+#[tokio::test(start_paused = true)]
+async fn each_advised_action_frees_quota_for_a_waiting_backup() {
+    for action in ["shorten retention", "delete Snapshots", "delete retained data"] {
+        let cluster = Cluster::new(3, json!({ QUOTA_COUNT: "2" })).await;
+        assert_eq!(cluster.request("a").await, "QuotaExceeded");
+        match action {
+            "shorten retention" => {
+                cluster.fixture.policy(2, 2);
+                cluster.fixture.retention().await;
+                cluster.run_delete_job("D").await;
+            }
+            "delete Snapshots" => {
+                cluster.delete("s0");
+                cluster.delete("s1");
+                cluster.run_delete_job("DD").await;
+            }
+            _ => {
+                cluster.fixture.server.remove(&snapshot_path("s0"));
+                cluster.fixture.server.remove(&snapshot_path("s1"));
+                assert_eq!(cluster.used().await, (300, 3));
+                cluster.scan(&[(2, 100)]).await;
+            }
+        }
+        assert!(cluster.used().await.1 < 3, "{action}");
+        assert_eq!(cluster.reconcile("a").await, "Running", "{action}");
+    }
+}

@@ -161,10 +161,6 @@ async fn report_blocked(
         State::Reconciling
     };
     update(ctx, view, |status| {
-        if matches!(reason, Reason::QuotaExceeded | Reason::QuotaUnknown) {
-            // A running Snapshot reserves quota, so two of them could wait for each other.
-            (status.phase, status.job) = (Some(SnapshotPhase::Pending), None);
-        }
         let mut list = ConditionSet::new(&mut status.conditions, &view.metadata, now);
         list.set_state(state, reason.as_str(), &message);
         if let Some((_, kind)) = DETAIL_CONDITIONS.iter().find(|(r, _)| *r == reason) {

@@ -37,7 +37,10 @@ pub async fn admit(
     if limited == Some(true) {
         request_scan(ctx, &inputs.repository).await;
     }
-    if !ctx.settings.quota.enforcement || limited == Some(false) {
+    // A running backup holds its reservation while it prepares its Job. Rejecting it now would discard its
+    // VolumeSnapshot and repeat its hooks.
+    let admitted = view.phase() == Some(SnapshotPhase::Running);
+    if admitted || !ctx.settings.quota.enforcement || limited == Some(false) {
         return Ok(());
     }
     if limited.is_none() {
