@@ -843,7 +843,7 @@ impl State {
             .flatten()
             .filter_map(|key| self.snapshots.get(key))
             .filter(|view| view.metadata.deletion_timestamp.is_none())
-            .filter(|view| view.spec.repository.is_none() || self.could_belong_to(view, queue))
+            .filter(|view| self.could_belong_to(view, queue))
             .cloned()
             .collect()
     }

@@ -143,8 +143,10 @@ pub(super) fn limit_loss(facts: &Facts, decision: &mut Decision, now: Timestamp)
                     ended_at: ended_at(view, now)?,
                     adopted: view.status.as_ref()?.origin == Some(Origin::Adopted),
                     fate: match deleted.contains(view.uid()) {
-                        true if belongs(view) => Fate::Deleted,
-                        true => Fate::DeletedElsewhere,
+                        _ if !belongs(view) => Fate::Ignored,
+                        true => Fate::Deleted,
+                        // Until the annotation expires, a tenant can delete this Snapshot without being counted.
+                        false if view.annotation(names::PRUNED_AT).is_some() => Fate::Ignored,
                         false => Fate::Kept,
                     },
                 })

@@ -20,8 +20,8 @@ pub enum Fate {
     Kept,
     /// The data would be deleted.
     Deleted,
-    /// The data would be deleted, but counts toward another source's budget.
-    DeletedElsewhere,
+    /// Neither a loss nor a remaining snapshot of its day: it belongs to another source, or is already marked as pruned.
+    Ignored,
 }
 
 /// A successful snapshot that retention considers.
@@ -64,6 +64,9 @@ pub struct PruneBudget {
     held: BTreeSet<u64>,
     /// New backups that have not replaced a prune. Carried over only during a hold.
     credit: usize,
+    /// Approval values that have ended a hold. The annotation stays on the policy, and must not end another.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    used: BTreeSet<String>,
 }
 
 /// Pruning needs approval.
@@ -116,13 +119,7 @@ impl PruneBudget {
             {
                 self.held.clone_from(&due);
             }
-            // A tenant chooses the held set, and with a weak hash could make it match an earlier approval.
-            let keys: Vec<u8> = self.held.iter().flat_map(|key| key.to_be_bytes()).collect();
-            let value: String = Sha256::digest(keys)
-                .iter()
-                .take(12)
-                .map(|b| format!("{b:02x}"))
-                .collect();
+            let value = self.approval_value();
             if approval != Some(value.as_str()) {
                 return Some(Hold {
                     prunes: due.len(),
@@ -133,6 +130,7 @@ impl PruneBudget {
             }
             due = &due - &std::mem::take(&mut self.held);
             self.losses.clear();
+            self.used.insert(value);
         } else if restored {
             // Hiding the newer Snapshots from the policy for a moment must not end the hold.
             let visible = snapshots.iter().filter(|s| self.held.contains(&s.key()));
@@ -143,6 +141,18 @@ impl PruneBudget {
         self.record(due.len(), lost_days(snapshots, &due, now), now);
         self.allowed = deleted;
         None
+    }
+
+    /// An unused value that identifies the held set. A tenant chooses that set, so the hash must resist collisions.
+    fn approval_value(&self) -> String {
+        let mut input: Vec<u8> = self.held.iter().flat_map(|key| key.to_be_bytes()).collect();
+        loop {
+            input = Sha256::digest(&input).to_vec();
+            let value: String = input.iter().take(12).map(|b| format!("{b:02x}")).collect();
+            if !self.used.contains(&value) {
+                return value;
+            }
+        }
     }
 
     /// Makes the pending prunes count again, to preview a policy that is known to be held.

@@ -333,3 +333,54 @@ async fn each_history_uses_the_threshold_of_its_own_repository() {
     assert_eq!(fixture.pruned_count(), 4);
     assert!(is_true(&fixture, &policy_path(), "MassPruneHeld"));
 }
+
+#[tokio::test]
+async fn snapshots_of_another_source_or_marked_as_pruned_do_not_hide_lost_days() {
+    for other_source in [true, false] {
+        let fixture = with_backups(6, 2 * 24 * 60).await;
+        for n in 0..6 {
+            let original = fixture.server.get(&snapshot_path(&format!("s{n}"))).unwrap();
+            let name = format!("decoy{n}");
+            fixture.kept(&name);
+            fixture.server.edit(&snapshot_path(&name), |s| {
+                s["spec"]["pin"] = json!(true);
+                s["status"]["timing"] = original["status"]["timing"].clone();
+                if other_source {
+                    s["status"]["snapshot"]["identity"]["username"] = json!("other");
+                } else {
+                    s["metadata"]["annotations"] =
+                        json!({ names::PRUNED_BY: "retention", names::PRUNED_AT: Timestamp::now() });
+                }
+            });
+            backup(&fixture, &format!("flood{n}"), 0, 1000);
+        }
+        let before = fixture.pruned_count();
+        fixture.retention().await;
+        assert_eq!(fixture.pruned_count(), before, "{other_source}");
+        assert!(is_true(&fixture, &policy_path(), "MassPruneHeld"));
+    }
+}
+
+/// Each approval resets the day's losses, so replaying one would lift the limit.
+#[tokio::test]
+async fn mass_prune_approval_ends_only_one_hold() {
+    let fixture = with_backups(6, 1).await;
+    set_minimum_age(&fixture);
+    keep_latest(&fixture, 1).await;
+    for _ in 0..3 {
+        let policy = fixture.server.get(&policy_path()).unwrap();
+        let (_, _, message) = fixture.condition(&policy, "MassPruneHeld");
+        for (count, held) in [(1, false), (1, false), (6, false), (1, true)] {
+            fixture.server.edit(&policy_path(), |p| {
+                p["metadata"]["annotations"][names::ALLOW_MASS_PRUNE] = json!(message.split('"').nth(1));
+                p["spec"]["retention"]["keepLatest"] = json!(count);
+            });
+            fixture.retention().await;
+            assert_eq!(
+                is_true(&fixture, &policy_path(), "MassPruneHeld"),
+                held,
+                "{count}"
+            );
+        }
+    }
+}

@@ -4,7 +4,7 @@ use crate::fixture::{Fixture, snapshot_path, watching};
 use crate::server::Server;
 use axum::http::Method;
 use holdfast_api::names;
-use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::foreign::{self, Foreign};
 use holdfast_operator::runtime::write::WriteError;
@@ -274,4 +274,18 @@ async fn invalid_name_in_an_owner_reference_does_not_block_other_deletions() {
         fixture.reconcile().await;
         assert!(fixture.job().is_some(), "{name}");
     }
+}
+
+#[tokio::test]
+async fn outsider_backup_does_not_queue_ahead_of_deletions() {
+    let fixture = Fixture::new(3);
+    fixture.run("pending");
+    copy_to_outsider(&fixture, &policy_path(), "p", |p| {
+        p["spec"]["repository"]["namespace"] = json!("backup")
+    });
+    copy_to_outsider(&fixture, &snapshot_path("pending"), "x", |s| {
+        s["status"]["resolved"] = json!({ "repository": { "name": "own" }, "uniqueId": "own" });
+    });
+    let waiting = fixture.ctx.cache.unfinished_of(&QueueKey::Physical("id".into()));
+    assert_eq!(Vec::from_iter(waiting.iter().map(|s| s.key().name)), ["pending"]);
 }
