@@ -60,11 +60,10 @@ impl<'a> Site<'a> {
         sh::run("install the chart", &mut helm).map(drop)
     }
 
+    /// Runs kubectl in `namespace`, unless the arguments include `-A`.
     pub fn kubectl(&self, namespace: &str, args: &[&str]) -> Result<String> {
-        sh::run(
-            "run kubectl",
-            self.running.kubectl(["--namespace", namespace]).args(args),
-        )
+        let scope = (!args.contains(&"-A")).then(|| format!("--namespace={namespace}"));
+        sh::run("run kubectl", self.running.kubectl(scope).args(args))
     }
 
     /// Reads `kind/name`, or the list of a kind.

@@ -1,7 +1,7 @@
 //! Runs real Kopiur setups from the directory in `HOLDFAST_CORPUS`.
 //!
-//! Every setup is applied and must be valid for the operator. At least ten, which together use every spec field that
-//! any setup uses, then go through backup, verification and restore.
+//! Every setup is applied and must be valid for the operator. At least ten, which together use every top-level spec
+//! field that any setup uses, then go through backup, verification and restore.
 
 mod environment;
 mod setup;
@@ -82,7 +82,8 @@ pub fn run(context: &Context, only: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Greedily selects at least `minimum` candidates that together use every top-level spec field. Nested fields break ties.
+/// Greedily selects at least `minimum` candidates that together use every top-level spec field and `privilegedMode`.
+/// Other nested fields break ties.
 fn cover<T>(candidates: &[T], minimum: usize, fields: impl Fn(&T) -> BTreeSet<String>) -> Vec<&T> {
     let mut rest: Vec<_> = candidates
         .iter()
@@ -91,7 +92,7 @@ fn cover<T>(candidates: &[T], minimum: usize, fields: impl Fn(&T) -> BTreeSet<St
     let top_level = |fields: &BTreeSet<String>| {
         fields
             .iter()
-            .filter(|path| path.matches('.').count() == 1)
+            .filter(|path| path.matches('.').count() == 1 || path.ends_with(".privilegedMode"))
             .count()
     };
     let mut selected = Vec::new();
@@ -196,28 +197,16 @@ fn round_trip(site: &Site<'_>, setup: &Setup, policy: &Value) -> Result<()> {
     let write =
         "umask 077; mkdir -p /data/db; head -c 300000 /dev/urandom >/data/db/rows; date >/data/config";
     let expected = site.exec(ns, pvc, &format!("{write}; {CHECKSUMS}"))?;
-    site.back_up(ns, name(policy), name(policy))?;
-    // A policy with several repositories has further Snapshots.
-    let selector = format!("--selector={}={}", names::CONFIG_LABEL, name(policy));
-    for snapshot in site
-        .kubectl(ns, &["get", "kopiasnap", &selector, "-o=name"])?
-        .lines()
-    {
-        site.wait_phase(ns, snapshot, "Succeeded")?;
-    }
+    back_up(site, policy)?;
 
     let verification = &policy["spec"]["verification"];
     if verification.is_object() {
         site.request(ns, &address(policy), names::RUN_REQUESTED)?;
     }
-    let restore = setup
-        .restore_of(policy)
-        .cloned()
-        .unwrap_or_else(|| workload::default_restore(policy));
-    let restored = format!("{}-restored", name(policy));
-    if setup.restore_of(policy).is_none() {
-        site.apply(std::slice::from_ref(&restore))?;
-    }
+    let (restore, restored) = (
+        populator(site, setup, policy)?,
+        format!("{}-restored", name(policy)),
+    );
     site.apply(&workload::restored(&restore, &restored))?;
     site.wait_phase(ns, &address(&restore), "Completed")?;
     site.wait_phase(ns, &format!("pod/{restored}"), "Running")?;
@@ -235,4 +224,34 @@ fn round_trip(site: &Site<'_>, setup: &Setup, policy: &Value) -> Result<()> {
         )?;
     }
     site.kubectl(ns, &["delete", "pod", pvc, &restored]).map(drop)
+}
+
+/// Returns the setup's Restore for the policy, or creates one.
+fn populator(site: &Site<'_>, setup: &Setup, policy: &Value) -> Result<Value> {
+    if let Some(restore) = setup.restore_of(policy) {
+        return Ok(restore.clone());
+    }
+    let restore = workload::default_restore(policy);
+    site.apply(std::slice::from_ref(&restore))?;
+    Ok(restore)
+}
+
+fn back_up(site: &Site<'_>, policy: &Value) -> Result<()> {
+    let ns = namespace(policy);
+    site.back_up(ns, name(policy), name(policy))?;
+    // A policy with several repositories has further Snapshots.
+    let all = site.get(ns, "kopiasnap")?;
+    let mut repositories = BTreeSet::new();
+    for snapshot in items(&all["items"])
+        .iter()
+        .filter(|s| s["spec"]["policyRef"]["name"] == name(policy))
+    {
+        let status = site.wait_phase(ns, &address(snapshot), "Succeeded")?;
+        repositories.insert(status["resolved"]["uniqueId"].to_string());
+    }
+    ensure!(
+        repositories.len() == items(&policy["spec"]["repositories"]).len().max(1),
+        "a repository got no backup"
+    );
+    Ok(())
 }

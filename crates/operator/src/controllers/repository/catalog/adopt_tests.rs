@@ -253,10 +253,14 @@ fn foreign_recorded_and_recently_deleted_snapshots_are_not_adopted() {
     };
     let repository = repository();
     let plan = planned(&listing, &given, &repository);
-    assert_eq!(ids(&plan), ["untagged"]);
+    assert!(
+        plan.adopt.is_empty(),
+        "the untagged snapshot may be the other cluster's"
+    );
+    assert_eq!(ids(&planned(&listing[1..], &given, &repository)), ["untagged"]);
     assert_eq!(plan.uncertain, 1);
     let discovered: Vec<&str> = plan.create.iter().map(|(_, l)| l.snapshot_id.as_str()).collect();
-    assert_eq!(discovered, ["foreign"]);
+    assert_eq!(discovered, ["foreign", "untagged"]);
 }
 
 #[test]
