@@ -28,6 +28,12 @@ async fn growing_file_and_read_only_directory_are_restored() -> Result<()> {
         "while [ -e writing ]; do echo append >> log; sleep 0.01; done",
     );
     let (written, taken) = tokio::join!(writer, async {
+        sh(
+            &s,
+            DATA_PVC,
+            "timeout 100 sh -c 'until tail -c 7 log | grep -q append; do sleep 1; done'",
+        )
+        .await?;
         let taken = s.back_up("one", POLICY).await;
         sh(&s, DATA_PVC, "rm writing").await.and(taken)
     });
