@@ -6,6 +6,10 @@
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
+/// Start of the message for an unfinished Job whose pod is not running. The reason is the same as for a running
+/// Job, so `kubectl holdfast doctor` relies on this prefix.
+pub const WAITING_FOR_JOB_PREFIX: &str = "Waiting for Job";
+
 /// kstatus: the object has reached its desired state.
 pub const READY: &str = "Ready";
 /// kstatus: reconciliation is in progress.

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result, anyhow};
 use holdfast_cache::decode::Decoded;
+use holdfast_core::deletion::RepositoryKey;
 use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SelfSubjectAccessReview, SelfSubjectAccessReviewSpec,
 };
@@ -187,7 +188,21 @@ pub struct RequestInfo<'a> {
     pub namespace: Option<&'a str>,
 }
 
-impl RequestInfo<'_> {
+impl<'a> RequestInfo<'a> {
+    /// Describes a `get` of a Repository or ClusterRepository.
+    #[must_use]
+    pub fn get_repository(key: &'a RepositoryKey) -> Self {
+        Self {
+            verb: "get",
+            plural: match key {
+                RepositoryKey::Repository { .. } => "repositories",
+                RepositoryKey::ClusterRepository { .. } => "clusterrepositories",
+            },
+            name: Some(key.name()),
+            namespace: key.namespace(),
+        }
+    }
+
     fn scope(&self) -> String {
         self.namespace.map_or_else(
             || "at the cluster scope".to_owned(),

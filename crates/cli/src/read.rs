@@ -207,15 +207,7 @@ impl Reader<'_> {
         key: &'k RepositoryKey,
     ) -> Result<Option<RepositoryView>, (kube::Error, RequestInfo<'k>)> {
         let client = self.connection.client.clone();
-        let request = RequestInfo {
-            verb: "get",
-            plural: match key {
-                RepositoryKey::Repository { .. } => "repositories",
-                RepositoryKey::ClusterRepository { .. } => "clusterrepositories",
-            },
-            name: Some(key.name()),
-            namespace: key.namespace(),
-        };
+        let request = RequestInfo::get_repository(key);
         let found = match key {
             RepositoryKey::Repository { namespace, name } => {
                 let api: Api<Repository> = Api::namespaced(client, namespace);

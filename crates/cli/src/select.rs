@@ -39,15 +39,7 @@ fn at_most_one(found: WaveList) -> Result<WaveList> {
 
 async fn find_by_key(connection: &Connection, key: &RepositoryKey) -> Result<WaveList> {
     let client = connection.client.clone();
-    let request = RequestInfo {
-        verb: "get",
-        plural: match key {
-            RepositoryKey::Repository { .. } => "repositories",
-            RepositoryKey::ClusterRepository { .. } => "clusterrepositories",
-        },
-        name: Some(key.name()),
-        namespace: key.namespace(),
-    };
+    let request = RequestInfo::get_repository(key);
     let wave = match key {
         RepositoryKey::Repository { namespace, name } => {
             let api: Api<Repository> = Api::namespaced(client, namespace);

@@ -277,7 +277,7 @@ fn severity(condition: &Condition, now: Timestamp) -> Option<Severity> {
         (c::READY, "False") if reason == c::MASS_DELETION_HELD => None,
         // The reason stays the same while a Job's pod cannot start.
         (c::READY, "False") if IN_PROGRESS.contains(&reason) => {
-            (overdue && condition.message.starts_with("Waiting for Job")).then_some(Error)
+            (overdue && condition.message.starts_with(c::WAITING_FOR_JOB_PREFIX)).then_some(Error)
         }
         (c::READY, "False") if BRIEF.contains(&reason) => overdue.then_some(Error),
         (c::DELETION_BLOCKED, "True") => overdue.then_some(Error),

@@ -7,6 +7,7 @@ use crate::cache::views::{JobState, JobView};
 use crate::context::{Context, Error};
 pub use crate::repository::lock::pods;
 use crate::runtime::read::list;
+use holdfast_api::conditions::WAITING_FOR_JOB_PREFIX;
 use holdfast_protocol::outcome::Outcome;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, Pod};
@@ -104,7 +105,7 @@ impl MoverJob {
     pub fn progress_message(&self) -> String {
         match self.output.outcome() {
             Ok(_) | Err(NoResult::Running) => format!("Job {} is running.", self.job.key()),
-            Err(cause) => format!("Waiting for Job {}: {cause}.", self.job.key()),
+            Err(cause) => format!("{WAITING_FOR_JOB_PREFIX} {}: {cause}.", self.job.key()),
         }
     }
 

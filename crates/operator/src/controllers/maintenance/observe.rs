@@ -9,7 +9,7 @@ use holdfast_api::maintenance::{CronSpec, FULL_CRON, Maintenance, QUICK_CRON, Ru
 use holdfast_api::repository::Engine;
 use holdfast_api::{conditions, names, shared, validate};
 use holdfast_core::maintenance::{DeletionQueue, Effort, Facts, Reason, Repository, Request, Track};
-use holdfast_core::schedule::Timetable;
+use holdfast_core::schedule::{ScheduleError, Timetable};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
@@ -209,7 +209,7 @@ fn track(view: &Maintenance, effort: Effort, uid: &str) -> Result<Track, String>
         let field = format!("spec.schedule.{}", effort.as_str());
         // Both modes share the time zone field.
         let text = error.to_string();
-        if text.starts_with("spec.schedule.timezone") {
+        if matches!(error, ScheduleError::TimeZone(_)) {
             text
         } else {
             text.replacen("spec.schedule", &field, 1)

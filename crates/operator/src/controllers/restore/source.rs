@@ -250,10 +250,10 @@ fn ownership_error(
         // Namespace names cannot contain a dot.
         let message = if owning_namespace.contains('.') {
             format!(
-                "In a ClusterRepository the hostname determines which namespace owns a snapshot, but \
-             the suffix of {hostname} does not match the repository's spec.identityDefaults.cluster. If \
-             this cluster took the snapshot, create a new Restore with source.snapshotRef or \
-             source.fromPolicy. Otherwise set spec.identityDefaults.cluster to its former value."
+                "Cannot determine which namespace owns the snapshots of hostname {hostname}: the part after \
+                 the dot differs from the ClusterRepository's spec.identityDefaults.cluster. If this cluster \
+                 took the snapshot, create a new Restore with source.snapshotRef or source.fromPolicy. \
+                 Otherwise ask an administrator to set that field to the value it had when the snapshot was taken."
             )
         } else {
             format!(
