@@ -334,7 +334,9 @@ fn docs_mention_only_exported_metrics() {
                 // A prefix such as `cozystack_backup_quota_`.
                 let begins = name.ends_with('_') && exported.keys().any(|known| known.starts_with(&name));
                 assert!(
-                    begins || exported.contains_key(&name),
+                    begins
+                        || exported.contains_key(&name)
+                        || exported.contains_key(&format!("{name}_bucket")),
                     "{} mentions {name}, which is not exported",
                     page.display()
                 );
