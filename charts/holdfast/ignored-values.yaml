@@ -4,17 +4,25 @@ installCRDs: use crds.enabled.
 leaderElection.enabled: leader election is always on.
 metrics.prometheusRule.enabled: use monitoring.prometheusRule.enabled.
 metrics.serviceMonitor.enabled: use monitoring.serviceMonitor.enabled.
+monitoring.prometheusRule.backupStaleAfterSeconds: the ScheduleStalled alert reports overdue backups.
 observability.otlp: Holdfast does not export OpenTelemetry data.
+podDisruptionBudget.minAvailable: the budget always allows one unavailable pod.
 secretProjection.enabled: use features.credentialProjection.enabled.
+webhook.affinity: Holdfast has no separate webhook pod.
 webhook.certManager.enabled: use webhook.tls.mode.
 webhook.enabled: the CRDs validate backup resources.
 webhook.failurePolicy: the quota webhook uses quota.failurePolicy.
+webhook.nodeSelector: Holdfast has no separate webhook pod.
+webhook.podAnnotations: Holdfast has no separate webhook pod.
 webhook.podDisruptionBudget: Holdfast has no separate webhook pod.
 webhook.podLabels: Holdfast has no separate webhook pod.
 webhook.podSecurityContext: Holdfast has no separate webhook pod.
+webhook.priorityClassName: Holdfast has no separate webhook pod.
 webhook.replicaCount: Holdfast has no separate webhook pod.
 webhook.resources: Holdfast has no separate webhook pod.
 webhook.securityContext: Holdfast has no separate webhook pod.
 webhook.serviceMonitor: Holdfast has no separate webhook pod.
 webhook.timeoutSeconds: the quota webhook has a fixed timeout.
+webhook.tolerations: Holdfast has no separate webhook pod.
+webhook.topologySpreadConstraints: Holdfast has no separate webhook pod.
 workerThreads: the operator chooses its thread count.

@@ -79,6 +79,7 @@ monitoring:
     folderAnnotation: grafana_folder
     grafanaOperator:
       enabled: false
+      allowCrossNamespaceImport: true
       matchLabels: {}
       folder: ""
   prometheusRule:
@@ -121,5 +122,6 @@ priorityClassName: ""
 nodeSelector: {}
 tolerations: []
 affinity: {}
+topologySpreadConstraints: []
 extraVolumes: []
 extraVolumeMounts: []

@@ -76,18 +76,22 @@ pub struct Epoch {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refresh_frequency: Option<UnsupportedValue>,
-    /// Not supported yet.
+    /// Number of index blobs that ends an epoch after its minimum duration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub advance_on_count: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(range(min = 10, max = 100000))]
+    pub advance_on_count: Option<u32>,
+    /// Index size in MiB that ends an epoch after its minimum duration.
     #[serde(default, skip_serializing_if = "Option::is_none", rename = "advanceOnSizeMiB")]
-    pub advance_on_size_mib: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(range(min = 1, max = 100000))]
+    pub advance_on_size_mib: Option<u32>,
+    /// Number of epochs between full index checkpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checkpoint_frequency: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(range(min = 1, max = 100000))]
+    pub checkpoint_frequency: Option<u32>,
+    /// Number of old index blobs deleted at the same time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub delete_parallelism: Option<UnsupportedValue>,
+    #[schemars(range(min = 1, max = 100000))]
+    pub delete_parallelism: Option<u32>,
 }
 
 impl Parameters {

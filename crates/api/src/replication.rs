@@ -62,12 +62,12 @@ pub struct SyncOptions {
     /// snapshots that Holdfast did not delete.
     #[serde(default)]
     pub delete_extra: bool,
-    /// Not supported yet.
+    /// Fails instead of starting a new copy if the destination is empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub must_exist: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub must_exist: Option<bool>,
+    /// Copies modification times, if the destination supports them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub times: Option<UnsupportedValue>,
+    pub times: Option<bool>,
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub update: Option<UnsupportedValue>,

@@ -111,7 +111,30 @@ pub fn extension(configured: &str) -> &str {
 pub fn restic_violations(spec: &SnapshotPolicySpec) -> Vec<&'static str> {
     let compression = spec.compression.clone().unwrap_or_default();
     let errors = spec.error_handling.clone().unwrap_or_default();
+    let verification = spec.verification.clone().unwrap_or_default();
+    let quick = verification.quick.unwrap_or_default();
+    let deep = verification.deep.unwrap_or_default();
     [
+        (
+            quick.parallel.is_some(),
+            "spec.verification.quick.parallel requires a Kopia repository: remove the field",
+        ),
+        (
+            quick.file_parallelism.is_some(),
+            "spec.verification.quick.fileParallelism requires a Kopia repository: remove the field",
+        ),
+        (
+            quick.file_queue_length.is_some(),
+            "spec.verification.quick.fileQueueLength requires a Kopia repository: remove the field",
+        ),
+        (
+            quick.max_errors.is_some(),
+            "spec.verification.quick.maxErrors requires a Kopia repository: remove the field",
+        ),
+        (
+            deep.parallel.is_some(),
+            "spec.verification.deep.parallel requires a Kopia repository: remove the field",
+        ),
         (
             compression.compressor.is_some_and(|name| name != "zstd"),
             "spec.compression.compressor: a Restic repository supports only zstd: use zstd or remove \

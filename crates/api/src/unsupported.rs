@@ -76,7 +76,7 @@ const ENGINE: &str = "remove the field; the engine chooses the value";
 
 const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
-const EPOCH: &str = "remove the field; only minDuration can be set";
+const EPOCH: &str = "remove the field; kopia's safety margins depend on it";
 
 const SCRATCH: &str = "set it in the repository's spec.moverDefaults";
 
@@ -120,20 +120,6 @@ pub const REPOSITORY: &[Unsupported] = with_mover!(
         REMOVE
     ),
     typed(Shape::String, "spec.parameters.epoch", "refreshFrequency", EPOCH),
-    typed(Shape::Integer, "spec.parameters.epoch", "advanceOnCount", EPOCH),
-    typed(Shape::Integer, "spec.parameters.epoch", "advanceOnSizeMiB", EPOCH),
-    typed(
-        Shape::Integer,
-        "spec.parameters.epoch",
-        "checkpointFrequency",
-        EPOCH
-    ),
-    typed(
-        Shape::Integer,
-        "spec.parameters.epoch",
-        "deleteParallelism",
-        EPOCH
-    ),
     object("spec", "seed", REMOVE),
     object("spec.backend", "azure", BACKEND),
     object("spec.backend", "gcs", BACKEND),
@@ -181,7 +167,6 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "remove the field; kopia would stop and leave an incomplete snapshot"
     ),
     typed(Shape::String, "spec.verification", "successExpr", REMOVE),
-    typed(Shape::Integer, "spec.verification.deep", "parallel", ENGINE),
     typed(
         Shape::String,
         "spec.verification.quick",
@@ -194,20 +179,6 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "jitter",
         "move it under quick.schedule"
     ),
-    typed(Shape::Integer, "spec.verification.quick", "parallel", ENGINE),
-    typed(
-        Shape::Integer,
-        "spec.verification.quick",
-        "fileParallelism",
-        ENGINE
-    ),
-    typed(
-        Shape::Integer,
-        "spec.verification.quick",
-        "fileQueueLength",
-        ENGINE
-    ),
-    typed(Shape::Integer, "spec.verification.quick", "maxErrors", ENGINE),
     object("spec", "preflight", REMOVE),
     object("spec.hooks.beforeSnapshot[]", "runJob", "use workloadExec"),
     object("spec.hooks.beforeSnapshot[]", "httpRequest", "use workloadExec"),
@@ -291,17 +262,20 @@ pub const REPLICATION: &[Unsupported] = with_mover!(
         Shape::Integer,
         "spec.sync",
         "maxDownloadSpeedBytesPerSecond",
-        REMOVE
+        "remove the field; kopia ignores this limit when it copies a repository"
     ),
     typed(
         Shape::Integer,
         "spec.sync",
         "maxUploadSpeedBytesPerSecond",
-        REMOVE
+        "remove the field; kopia ignores this limit when it copies a repository"
     ),
-    typed(Shape::Boolean, "spec.sync", "mustExist", REMOVE),
-    typed(Shape::Boolean, "spec.sync", "times", REMOVE),
-    typed(Shape::Boolean, "spec.sync", "update", REMOVE),
+    typed(
+        Shape::Boolean,
+        "spec.sync",
+        "update",
+        "remove the field; objects in the copy are never overwritten"
+    ),
     typed(Shape::String, "spec.destination.s3", "pointInTime", REMOVE),
     object(
         "spec.destination.s3.auth",

@@ -37,18 +37,22 @@ pub struct QuickVerification {
     /// Not supported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<UnsupportedValue>,
-    /// Not supported yet.
+    /// Number of directories checked at the same time. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub parallel: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(range(min = 1, max = 1024))]
+    pub parallel: Option<u32>,
+    /// Number of files read at the same time. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub file_parallelism: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(range(min = 1, max = 1024))]
+    pub file_parallelism: Option<u32>,
+    /// Number of files that may wait to be read. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub file_queue_length: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(range(min = 1, max = 10000000))]
+    pub file_queue_length: Option<u32>,
+    /// Number of errors after which the check stops. 0 selects the default of 10000. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub max_errors: Option<UnsupportedValue>,
+    #[schemars(range(min = 0, max = 1000000))]
+    pub max_errors: Option<u32>,
 }
 
 /// A test restore.
@@ -66,9 +70,10 @@ pub struct DeepVerification {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub storage_class_name: Option<String>,
-    /// Not supported yet.
+    /// Number of files restored at the same time. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub parallel: Option<UnsupportedValue>,
+    #[schemars(range(min = 1, max = 1024))]
+    pub parallel: Option<u32>,
 }
 
 /// The volume for test restores.

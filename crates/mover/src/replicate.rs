@@ -25,6 +25,10 @@ pub(crate) fn run(
         None => Location::Directory(location::directory(&request.destination, mount)),
     };
     let replica = Replica::open(source, &at, password)?;
+    if request.must_exist && replica.existing.is_empty() {
+        let message = format!("{at} has no repository. Check spec.destination, or unset spec.sync.mustExist");
+        return Err(failure(FailureClass::OperationFailed, message).into());
+    }
     let (previous, before) = (replica.snapshots()?, source.list()?);
     // kopia records a deletion in new blobs, so copying alone would hide these snapshots in the destination.
     if let (Some(rules), Some(previous)) = (&request.delete_extra, &previous)
@@ -33,7 +37,7 @@ pub(crate) fn run(
         return Ok(OperationResult::Replicated(missing));
     }
     log(&format!("copying to {at}"));
-    replica.copy(request.parallel)?;
+    replica.copy(request.parallel, request.times)?;
     let mut added = replica.repository.blobs()?;
     added.retain(|id, _| !replica.existing.contains_key(id));
 

@@ -160,6 +160,10 @@ fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine>
                 hash,
                 ecc,
                 epoch_min_seconds,
+                advance_on_count,
+                advance_on_size_mib,
+                checkpoint_frequency,
+                delete_parallelism,
                 blob_retention,
                 extend_locks_seconds: _,
             } = repository.kopia.clone().unwrap_or_default();
@@ -170,6 +174,10 @@ fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine>
                 hash,
                 ecc,
                 epoch_min: epoch_min_seconds.map(Duration::from_secs),
+                advance_on_count,
+                advance_on_size_mib,
+                checkpoint_frequency,
+                delete_parallelism,
                 blob_retention: blob_retention.map(|(mode, seconds)| (mode, Duration::from_secs(seconds))),
             }))
         }
@@ -225,7 +233,8 @@ fn dispatch(
             source,
             read_percent,
             restore_to,
-        } => verify::run(repository, source, *read_percent, restore_to.as_deref()),
+            tuning,
+        } => verify::run(repository, source, *read_percent, restore_to.as_deref(), *tuning),
         Operation::Replicate(request) => {
             let password = read_password(&settings.secrets, &spec.repository.password_key)?;
             replicate::run(require_kopia(repository)?, request, &password)

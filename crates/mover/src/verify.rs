@@ -3,18 +3,29 @@
 
 use crate::resolve::source_of;
 use crate::run::{Failed, failure, log};
+use holdfast_engine::kopia::Tuning;
 use holdfast_engine::{Damage, ErrorClass, Existing, ProgressCounter, Repository, RestoreOptions};
 use holdfast_protocol::outcome::{DAMAGED_LIMIT, FailureClass, OperationResult, Verification};
-use holdfast_protocol::work::Source;
+use holdfast_protocol::work::{Source, VerifyTuning};
 use std::cmp::Reverse;
 use std::path::Path;
 
 pub(crate) fn run(
-    repository: &dyn Repository,
+    repository: &mut dyn Repository,
     source: &Source,
     read_percent: u8,
     restore_to: Option<&str>,
+    tuning: VerifyTuning,
 ) -> Result<OperationResult, Failed> {
+    if let Some(kopia) = repository.as_kopia() {
+        kopia.tune(Tuning {
+            parallel: tuning.parallel,
+            file_parallelism: tuning.file_parallelism,
+            file_queue_length: tuning.file_queue_length,
+            max_errors: tuning.max_errors,
+            restore_parallel: tuning.restore_parallel,
+        });
+    }
     let listing = repository.list()?;
     let mut snapshots = listing.snapshots;
     snapshots.retain(|snapshot| source_of(snapshot) == *source);

@@ -22,6 +22,12 @@ pub struct Replication {
     pub mount: String,
     /// Number of blobs copied at the same time.
     pub parallel: u32,
+    /// Copies modification times, if the destination supports them.
+    #[serde(default)]
+    pub times: bool,
+    /// Fails instead of starting a new copy if the destination is empty.
+    #[serde(default)]
+    pub must_exist: bool,
     /// Set if the destination follows the source's deletions.
     pub delete_extra: Option<DeleteExtra>,
 }

@@ -77,6 +77,22 @@ impl Default for CacheSizes {
     }
 }
 
+/// Concurrency and error limits of a Kopia verification. `None` selects the default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct VerifyTuning {
+    /// Number of directories checked at the same time.
+    pub parallel: Option<u32>,
+    /// Number of files read at the same time.
+    pub file_parallelism: Option<u32>,
+    /// Number of files that may wait to be read.
+    pub file_queue_length: Option<u32>,
+    /// Number of errors after which the check stops. 0 selects the default of 10000.
+    pub max_errors: Option<u32>,
+    /// Number of files restored at the same time.
+    pub restore_parallel: Option<u32>,
+}
+
 /// Format and parameters of a Kopia repository. Absent fields keep kopia's default or the current value.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -96,6 +112,18 @@ pub struct KopiaFormat {
     /// Minimum epoch duration in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub epoch_min_seconds: Option<u64>,
+    /// Number of index blobs that ends an epoch after its minimum duration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advance_on_count: Option<u32>,
+    /// Index size in MiB that ends an epoch after its minimum duration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advance_on_size_mib: Option<u32>,
+    /// Number of epochs between full index checkpoints.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checkpoint_frequency: Option<u32>,
+    /// Number of old index blobs deleted at the same time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delete_parallelism: Option<u32>,
     /// Object lock mode (`GOVERNANCE`, `COMPLIANCE` or `none`) and period in seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blob_retention: Option<(String, u64)>,
@@ -195,6 +223,9 @@ pub enum Operation {
         /// Also restore the newest snapshot into this empty directory.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore_to: Option<String>,
+        /// Ignored by the Restic engine.
+        #[serde(default)]
+        tuning: VerifyTuning,
     },
     /// Copy the repository to a second location. The repository is only read.
     Replicate(Box<crate::replication::Replication>),

@@ -31,7 +31,7 @@ metadata:
   labels:
     {{- include "holdfast.labels" $ | nindent 4 }}
 spec:
-  allowCrossNamespaceImport: true
+  allowCrossNamespaceImport: {{ ne $operator.allowCrossNamespaceImport false }}
   instanceSelector:
     matchLabels: {{ $operator.matchLabels | default dict | toJson }}
   {{- with $operator.folder | default $dashboards.folder }}

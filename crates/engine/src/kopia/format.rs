@@ -21,6 +21,14 @@ pub struct Format {
     pub ecc: Option<(String, u32)>,
     /// Minimum epoch duration. Indexes are compacted only after their epoch ends.
     pub epoch_min: Option<Duration>,
+    /// Number of index blobs that ends an epoch after its minimum duration.
+    pub advance_on_count: Option<u32>,
+    /// Index size in MiB that ends an epoch after its minimum duration.
+    pub advance_on_size_mib: Option<u32>,
+    /// Number of epochs between full index checkpoints.
+    pub checkpoint_frequency: Option<u32>,
+    /// Number of old index blobs deleted at the same time.
+    pub delete_parallelism: Option<u32>,
     /// S3 Object Lock mode (`GOVERNANCE`, `COMPLIANCE`, or `none` with a zero period) and period.
     pub blob_retention: Option<(String, Duration)>,
 }
@@ -58,6 +66,34 @@ impl Connection {
         if let Some(wanted) = self.format.epoch_min.filter(|wanted| *wanted != epoch) {
             flags.push(format!("--epoch-min-duration={}s", wanted.as_secs()));
         }
+        let (format, epochs) = (&self.format, &status.content_format.epoch_parameters);
+        let counts = [
+            (
+                "advance-on-count",
+                format.advance_on_count,
+                epochs.epoch_advance_on_count_threshold,
+            ),
+            (
+                "advance-on-size-mb",
+                format.advance_on_size_mib,
+                epochs.epoch_advance_on_total_size_bytes_threshold >> 20,
+            ),
+            (
+                "checkpoint-frequency",
+                format.checkpoint_frequency,
+                epochs.full_checkpoint_frequency,
+            ),
+            (
+                "delete-parallelism",
+                format.delete_parallelism,
+                epochs.delete_parallelism,
+            ),
+        ];
+        for (flag, wanted, current) in counts {
+            if let Some(wanted) = wanted.filter(|wanted| i64::from(*wanted) != current) {
+                flags.push(format!("--epoch-{flag}={wanted}"));
+            }
+        }
         let retention = status.blob_retention;
         let current = (
             retention.retention_mode.unwrap_or_else(|| "none".to_owned()),
@@ -77,7 +113,14 @@ impl Connection {
 
     pub(super) fn set_parameters(&self) -> Result<(), EngineError> {
         const CONTEXT: &str = "cannot set the repository parameters";
-        if self.format.epoch_min.is_none() && self.format.blob_retention.is_none() {
+        let changeable = Format {
+            encryption: None,
+            splitter: None,
+            hash: None,
+            ecc: None,
+            ..self.format.clone()
+        };
+        if changeable == Format::default() {
             return Ok(());
         }
         let changes = self.parameter_changes(CONTEXT)?;

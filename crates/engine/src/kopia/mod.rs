@@ -48,6 +48,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
+pub use verify::Tuning;
 
 const IDS_PER_CALL: usize = 200;
 
@@ -115,6 +116,7 @@ pub struct Connection {
     at: Location,
     unique_id: String,
     backup_progress: Option<ProgressCounter>,
+    tuning: Tuning,
 }
 
 impl Engine for Kopia {
@@ -234,6 +236,7 @@ impl Connection {
             at,
             unique_id: String::new(),
             backup_progress: None,
+            tuning: Tuning::default(),
         })
     }
 

@@ -258,11 +258,14 @@ pub(super) struct ContentFormat {
 }
 
 #[derive(Debug, Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
+#[serde(rename_all = "PascalCase", default)]
 pub(super) struct EpochParameters {
     /// Nanoseconds.
-    #[serde(default)]
     pub(super) min_epoch_duration: u64,
+    pub(super) epoch_advance_on_count_threshold: i64,
+    pub(super) epoch_advance_on_total_size_bytes_threshold: i64,
+    pub(super) full_checkpoint_frequency: i64,
+    pub(super) delete_parallelism: i64,
 }
 
 /// One row of `manifest list --json` or `blob list --json`.

@@ -144,7 +144,8 @@ impl<'a> Replica<'a> {
     }
 
     /// Copies the blobs that the replica lacks. After an error, the next call continues where this one stopped.
-    pub fn copy(&self, parallel: u32) -> Result<(), EngineError> {
+    /// With `times`, blobs keep their modification times if the storage supports that.
+    pub fn copy(&self, parallel: u32, times: bool) -> Result<(), EngineError> {
         if let Location::Directory(root) = &self.copier.at {
             fs::create_dir_all(root).map_err(|cause| EngineError::unreadable(root, &cause))?;
         }
@@ -153,6 +154,7 @@ impl<'a> Replica<'a> {
         arguments.push(self.source.session.config_flag(Access::ReadOnly));
         arguments.extend([
             "--no-update".into(),
+            if times { "--times" } else { "--no-times" }.into(),
             format!("--parallel={}", parallel.max(1)).into(),
         ]);
         self.copier

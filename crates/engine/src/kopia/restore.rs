@@ -319,6 +319,9 @@ impl Connection {
             .into();
         arguments.push(to.into());
         arguments.extend(flags(options).into_iter().map(OsString::from));
+        if let Some(count) = self.tuning.restore_parallel {
+            arguments.push(format!("--parallel={count}").into());
+        }
         progress.add_total(bytes);
         let reported = AtomicU64::new(0);
         let on_progress = |done: u64| {

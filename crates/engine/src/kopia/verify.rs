@@ -19,7 +19,42 @@ struct Report {
     error_strings: Vec<String>,
 }
 
+/// Concurrency and error limits of a Kopia verification. `None` selects the default.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Tuning {
+    /// Number of directories checked at the same time.
+    pub parallel: Option<u32>,
+    /// Number of files read at the same time.
+    pub file_parallelism: Option<u32>,
+    /// Number of files that may wait to be read.
+    pub file_queue_length: Option<u32>,
+    /// Number of errors after which the check stops. 0 selects the default of 10000.
+    pub max_errors: Option<u32>,
+    /// Number of files restored at the same time.
+    pub restore_parallel: Option<u32>,
+}
+
+impl Tuning {
+    /// Flags of `snapshot verify`.
+    fn flags(self) -> impl Iterator<Item = String> {
+        let max_errors = self.max_errors.filter(|count| *count > 0).unwrap_or(10_000);
+        [
+            ("max-errors", Some(max_errors)),
+            ("parallel", self.parallel),
+            ("file-parallelism", self.file_parallelism),
+            ("file-queue-length", self.file_queue_length),
+        ]
+        .into_iter()
+        .filter_map(|(flag, value)| Some(format!("--{flag}={}", value?)))
+    }
+}
+
 impl Connection {
+    /// Sets the limits of later verifications and restores.
+    pub fn tune(&mut self, tuning: Tuning) {
+        self.tuning = tuning;
+    }
+
     pub(super) fn find_damage(
         &self,
         snapshots: &[SnapshotInfo],
@@ -65,9 +100,8 @@ impl Connection {
         if roots.is_empty() {
             return Ok(Vec::new());
         }
-        let mut arguments: Vec<String> = ["snapshot", "verify", "--json", "--max-errors=10000"]
-            .map(str::to_owned)
-            .into();
+        let mut arguments: Vec<String> = ["snapshot", "verify", "--json"].map(str::to_owned).into();
+        arguments.extend(self.tuning.flags());
         arguments.push(format!("--verify-files-percent={read_percent}"));
         for root in roots {
             let kind = if output::is_directory_id(root) {

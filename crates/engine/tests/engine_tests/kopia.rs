@@ -279,7 +279,7 @@ fn applies_format_and_parameters() {
         hash: Some("BLAKE3-256".to_owned()),
         ecc: Some(("REED-SOLOMON-CRC32".to_owned(), 5)),
         epoch_min: hours(6),
-        blob_retention: None,
+        ..Format::default()
     };
     let engine = Kopia::default().with_format(format);
     let repository = engine.create(&fixture.repository(), &password()).unwrap();

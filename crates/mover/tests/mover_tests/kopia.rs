@@ -238,6 +238,10 @@ fn bootstrap_applies_format_and_cache_settings() {
         hash: Some("BLAKE3-256".to_owned()),
         ecc: Some(("REED-SOLOMON-CRC32".to_owned(), 5)),
         epoch_min_seconds: Some(6 * 3600),
+        advance_on_count: Some(15),
+        advance_on_size_mib: Some(3),
+        checkpoint_frequency: Some(5),
+        delete_parallelism: Some(2),
         ..KopiaFormat::default()
     });
     spec.repository.cache = Some(CacheSizes {
@@ -264,6 +268,13 @@ fn bootstrap_applies_format_and_cache_settings() {
     assert_eq!(format["eccOverheadPercent"], 5);
     let min_duration = &format["epochParameters"]["MinEpochDuration"];
     assert_eq!(*min_duration, json!(6 * 3_600_000_000_000_u64));
+    assert_eq!(format["epochParameters"]["EpochAdvanceOnCountThreshold"], 15);
+    assert_eq!(
+        format["epochParameters"]["EpochAdvanceOnTotalSizeBytesThreshold"],
+        3 << 20
+    );
+    assert_eq!(format["epochParameters"]["FullCheckpointFrequency"], 5);
+    assert_eq!(format["epochParameters"]["DeleteParallelism"], 2);
     let calls = fs::read_to_string(calls).unwrap();
     let connects = calls.lines().filter(|call| call.contains("repository connect"));
     let sizes = "--content-cache-size-mb=11 --content-cache-size-limit-mb=12 \
@@ -351,4 +362,25 @@ fn parallel_reads_are_passed_to_kopia() {
     command.env("KOPIA_BIN", wrapper);
     assert_eq!(fixture.finish(command).taken()[0].size_bytes, 1500);
     assert!(fs::read_to_string(calls).unwrap().contains("--parallel=3"));
+}
+
+#[test]
+fn verification_tuning_is_passed_to_kopia() {
+    let Some(fixture) = fixture() else { return };
+    fixture.back_up(0..1);
+    let calls = fixture.path("calls");
+    let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
+    let tuning = json!({ "parallel": 2, "fileParallelism": 3, "fileQueueLength": 4, "maxErrors": 5, "restoreParallel": 6 });
+    let mut command = fixture.command(&fixture.spec(Operation::Verify {
+        source: crate::support::source(),
+        read_percent: 100,
+        restore_to: Some(fixture.path("scratch").display().to_string()),
+        tuning: serde_json::from_value(tuning).unwrap(),
+    }));
+    command.env("KOPIA_BIN", wrapper);
+    let run = fixture.finish(command);
+    assert_eq!(run.class(), None, "{}", run.message);
+    let calls = fs::read_to_string(calls).unwrap();
+    let flags = "--max-errors=5 --parallel=2 --file-parallelism=3 --file-queue-length=4";
+    assert!(calls.contains(flags) && calls.contains("--parallel=6"), "{calls}");
 }

@@ -20,15 +20,23 @@ fn with_backup() -> Option<(Fixture, TakenSnapshot)> {
 }
 
 fn run(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Run {
+    run_with(fixture, |request| request.delete_extra = delete_extra)
+}
+
+fn run_with(fixture: &Fixture, change: impl FnOnce(&mut Replication)) -> Run {
     let mut destination = fixture.spec(Operation::List {}).repository;
     destination.path = fixture.path("copy").display().to_string();
     let mount = destination.path.clone();
-    fixture.run(Operation::Replicate(Box::new(Replication {
+    let mut request = Replication {
         destination,
         mount,
         parallel: 4,
-        delete_extra,
-    })))
+        times: false,
+        must_exist: false,
+        delete_extra: None,
+    };
+    change(&mut request);
+    fixture.run(Operation::Replicate(Box::new(request)))
 }
 
 fn replicate(fixture: &Fixture, delete_extra: Option<DeleteExtra>) -> Replicated {
@@ -268,4 +276,20 @@ fn kopia_copy_follows_maintenance() {
     );
     assert_eq!(files(&fixture, "copy").len(), files(&fixture, "repository").len());
     assert_copy_restores(&fixture, &taken);
+}
+
+#[test]
+fn kopia_copy_honors_must_exist_and_times() {
+    let Some((fixture, _)) = with_backup() else { return };
+    let rejected = run_with(&fixture, |request| request.must_exist = true);
+    assert!(rejected.message.contains("mustExist"), "{}", rejected.message);
+    assert!(!fixture.path("copy").exists());
+    let start = std::time::SystemTime::now();
+    assert_eq!(run_with(&fixture, |request| request.times = true).class(), None);
+    let is_older = |path: &PathBuf| path.metadata().unwrap().modified().unwrap() < start;
+    assert!(files(&fixture, "copy").iter().any(is_older));
+    assert_eq!(
+        run_with(&fixture, |request| request.must_exist = true).class(),
+        None
+    );
 }

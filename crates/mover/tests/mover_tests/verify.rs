@@ -14,6 +14,7 @@ fn verify(fixture: &Fixture, read_percent: u8, scratch: Option<&str>) -> (Verifi
         source: source(),
         read_percent,
         restore_to,
+        tuning: Default::default(),
     });
     let OperationResult::Verified(result) = run.outcome().result.clone() else {
         panic!("{}", run.message)

@@ -38,6 +38,8 @@ pub async fn mover(
         destination,
         mount: DESTINATION_DIR.to_owned(),
         parallel: spec.sync.as_ref().and_then(|sync| sync.parallel).unwrap_or(1),
+        times: spec.sync.iter().any(|sync| sync.times == Some(true)),
+        must_exist: spec.sync.iter().any(|sync| sync.must_exist == Some(true)),
         delete_extra,
     }));
     let name = job_name(&format!("{}-repl-{}", owner.key.name, short_hash(&owner.uid)));

@@ -23,7 +23,7 @@ fn create(fixture: &Fixture, spec: Value) {
             "sourceRef": { "name": "nas" },
             "destination": { "filesystem": { "volume": { "nfs": { "server": "far", "path": "/tank" } } } },
             "schedule": { "cron": "0 3 1 1 *" },
-            "sync": { "deleteExtra": true, "parallel": 6 },
+            "sync": { "deleteExtra": true, "parallel": 6, "times": true, "mustExist": true },
         },
     });
     for (field, value) in spec.as_object().unwrap() {
@@ -102,6 +102,8 @@ async fn due_run_copies_once_and_schedules_the_next() {
             .any(|m| m["name"] == "repository" && m["readOnly"] == true)
     );
     assert_eq!(input(&fixture)["parallel"], 6);
+    assert_eq!(input(&fixture)["times"], true);
+    assert_eq!(input(&fixture)["mustExist"], true);
     assert_eq!(finish(&fixture, copied(0)).await, "Replicated");
     let status = status(&fixture);
     let timetable = Timetable::new(

@@ -240,7 +240,10 @@ async fn kopia_create_options_and_parameters_are_passed_to_mover() {
             "enabled": true, "encryption": "CHACHA20-POLY1305-HMAC-SHA256", "splitter": "FIXED-1M", "hash": "BLAKE3-256",
             "ecc": { "algorithm": "REED-SOLOMON-CRC32", "overheadPercent": 5 },
         });
-        r["spec"]["parameters"] = json!({ "epoch": { "minDuration": "6h" } });
+        r["spec"]["parameters"] = json!({ "epoch": {
+            "minDuration": "6h",
+            "advanceOnCount": 15, "advanceOnSizeMiB": 3, "checkpointFrequency": 5, "deleteParallelism": 2,
+        } });
         r["status"] = json!({});
     });
     let key = RepositoryKey::Repository {
@@ -259,6 +262,7 @@ async fn kopia_create_options_and_parameters_are_passed_to_mover() {
         json!({
             "encryption": "CHACHA20-POLY1305-HMAC-SHA256", "splitter": "FIXED-1M", "hash": "BLAKE3-256",
             "ecc": ["REED-SOLOMON-CRC32", 5], "epochMinSeconds": 21_600,
+            "advanceOnCount": 15, "advanceOnSizeMib": 3, "checkpointFrequency": 5, "deleteParallelism": 2,
         })
     );
 }

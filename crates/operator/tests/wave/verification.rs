@@ -72,6 +72,7 @@ fn options(job: &Value) -> (u8, bool) {
         source,
         read_percent,
         restore_to,
+        ..
     } = serde_json::from_value::<Operation>(work(job)["operation"].take()).unwrap()
     else {
         panic!("{job}");
@@ -255,4 +256,23 @@ async fn scratch_class_without_a_size_warns_and_still_verifies() {
     assert!(named(&job["spec"]["template"]["spec"]["volumes"], "target")["emptyDir"].is_object());
     let events = fixture.server.writes(&axum::http::Method::POST, "/events");
     assert_eq!(events[0].body["reason"], "StorageClassIgnored");
+}
+
+#[tokio::test]
+async fn tuning_reaches_the_job_and_requires_kopia() {
+    let fixture = verifying(json!({
+        "quick": { "parallel": 2, "fileParallelism": 3, "fileQueueLength": 4, "maxErrors": 5 },
+        "deep": { "parallel": 6, "schedule": yearly()["schedule"] },
+    }));
+    let job = run(&fixture, &checked(1, &[])).await;
+    let operation = serde_json::from_value(work(&job)["operation"].take()).unwrap();
+    let Operation::Verify { tuning, .. } = operation else {
+        panic!("{job}")
+    };
+    assert_eq!(
+        json!(tuning),
+        json!({ "parallel": 2, "fileParallelism": 3, "fileQueueLength": 4, "maxErrors": 5, "restoreParallel": 6 })
+    );
+    let spec = serde_json::from_value(fixture.server.get(&policy_path()).unwrap()["spec"].take()).unwrap();
+    assert_eq!(holdfast_api::source_options::restic_violations(&spec).len(), 5);
 }

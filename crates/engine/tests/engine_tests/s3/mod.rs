@@ -524,7 +524,7 @@ fn kopia_replicates_between_servers_with_different_credentials() {
     fs::write(objects.join("neighbour"), "x").unwrap();
     assert_foreign_object_is_rejected();
     assert!(!objects.join("a-kopia.repository").exists());
-    open().unwrap().copy(2).unwrap();
+    open().unwrap().copy(2, true).unwrap();
     assert_foreign_object_is_rejected();
 
     let extra = objects.join(format!("a-p{}", "0".repeat(32)));

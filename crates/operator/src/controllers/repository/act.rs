@@ -96,6 +96,7 @@ fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
         .parameters
         .as_ref()
         .and_then(Parameters::epoch_min_duration);
+    let epochs = view.spec.parameters.as_ref().and_then(|p| p.epoch.as_ref());
     let format = KopiaFormat {
         encryption: create.encryption,
         splitter: create.splitter,
@@ -104,6 +105,10 @@ fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
         extend_locks_seconds: None,
         ecc: create.ecc.map(|ecc| (ecc.algorithm, ecc.overhead_percent)),
         epoch_min_seconds: epoch.and_then(|epoch| u64::try_from(epoch.as_secs()).ok()),
+        advance_on_count: epochs.and_then(|epochs| epochs.advance_on_count),
+        advance_on_size_mib: epochs.and_then(|epochs| epochs.advance_on_size_mib),
+        checkpoint_frequency: epochs.and_then(|epochs| epochs.checkpoint_frequency),
+        delete_parallelism: epochs.and_then(|epochs| epochs.delete_parallelism),
     };
     (format != KopiaFormat::default()).then_some(format)
 }

@@ -122,8 +122,8 @@ fn risk(server: &Server) -> Option<(&'static str, &'static str)> {
         )),
         (true, true) => Some((
             "ServerUnauthenticated",
-            "Every client that reaches the web UI can read all backups. Remove spec.server.auth.insecure, \
-             or restrict access with a NetworkPolicy.",
+            "Every client that reaches the web UI can read all backups and obtain the repository's \
+             credentials. Remove spec.server.auth.insecure, or restrict access with a NetworkPolicy.",
         )),
         (true, false) => Some((
             "ServerUnauthenticated",

@@ -14,7 +14,7 @@ use holdfast_api::snapshot::FailurePolicy;
 use holdfast_api::verification::Verification;
 use holdfast_api::{SnapshotPolicy, names, validate};
 use holdfast_protocol::RESTORE_DIR;
-use holdfast_protocol::work::Operation;
+use holdfast_protocol::work::{Operation, VerifyTuning};
 use kube::ResourceExt;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -49,6 +49,7 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
         source: identity::source_of(resolved.in_force.named(), policy),
         read_percent: if damaged { 100 } else { percent },
         restore_to: deep.then(|| RESTORE_DIR.to_owned()),
+        tuning: tuning(spec),
     };
     let name = job_name(&format!(
         "{}-vfy-{}",
@@ -72,6 +73,17 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
     }
     jobs::start_if(ctx, mover, is_current(ctx, policy, &key)).await??;
     Ok(())
+}
+
+fn tuning(spec: &Verification) -> VerifyTuning {
+    let quick = spec.quick.clone().unwrap_or_default();
+    VerifyTuning {
+        parallel: quick.parallel,
+        file_parallelism: quick.file_parallelism,
+        file_queue_length: quick.file_queue_length,
+        max_errors: quick.max_errors,
+        restore_parallel: spec.deep.as_ref().and_then(|deep| deep.parallel),
+    }
 }
 
 /// The cache may not show the result of the previous Job yet.

@@ -147,6 +147,7 @@ fn ignored_in(schema: &Value, prefix: &str) -> Vec<(String, String)> {
                 Some("boolean") => "=false",
                 Some("integer") => "=3",
                 Some("object") => ".key=value",
+                Some("array") => "[0].key=value",
                 _ => "=Ignore",
             };
             ignored.push((format!("{path}{assignment}"), format!("- {path}: {reason}")));
