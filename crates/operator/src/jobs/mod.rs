@@ -40,6 +40,7 @@ pub use lifecycle::{check_capacity, delete, set_ttl, start, start_if, suspend};
 pub use mover::{BuildError, Mover};
 pub use output::{MoverJob, NoResult, Output, UNEXPECTED_RESULT, observe};
 pub use owner::Owner;
+pub(crate) use prerequisites::Credentials;
 pub use prerequisites::check_prerequisites;
 pub use source::Source;
 pub use staging::reclaim_staged_volumes;

@@ -370,3 +370,34 @@ async fn index_blobs_above_the_threshold_warn_once_without_blocking() {
         assert_eq!(warnings.count(), usize::from(expected == Some("False")));
     }
 }
+
+#[tokio::test]
+async fn sharing_the_unique_id_of_another_namespace_needs_its_password() {
+    for (password, phase, id) in [("eA==", "Ready", json!("id")), ("eQ==", "Failed", Value::Null)] {
+        let fixture = Fixture::new(10);
+        let mut other = fixture.nas();
+        other["metadata"]["namespace"] = json!("victim");
+        other["metadata"]["uid"] = json!("victim");
+        fixture
+            .server
+            .put(&repository_path().replace("/backup/", "/victim/"), other);
+        fixture.server.put(
+            "/api/v1/namespaces/victim/secrets/key",
+            json!({ "metadata": { "name": "key" }, "data": { "KOPIA_PASSWORD": password } }),
+        );
+        fixture
+            .server
+            .edit(&repository_path(), |r| r["status"] = json!({}));
+        fixture.reconcile_repository().await;
+        let result = json!({ "bootstrapped": { "created": false, "snapshots": 0 } });
+        let message = json!({ "version": 1, "uniqueId": "id", "result": result });
+        fixture.end(&format!("{JOBS}/nas-bootstrap"), &message.to_string(), true);
+        fixture.reconcile_repository().await;
+        let status = &fixture.nas()["status"];
+        assert_eq!(
+            (&status["phase"], &status["uniqueId"]),
+            (&json!(phase), &id),
+            "{status}"
+        );
+    }
+}

@@ -13,6 +13,7 @@ mod managed_maintenance;
 mod object_lock;
 mod observe;
 mod report;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
@@ -47,6 +48,7 @@ pub async fn reconcile(ctx: &Context, key: &RepositoryKey) -> Result<Next, Error
     }
     let now = ctx.clock.now();
     let step = decide::decide(&facts, now);
+    let step = Box::pin(sharing::check(ctx, &facts.view, step, now)).await?;
     let next = Box::pin(act::apply(ctx, &facts, step, now)).await?;
     // No watch event signals that a rejected Maintenance would now be accepted.
     Ok(match next {

@@ -1,0 +1,57 @@
+//! Checks that a new Repository may share its unique ID with the repository objects of other namespaces.
+//!
+//! Objects with the same ID share locks and mass-deletion protection. A tenant who controls the new Repository's
+//! storage or pods can report any ID, so the ID alone does not prove access.
+
+use super::decide::{Reason, Step};
+use crate::cache::keys::QueueKey;
+use crate::cache::views::RepositoryView;
+use crate::context::{Context, Error};
+use crate::jobs::{Credentials, StartError};
+use holdfast_api::names;
+use jiff::{SignedDuration, Timestamp};
+
+const RETRY: SignedDuration = SignedDuration::from_mins(1);
+
+/// Turns a first connection into a failure unless it has the S3 location or the password of an object with that ID.
+pub async fn check(ctx: &Context, view: &RepositoryView, step: Step, now: Timestamp) -> Result<Step, Error> {
+    let (Step::Record(connection), Some(namespace), None) = (&step, view.key.namespace(), view.unique_id())
+    else {
+        return Ok(step);
+    };
+    let queue = QueueKey::Physical(connection.unique_id.clone());
+    if !ctx.cache.is_outsider(&queue, namespace) {
+        return Ok(step);
+    }
+    let own = password(ctx, view).await?;
+    for other in ctx.cache.repositories_of(&queue) {
+        let same_location = view
+            .s3()
+            .zip(other.s3())
+            .is_some_and(|(a, b)| (&a.endpoint, &a.bucket, &a.prefix) == (&b.endpoint, &b.bucket, &b.prefix));
+        if same_location || (own.is_some() && own == password(ctx, &other).await?) {
+            return Ok(step);
+        }
+    }
+    let message = format!(
+        "A repository object outside this namespace already has status.uniqueId {}, and its password is different \
+         or unreadable. To share the repository, use the same password. Otherwise ask an administrator to check \
+         both objects.",
+        connection.unique_id
+    );
+    Ok(Step::Failed(Reason::InvalidPassword, message, now + RETRY))
+}
+
+async fn password(ctx: &Context, view: &RepositoryView) -> Result<Option<Vec<u8>>, Error> {
+    let read = Credentials::read(ctx, view, view.job_namespace(&ctx.settings.namespace)).await;
+    Ok(StartError::split(read)?.ok().and_then(|credentials| {
+        Some(
+            credentials
+                .data
+                .get(names::PASSWORD_KEY)?
+                .0
+                .trim_ascii_end()
+                .to_vec(),
+        )
+    }))
+}
