@@ -1651,16 +1651,28 @@ spec:
                     nullable: true
                     properties:
                       advanceOnCount:
-                        description: Not supported.
+                        description: Number of index blobs that ends an epoch after its minimum duration.
+                        maximum: 100000.0
+                        minimum: 10.0
+                        nullable: true
                         type: integer
                       advanceOnSizeMiB:
-                        description: Not supported.
+                        description: Index size in MiB that ends an epoch after its minimum duration.
+                        maximum: 100000.0
+                        minimum: 1.0
+                        nullable: true
                         type: integer
                       checkpointFrequency:
-                        description: Not supported.
+                        description: Number of epochs between full index checkpoints.
+                        maximum: 100000.0
+                        minimum: 1.0
+                        nullable: true
                         type: integer
                       deleteParallelism:
-                        description: Not supported.
+                        description: Number of old index blobs deleted at the same time.
+                        maximum: 100000.0
+                        minimum: 1.0
+                        nullable: true
                         type: integer
                       minDuration:
                         description: >-
@@ -1674,16 +1686,8 @@ spec:
                         type: string
                     type: object
                     x-kubernetes-validations:
-                    - message: "spec.parameters.epoch.refreshFrequency is not supported by this release: remove the field; only minDuration can be set"
+                    - message: "spec.parameters.epoch.refreshFrequency is not supported by this release: remove the field; kopia's safety margins depend on it"
                       rule: "!has(self.refreshFrequency)"
-                    - message: "spec.parameters.epoch.advanceOnCount is not supported by this release: remove the field; only minDuration can be set"
-                      rule: "!has(self.advanceOnCount)"
-                    - message: "spec.parameters.epoch.advanceOnSizeMiB is not supported by this release: remove the field; only minDuration can be set"
-                      rule: "!has(self.advanceOnSizeMiB)"
-                    - message: "spec.parameters.epoch.checkpointFrequency is not supported by this release: remove the field; only minDuration can be set"
-                      rule: "!has(self.checkpointFrequency)"
-                    - message: "spec.parameters.epoch.deleteParallelism is not supported by this release: remove the field; only minDuration can be set"
-                      rule: "!has(self.deleteParallelism)"
                     - message: >-
                         spec.parameters.epoch.minDuration must be a duration of at least 1h, such as
                         90m or 6h

@@ -721,7 +721,8 @@ spec:
                     description: Not supported.
                     type: integer
                   mustExist:
-                    description: Not supported.
+                    description: Fails instead of starting a new copy if the destination is empty.
+                    nullable: true
                     type: boolean
                   parallel:
                     description: Number of objects copied at the same time. Defaults to 1.
@@ -730,22 +731,19 @@ spec:
                     nullable: true
                     type: integer
                   times:
-                    description: Not supported.
+                    description: Copies modification times, if the destination supports them.
+                    nullable: true
                     type: boolean
                   update:
                     description: Not supported.
                     type: boolean
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.sync.maxDownloadSpeedBytesPerSecond is not supported by this release: remove the field"
+                - message: "spec.sync.maxDownloadSpeedBytesPerSecond is not supported by this release: remove the field; kopia ignores this limit when it copies a repository"
                   rule: "!has(self.maxDownloadSpeedBytesPerSecond)"
-                - message: "spec.sync.maxUploadSpeedBytesPerSecond is not supported by this release: remove the field"
+                - message: "spec.sync.maxUploadSpeedBytesPerSecond is not supported by this release: remove the field; kopia ignores this limit when it copies a repository"
                   rule: "!has(self.maxUploadSpeedBytesPerSecond)"
-                - message: "spec.sync.mustExist is not supported by this release: remove the field"
-                  rule: "!has(self.mustExist)"
-                - message: "spec.sync.times is not supported by this release: remove the field"
-                  rule: "!has(self.times)"
-                - message: "spec.sync.update is not supported by this release: remove the field"
+                - message: "spec.sync.update is not supported by this release: remove the field; objects in the copy are never overwritten"
                   rule: "!has(self.update)"
             required:
             - destination

@@ -1205,7 +1205,10 @@ spec:
                         nullable: true
                         type: string
                       parallel:
-                        description: Not supported.
+                        description: Number of files restored at the same time. Kopia only.
+                        maximum: 1024.0
+                        minimum: 1.0
+                        nullable: true
                         type: integer
                       schedule:
                         description: When to run. If unset, only the `run-requested` annotation starts a run.
@@ -1236,9 +1239,6 @@ spec:
                         nullable: true
                         type: string
                     type: object
-                    x-kubernetes-validations:
-                    - message: "spec.verification.deep.parallel is not supported by this release: remove the field; the engine chooses the value"
-                      rule: "!has(self.parallel)"
                   quick:
                     description: Checks all snapshots of the source and reads a sample of the files.
                     nullable: true
@@ -1247,19 +1247,33 @@ spec:
                         description: Not supported.
                         type: string
                       fileParallelism:
-                        description: Not supported.
+                        description: Number of files read at the same time. Kopia only.
+                        maximum: 1024.0
+                        minimum: 1.0
+                        nullable: true
                         type: integer
                       fileQueueLength:
-                        description: Not supported.
+                        description: Number of files that may wait to be read. Kopia only.
+                        maximum: 10000000.0
+                        minimum: 1.0
+                        nullable: true
                         type: integer
                       jitter:
                         description: Not supported.
                         type: string
                       maxErrors:
-                        description: Not supported.
+                        description: >-
+                          Number of errors after which the check stops. 0 selects the default of 10000.
+                          Kopia only.
+                        maximum: 1000000.0
+                        minimum: 0.0
+                        nullable: true
                         type: integer
                       parallel:
-                        description: Not supported.
+                        description: Number of directories checked at the same time. Kopia only.
+                        maximum: 1024.0
+                        minimum: 1.0
+                        nullable: true
                         type: integer
                       schedule:
                         description: When to run. If unset, only the `run-requested` annotation starts a run.
@@ -1289,14 +1303,6 @@ spec:
                       rule: "!has(self.cron)"
                     - message: "spec.verification.quick.jitter is not supported by this release: move it under quick.schedule"
                       rule: "!has(self.jitter)"
-                    - message: "spec.verification.quick.parallel is not supported by this release: remove the field; the engine chooses the value"
-                      rule: "!has(self.parallel)"
-                    - message: "spec.verification.quick.fileParallelism is not supported by this release: remove the field; the engine chooses the value"
-                      rule: "!has(self.fileParallelism)"
-                    - message: "spec.verification.quick.fileQueueLength is not supported by this release: remove the field; the engine chooses the value"
-                      rule: "!has(self.fileQueueLength)"
-                    - message: "spec.verification.quick.maxErrors is not supported by this release: remove the field; the engine chooses the value"
-                      rule: "!has(self.maxErrors)"
                   successExpr:
                     description: Not supported.
                     type: string
