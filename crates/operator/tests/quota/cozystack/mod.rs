@@ -6,6 +6,7 @@
 
 mod installation;
 mod operators;
+#[allow(clippy::unwrap_used)]
 #[path = "../../../../engine/tests/engine_tests/s3/weed.rs"]
 mod weed;
 
