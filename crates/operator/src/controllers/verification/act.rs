@@ -1,0 +1,83 @@
+//! Starts, monitors and cleans up the Job that verifies a SnapshotPolicy's backups.
+
+use super::{Checked, Mode, projects_credentials, report, start, target_of};
+use crate::cache::targets::Target;
+use crate::context::{Context, Error};
+use crate::jobs::projection::{Consumer, ProjectedSecret};
+use crate::jobs::{self, MoverJob, Owner, StartError, blocked};
+use crate::runtime::queue::Next;
+use holdfast_api::SnapshotPolicy;
+use holdfast_core::verification::Plan;
+use kube::api::PropagationPolicy;
+use std::sync::Arc;
+use std::time::Duration;
+
+const POLL: Next = Next::After(Duration::from_secs(30));
+
+/// The due checks, or the validation message of a schedule.
+type Decision = Result<Plan<(Target, Mode)>, String>;
+
+/// Handles the existing Job, or else starts a due check.
+pub(super) async fn apply(
+    ctx: &Context,
+    policy: &Arc<SnapshotPolicy>,
+    job: Option<MoverJob>,
+    decision: Decision,
+) -> Result<Next, Error> {
+    let (next, obstacle) = match job {
+        Some(job) if job.is_finished() => {
+            report::record(ctx, policy, &job).await?;
+            ProjectedSecret::new(&Owner::of(&**policy), &job.job.key().name)
+                .delete(ctx)
+                .await?;
+            jobs::delete(ctx, &job.job, PropagationPolicy::Background).await?;
+            return Ok(POLL);
+        }
+        Some(job) => {
+            monitor(ctx, policy, &job).await?;
+            (POLL, job.rejection().map(|blocked| blocked.convert()))
+        }
+        None => match StartError::split(start_first(ctx, policy, decision).await)? {
+            Ok(next) => (next, None),
+            Err(blocked) => (POLL, Some(blocked)),
+        },
+    };
+    report::write(ctx, policy, policy.status.clone().unwrap_or_default(), obstacle).await?;
+    Ok(next)
+}
+
+async fn monitor(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
+    let repository = target_of(policy, job).and_then(|target| target.repository_key());
+    let consumer = Consumer {
+        owner: Owner::of(&**policy),
+        repository: repository.clone(),
+        unique_id: None,
+        requested: projects_credentials(policy),
+    };
+    consumer.sync(ctx, &job.job).await?;
+    if let Some(repository) = repository.and_then(|key| ctx.cache.repository(&key)) {
+        jobs::replace_if_outdated(ctx, job, &repository, start::pod_settings(policy).as_ref()).await?;
+    }
+    Ok(())
+}
+
+async fn start_first(ctx: &Context, policy: &SnapshotPolicy, decision: Decision) -> Checked<Next> {
+    let Some(spec) = &policy.spec.verification else {
+        return Ok(Next::Settled);
+    };
+    let plan = decision.map_err(|error| {
+        blocked(
+            "InvalidSchedule",
+            format!("A schedule in spec.verification is invalid: {error}"),
+        )
+    })?;
+    let mut result: Checked<Next> = Ok(plan.wait.map_or(Next::Settled, Into::into));
+    for (target, mode) in plan.due {
+        match Box::pin(start::start(ctx, &target, spec, mode)).await {
+            // An unavailable repository must not keep the others from being checked.
+            Err(obstacle @ StartError::Blocked(_)) => result = result.and(Err(obstacle)),
+            started => return started.and(result).map(|_| POLL),
+        }
+    }
+    result
+}
