@@ -220,7 +220,14 @@ fn round_trip(site: &Site<'_>, setup: &Setup, policy: &Value) -> Result<()> {
             ns,
             &address(policy),
             &format!("passes {mode} verification"),
-            |s| s[format!("{mode}Verification")].is_object() && condition(s, "Verified")["status"] == "True",
+            |s| {
+                let per_repository = s["verifications"]
+                    .as_object()
+                    .map_or(0, |runs| runs.keys().filter(|key| key.starts_with(mode)).count());
+                let finished = per_repository + usize::from(s[format!("{mode}Verification")].is_object());
+                finished == items(&policy["spec"]["repositories"]).len().max(1)
+                    && condition(s, "Verified")["status"] == "True"
+            },
         )?;
     }
     site.kubectl(ns, &["delete", "pod", pvc, &restored]).map(drop)
