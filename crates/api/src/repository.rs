@@ -50,7 +50,7 @@ pub struct RepositorySpec {
     /// Holds mass deletions of snapshots until a user acknowledges them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion_protection: Option<DeletionProtection>,
-    /// Access mode. Only ReadWrite is supported.
+    /// Access mode. ReadOnly allows restores, scans and verification, but no writes.
     #[serde(default)]
     pub mode: Mode,
     /// Suspends connections to the repository and all deletions from it.
@@ -493,7 +493,7 @@ pub enum Mode {
     /// Backups and deletions.
     #[default]
     ReadWrite,
-    /// Not supported yet.
+    /// No backups, deletions, pins, maintenance or repository creation.
     ReadOnly,
     /// Written by a newer version.
     #[serde(other)]

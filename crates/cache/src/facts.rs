@@ -227,6 +227,7 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
             NamespaceDeletePolicy::Unknown => OnNamespaceDelete::Unknown,
         },
         suspend: view.spec.suspend,
+        read_only: view.is_read_only(),
         // Never delete through a repository object whose spec is invalid.
         connected: view.unique_id().is_some() && view.spec_errors.is_empty(),
         acknowledgement: view.annotation(names::ALLOW_MASS_DELETION).map(str::to_owned),

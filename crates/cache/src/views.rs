@@ -5,7 +5,7 @@ use super::keys::{self, ObjectKey, RepositoryKey};
 use holdfast_api::mover::MoverDefaults;
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::repository::{
-    AllowedNamespaces, Backend, ClusterRepository, DeletionProtectionStatus, Engine, FilesystemBackend,
+    AllowedNamespaces, Backend, ClusterRepository, DeletionProtectionStatus, Engine, FilesystemBackend, Mode,
     Repository, RepositorySpec, RepositoryStatus, S3Backend,
 };
 use holdfast_api::schedule::ScheduleDeletion;
@@ -469,6 +469,26 @@ impl RepositoryView {
             Some(_) => "s3",
             None => "filesystem",
         }
+    }
+
+    /// Whether `spec.mode` or `spec.backend.s3.pointInTime` forbids writes through this object.
+    #[must_use]
+    pub fn is_read_only(&self) -> bool {
+        self.spec.mode == Mode::ReadOnly || self.s3().is_some_and(|s3| s3.point_in_time.is_some())
+    }
+
+    /// Checks that Jobs may write through this object.
+    ///
+    /// # Errors
+    /// A condition message, if the repository is read-only.
+    pub fn check_writable(&self) -> Result<(), String> {
+        if self.is_read_only() {
+            return Err(format!(
+                "Cannot write to {}: it is read-only. Use a repository with spec.mode: ReadWrite and no pointInTime.",
+                self.key
+            ));
+        }
+        Ok(())
     }
 
     /// The bucket of an S3 backend.

@@ -160,6 +160,7 @@ reasons! {
         PolicyInvalid: "The SnapshotPolicy is invalid or uses a feature that the repository's engine lacks; the \
          condition message names the field. The backup starts once the policy is corrected.",
         PolicySuspended: "The SnapshotPolicy is suspended. The backup starts once the policy is resumed.",
+        RepositoryReadOnly: "The repository is read-only. The backup starts once its `spec.mode` is `ReadWrite`.",
         PolicyDeleting: "The SnapshotPolicy is being deleted. The backup starts if the policy is recreated.",
         RepositoryNotFound: "The policy's repository does not exist. The backup starts once the repository is created.",
         NamespaceNotAllowed: "This namespace may not use the repository. A Repository serves only its own namespace, and a \

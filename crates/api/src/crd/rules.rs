@@ -246,8 +246,8 @@ pub const REPOSITORY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
-        "self.mode == 'ReadWrite'",
-        "spec.mode: ReadOnly is not supported by this release: remove the field",
+        "self.mode != 'ReadOnly' || (!has(self.parameters) && (!has(self.server) || (has(self.server.readOnly) && self.server.readOnly)))",
+        "spec.mode: ReadOnly forbids writes: remove spec.parameters, and set readOnly: true in spec.server if present",
     ),
     rule(
         "spec.backend",

@@ -135,6 +135,7 @@ pub fn outcome(decision: &Decision, partial_view: bool) -> Outcome {
         | Wait::SourceNotRecorded
         | Wait::RepositoryNotConnected
         | Wait::RepositorySuspended
+        | Wait::RepositoryReadOnly
         | Wait::DeletionsPaused
         | Wait::MinimumAge(_)
         | Wait::MemberTooLarge => Outcome::Waits,

@@ -46,6 +46,8 @@ pub fn stopped(queue: &[&RepositoryFacts], own: &RepositoryFacts, settings: &Set
         Some(Wait::RepositoryNotConnected)
     } else if queue.iter().any(|repository| repository.suspend) || own.suspend {
         Some(Wait::RepositorySuspended)
+    } else if own.read_only {
+        Some(Wait::RepositoryReadOnly)
     } else if settings.paused {
         Some(Wait::DeletionsPaused)
     } else {

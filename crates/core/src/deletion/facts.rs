@@ -151,6 +151,8 @@ pub struct RepositoryFacts {
     pub on_namespace_delete: OnNamespaceDelete,
     /// `spec.suspend`. One suspended object stops the whole queue, because they share storage.
     pub suspend: bool,
+    /// The object forbids writes. Other objects for the same storage may still delete their own snapshots.
+    pub read_only: bool,
     /// `status.uniqueId` is set. No delete Job is created before that (`docs/design.md` 3.1).
     pub connected: bool,
     /// The annotation `…/allow-mass-deletion` as written, unparsed.

@@ -328,6 +328,10 @@ pub fn waiting(wait: Wait) -> String {
             "the repository has not been connected yet; deletion continues once its status.uniqueId \
              is set"
         }
+        Wait::RepositoryReadOnly => {
+            "the repository is read-only; set its spec.mode to ReadWrite, or set the \
+             skip-snapshot-cleanup annotation to remove the Snapshot and keep its data"
+        }
         Wait::RepositorySuspended => {
             "the repository is suspended; set spec.suspend to false on every Repository and \
              ClusterRepository that uses this storage"

@@ -70,6 +70,7 @@ impl Requeue {
                 | Wait::SourceNotRecorded
                 | Wait::RepositoryNotConnected
                 | Wait::RepositorySuspended
+                | Wait::RepositoryReadOnly
                 | Wait::DeletionsPaused
                 | Wait::MemberTooLarge
                 | Wait::BatchLive

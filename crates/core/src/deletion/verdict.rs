@@ -234,6 +234,8 @@ pub enum Wait {
     RepositoryNotConnected,
     /// A repository object of the queue is suspended.
     RepositorySuspended,
+    /// The repository object is read-only.
+    RepositoryReadOnly,
     /// Deletions are paused for the whole operator.
     DeletionsPaused,
     /// The repository was unreachable; retry at this time.
@@ -288,6 +290,7 @@ impl Wait {
             Self::SourceNotRecorded => "SourceNotRecorded",
             Self::RepositoryNotConnected => "RepositoryNotConnected",
             Self::RepositorySuspended => "RepositorySuspended",
+            Self::RepositoryReadOnly => "RepositoryReadOnly",
             Self::DeletionsPaused => "DeletionsPaused",
             Self::RepositoryBackingOff(_) => "RepositoryBackingOff",
             Self::BackingOff(_) => "BackingOff",

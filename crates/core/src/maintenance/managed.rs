@@ -106,7 +106,7 @@ impl Reason {
             Self::MaintenanceDisabled => {
                 "spec.maintenance.enabled is false and no Maintenance refers to this repository, so \
                  Holdfast never reclaims the space of deleted snapshots. Set it to true, or create a \
-                 Maintenance."
+                 Maintenance. A read-only repository is never maintained, whatever these settings are."
             }
             Self::MaintenanceNotConfigured => {
                 "No Maintenance refers to this repository, so the space of deleted snapshots is never \

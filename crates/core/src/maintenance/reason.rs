@@ -26,6 +26,8 @@ pub enum Reason {
     RepositoryNotReady,
     /// `spec.suspend` of the repository.
     RepositorySuspended,
+    /// The repository object is read-only.
+    RepositoryReadOnly,
     /// The storage backend is unreachable.
     BackendUnreachable,
     /// A credentials Secret is missing from the Job namespace.
@@ -72,13 +74,14 @@ pub enum Reason {
 
 impl Reason {
     /// Every reason, in the order of the docs.
-    pub const ALL: [Self; 27] = [
+    pub const ALL: [Self; 28] = [
         Self::Scheduled,
         Self::LeftToOwner,
         Self::MaintenanceRunning,
         Self::RepositoryNotFound,
         Self::RepositoryNotReady,
         Self::RepositorySuspended,
+        Self::RepositoryReadOnly,
         Self::BackendUnreachable,
         Self::MissingCredentialsSecret,
         Self::MissingCredentialsKey,
@@ -112,6 +115,7 @@ impl Reason {
             Self::RepositoryNotFound => "RepositoryNotFound",
             Self::RepositoryNotReady => "RepositoryNotReady",
             Self::RepositorySuspended => "RepositorySuspended",
+            Self::RepositoryReadOnly => "RepositoryReadOnly",
             Self::BackendUnreachable => "BackendUnreachable",
             Self::MissingCredentialsSecret => "MissingCredentialsSecret",
             Self::MissingCredentialsKey => "MissingCredentialsKey",
@@ -150,6 +154,7 @@ impl Reason {
             Self::RepositoryNotFound
             | Self::RepositoryNotReady
             | Self::RepositorySuspended
+            | Self::RepositoryReadOnly
             | Self::BackendUnreachable
             | Self::MissingCredentialsSecret
             | Self::MissingCredentialsKey
@@ -192,6 +197,9 @@ impl Reason {
             }
             Self::RepositoryNotReady => {
                 "The repository is not ready; see its conditions. Maintenance resumes once it is ready."
+            }
+            Self::RepositoryReadOnly => {
+                "The repository is read-only. Set its spec.mode to ReadWrite, or delete the Maintenance."
             }
             Self::RepositorySuspended => {
                 "The repository has spec.suspend set. Maintenance resumes once it is resumed."

@@ -100,6 +100,7 @@ fn repository(index: usize, facts: &Repository) -> RepositoryFacts {
         threshold: Some(u32::from(facts.threshold)),
         on_namespace_delete: OnNamespaceDelete::Orphan,
         suspend: false,
+        read_only: false,
         connected: true,
         acknowledgement: note(facts.note),
         sliding_window: None,

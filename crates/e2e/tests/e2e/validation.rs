@@ -213,7 +213,6 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
     let mut list = Vec::new();
     for kind in ["Repository", "ClusterRepository"] {
         list.extend([
-            (kind, "spec.mode", Some(json!("ReadOnly"))),
             (
                 kind,
                 "spec.health",
@@ -259,6 +258,10 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             _ => objects::repository(NS, "r", "claim", "secret", None),
         };
         kopia["spec"]["engine"] = json!("Kopia");
+        let mut read_only = kopia["spec"].clone();
+        read_only["mode"] = json!("ReadOnly");
+        read_only["parameters"] = json!({ "epoch": { "minDuration": "6h" } });
+        list.push((kind, "spec", Some(read_only)));
         kopia["spec"]["backend"] = bucket(kind, json!({ "pointInTime": "2026-01-01T00:00:00Z" }));
         kopia["spec"]["create"] = json!({ "enabled": true });
         list.push((kind, "spec", Some(kopia["spec"].clone())));

@@ -97,6 +97,13 @@ async fn acquire_lock(ctx: &Context, mover: &Mover) -> Result<Option<lock::Guard
 }
 
 async fn create(ctx: &Context, mover: &Mover) -> Result<String, StartError> {
+    // Controllers check this earlier, to report their own reason. Every operation that writes holds the lock.
+    if mover.lock.is_some() || mover.op == names::OP_DELETE_BATCH {
+        mover
+            .repository
+            .check_writable()
+            .map_err(|message| blocked(BlockReason::JobRefused, message))?;
+    }
     let (mut job, key) = (mover.job()?, mover.key());
     let hash = stuck::settings_hash(
         &ctx.settings.mover_image,

@@ -1,6 +1,6 @@
 //! Tests connecting to a repository: deadlines, failure conditions and periodic scans.
 
-use crate::fixture::{Fixture, JOBS, repository_path};
+use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use axum::http::{Method, StatusCode};
 use holdfast_operator::cache::keys::RepositoryKey;
 use holdfast_operator::context::Endpoint;
@@ -324,6 +324,57 @@ async fn object_locks_are_extended_when_due_even_during_a_hold() {
     assert_eq!(probe(None).await["blobRetention"], json!(["GOVERNANCE", 86_400]));
     configure(json!({ "disabled": true }));
     assert_eq!(probe(None).await, json!({ "blobRetention": ["none", 0] }));
+}
+
+fn set_mode(fixture: &Fixture, mode: &str) {
+    fixture
+        .server
+        .edit(&repository_path(), |r| r["spec"]["mode"] = json!(mode));
+}
+
+#[tokio::test]
+async fn read_only_mode_connects_without_creation_or_maintenance() {
+    let fixture = kopia_on_s3();
+    set_mode(&fixture, "ReadOnly");
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["create"] = json!({ "enabled": true });
+        r["status"] = json!({});
+    });
+    fixture.reconcile_repository().await;
+    let spec = crate::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
+    assert_eq!(spec["operation"]["bootstrap"]["create"], false, "{spec}");
+    assert_eq!(
+        fixture.condition(&fixture.nas(), "MaintenanceConfigured").1,
+        "MaintenanceDisabled"
+    );
+}
+
+#[tokio::test]
+async fn read_only_mode_blocks_backups() {
+    let fixture = Fixture::new(10);
+    fixture.run("a");
+    set_mode(&fixture, "ReadOnly");
+    fixture.runs("a").await;
+    let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+    assert_eq!(fixture.condition(&snapshot, "Ready").1, "RepositoryReadOnly");
+    assert!(fixture.job_of("a").is_none());
+}
+
+#[tokio::test]
+async fn read_only_mode_defers_deletions() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    set_mode(&fixture, "ReadOnly");
+    fixture.reconcile().await;
+    let snapshot = fixture.server.get(&snapshot_path("a")).unwrap();
+    assert_eq!(
+        fixture.condition(&snapshot, "DeletionBlocked").1,
+        "RepositoryReadOnly"
+    );
+    assert!(fixture.job().is_none());
+    set_mode(&fixture, "ReadWrite");
+    fixture.reconcile().await;
+    assert!(fixture.job().is_some());
 }
 
 #[tokio::test]

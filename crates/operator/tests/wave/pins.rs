@@ -531,7 +531,12 @@ async fn pin_waits_for_prerequisites() {
     let fixture = Fixture::new(10);
     add_snapshot(&fixture, "a", request_pin);
     type Edit = fn(&mut Value);
-    let obstacles: [(Edit, Edit, &str); 3] = [
+    let obstacles: [(Edit, Edit, &str); 4] = [
+        (
+            |r| r["spec"]["mode"] = json!("ReadOnly"),
+            |r| r["spec"]["mode"] = json!("ReadWrite"),
+            "RepositoryReadOnly",
+        ),
         (
             |r| r["spec"]["suspend"] = json!(true),
             |r| r["spec"]["suspend"] = json!(false),

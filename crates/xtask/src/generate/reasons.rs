@@ -225,7 +225,7 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
          (PinnedInRepository; Holdfast never removes such a pin). Unknown while a pin Job runs \
          (PinJobRunning). False if it is not pinned (NotPinned), the Job failed and will be retried \
          (PinJobFailed), another Snapshot refers to the same data (SharedSnapshot), or the Job cannot \
-         start yet (WaitingForPinJob, DeletionsRunning, RepositorySuspended, or a missing \
+         start yet (WaitingForPinJob, DeletionsRunning, RepositorySuspended, RepositoryReadOnly, or a missing \
          prerequisite). Absent if no pin was requested.",
     ),
     (
@@ -438,7 +438,8 @@ fn after(wait: Wait, then: Timestamp) -> Option<Wait> {
         Wait::NamespaceUnreadable => Wait::SourceNotRecorded,
         Wait::SourceNotRecorded => Wait::RepositoryNotConnected,
         Wait::RepositoryNotConnected => Wait::RepositorySuspended,
-        Wait::RepositorySuspended => Wait::DeletionsPaused,
+        Wait::RepositorySuspended => Wait::RepositoryReadOnly,
+        Wait::RepositoryReadOnly => Wait::DeletionsPaused,
         Wait::DeletionsPaused => Wait::RepositoryBackingOff(then),
         Wait::RepositoryBackingOff(_) => Wait::BackingOff(then),
         Wait::BackingOff(_) => Wait::MemberTooLarge,

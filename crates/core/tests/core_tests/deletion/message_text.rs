@@ -161,6 +161,7 @@ fn waits() -> Vec<Wait> {
         Wait::SourceNotRecorded,
         Wait::RepositoryNotConnected,
         Wait::RepositorySuspended,
+        Wait::RepositoryReadOnly,
         Wait::DeletionsPaused,
         Wait::RepositoryBackingOff(t(0)),
         Wait::BackingOff(t(0)),

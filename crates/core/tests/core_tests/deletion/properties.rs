@@ -172,6 +172,7 @@ fn any_repository(key: RepositoryKey) -> impl Strategy<Value = RepositoryFacts> 
                     threshold,
                     on_namespace_delete,
                     suspend,
+                    read_only: false,
                     connected,
                     acknowledgement: ack,
                     sliding_window: window.map(|threshold| SlidingWindow {

@@ -37,6 +37,7 @@ pub fn repository(key: RepositoryKey) -> RepositoryFacts {
         threshold: None,
         on_namespace_delete: OnNamespaceDelete::Orphan,
         suspend: false,
+        read_only: false,
         connected: true,
         acknowledgement: None,
         sliding_window: None,

@@ -196,6 +196,7 @@ fn repository(namespace: &str, threshold: Option<u32>) -> RepositoryFacts {
         threshold,
         on_namespace_delete: OnNamespaceDelete::Orphan,
         suspend: false,
+        read_only: false,
         connected: true,
         acknowledgement: None,
         sliding_window: None,

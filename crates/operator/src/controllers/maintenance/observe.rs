@@ -118,6 +118,9 @@ async fn state(
         );
         return unusable(Reason::NamespaceNotAllowed, Some(message));
     }
+    if view.is_read_only() {
+        return unusable(Reason::RepositoryReadOnly, None);
+    }
     if view.spec.suspend {
         return unusable(Reason::RepositorySuspended, None);
     }

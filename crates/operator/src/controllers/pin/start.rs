@@ -56,6 +56,9 @@ fn usable_repository(
     };
     access::check_namespace(&ctx.cache, &repository, &view.key().namespace)
         .map_err(|message| blocked("NamespaceNotAllowed", message))?;
+    repository
+        .check_writable()
+        .map_err(|message| blocked("RepositoryReadOnly", message))?;
     let key = &repository.key;
     if repository.spec.suspend {
         let message = format!("Cannot change the pin while {key} is suspended.");

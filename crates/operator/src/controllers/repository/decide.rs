@@ -112,7 +112,9 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Step {
         let delay = next.duration_since(now).min(MISSING_RECHECK);
         return keep_state(view, connection.failures, delay);
     }
-    let create = view.unique_id().is_none() && view.spec.create.as_ref().is_some_and(|c| c.enabled);
+    let create = view.unique_id().is_none()
+        && !view.is_read_only()
+        && view.spec.create.as_ref().is_some_and(|c| c.enabled);
     Step::Connect { create }
 }
 

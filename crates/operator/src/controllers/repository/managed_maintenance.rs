@@ -47,9 +47,10 @@ pub async fn reconcile(
     let spec = view.spec.maintenance.as_ref();
     let namespace = spec.and_then(|s| s.namespace.as_deref());
     let (action, mut reason) = managed::decide(&Facts {
-        enabled: match view.s3().and_then(|s3| s3.point_in_time) {
-            Some(_) => Some(false),
-            None => spec.map(|s| s.enabled),
+        enabled: if view.is_read_only() {
+            Some(false)
+        } else {
+            spec.map(|s| s.enabled)
         },
         records_owner: view.spec.engine == Engine::Kopia,
         settled: view.unique_id().is_some()

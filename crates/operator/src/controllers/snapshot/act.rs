@@ -36,6 +36,7 @@ const WATCHED: &[Reason] = &[
     Reason::PolicyInvalid,
     Reason::PolicySuspended,
     Reason::PolicyDeleting,
+    Reason::RepositoryReadOnly,
     Reason::RepositoryNotFound,
     Reason::NamespaceNotAllowed,
     Reason::RepositoryNotReady,

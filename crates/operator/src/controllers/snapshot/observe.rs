@@ -136,6 +136,9 @@ async fn inputs(ctx: &Context, view: &SnapshotView) -> Checked<BackupInputs> {
     let policy = select_target(view, &key, &policy)?;
     hooks::configured(ctx, &namespace, &policy.spec)?;
     let repository = policy_repository(ctx, &key, &policy)?;
+    repository
+        .check_writable()
+        .map_err(|message| blocked(Reason::RepositoryReadOnly, message))?;
     let mover = jobs::security::backup_settings(ctx, &policy).await?;
     if mover.needs_consent() {
         privileged::check(ctx, "SnapshotPolicy", &key, Reason::PrivilegedMoverNotPermitted).await?;

@@ -401,6 +401,9 @@ pub(super) const OBSTACLES: &[Value] = &[
     ("a repository object for the same storage is suspended", |s| {
         s.repository(|r| r.suspend = true);
     }),
+    ("the repository object is read-only", |s| {
+        s.repository(|r| r.read_only = true);
+    }),
     ("`deletions.paused`", |s| s.settings.paused = true),
     ("the repository could not be reached", |s| {
         s.repository(|r| r.backoff_until = Some(LATER));

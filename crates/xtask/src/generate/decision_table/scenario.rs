@@ -89,6 +89,7 @@ fn repository() -> RepositoryFacts {
         threshold: Some(THRESHOLD),
         on_namespace_delete: OnNamespaceDelete::Orphan,
         suspend: false,
+        read_only: false,
         connected: true,
         acknowledgement: None,
         sliding_window: None,
