@@ -238,28 +238,44 @@ pub struct RestoreOptions {
     /// Write sparse files. Defaults to true unless restoring over existing files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub write_sparse_files: Option<bool>,
-    /// Not supported yet.
+    /// Write each file under a temporary name and rename it, also in an empty target. Must be true. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub write_files_atomically: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub write_files_atomically: Option<bool>,
+    /// Number of files restored at the same time. Defaults to 8. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub parallel: Option<UnsupportedValue>,
-    /// Not supported yet.
+    #[schemars(range(min = 1, max = 1024))]
+    pub parallel: Option<u32>,
+    /// Do not restore modes. New files are accessible only to their owner. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub skip_permissions: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub skip_permissions: Option<bool>,
+    /// Do not restore modification times. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub skip_times: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub skip_times: Option<bool>,
+    /// Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which imply it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub overwrite_directories: Option<UnsupportedValue>,
-    /// Not supported yet.
+    pub overwrite_directories: Option<bool>,
+    /// Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which imply it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub overwrite_symlinks: Option<UnsupportedValue>,
+    pub overwrite_symlinks: Option<bool>,
     /// Restore every readable file of a damaged snapshot. If any file is skipped, the Restore ends as Failed
     /// and names it. Cannot be combined with `enableFileDeletion`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_errors: Option<bool>,
+}
+
+impl RestoreOptions {
+    /// The name of the first option in use that a Restic repository does not support.
+    #[must_use]
+    pub fn kopia_only_field(&self) -> Option<&'static str> {
+        [
+            (self.parallel.is_some(), "parallel"),
+            (self.skip_times == Some(true), "skipTimes"),
+            (self.skip_permissions == Some(true), "skipPermissions"),
+            (self.write_files_atomically == Some(true), "writeFilesAtomically"),
+        ]
+        .into_iter()
+        .find_map(|(is_set, name)| is_set.then_some(name))
+    }
 }
 
 /// Behaviour if no snapshot matches.

@@ -65,9 +65,9 @@ pub struct ErrorHandling {
     /// policy (initially true). Kopia only; Restic backs them up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ignore_unknown_types: Option<bool>,
-    /// Not supported yet.
+    /// Must be true: a backup always stops at the first fatal error. Kopia only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fail_fast: Option<UnsupportedValue>,
+    pub fail_fast: Option<bool>,
 }
 
 /// How files are read and checked for changes.

@@ -72,7 +72,6 @@ const fn typed(
 const REMOVE: &str = "remove the field";
 const BACKEND: &str = "use spec.backend.filesystem or spec.backend.s3";
 const PVC: &str = "use sources[].pvc";
-const ENGINE: &str = "remove the field; the engine chooses the value";
 
 const ZONE: &str = "set the schedule's timezone, which applies to both quick and full";
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
@@ -147,12 +146,6 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "spec.files",
         "ignoreIdenticalSnapshots",
         "remove the field; every backup creates a snapshot, and unchanged data takes no extra space",
-    ),
-    typed(
-        Shape::Boolean,
-        "spec.errorHandling",
-        "failFast",
-        "remove the field; a backup always stops at the first fatal error",
     ),
     typed(
         Shape::Integer,
@@ -305,21 +298,5 @@ pub const RESTORE: &[Unsupported] = with_mover!(
         "spec.target",
         "stream",
         "restore to a PVC and read the data from there",
-    ),
-    typed(Shape::Boolean, "spec.options", "writeFilesAtomically", REMOVE),
-    typed(Shape::Integer, "spec.options", "parallel", ENGINE),
-    typed(Shape::Boolean, "spec.options", "skipPermissions", REMOVE),
-    typed(Shape::Boolean, "spec.options", "skipTimes", REMOVE),
-    typed(
-        Shape::Boolean,
-        "spec.options",
-        "overwriteDirectories",
-        "use spec.options.overwriteFiles",
-    ),
-    typed(
-        Shape::Boolean,
-        "spec.options",
-        "overwriteSymlinks",
-        "use spec.options.overwriteFiles, which replaces links too",
     ),
 );

@@ -32,6 +32,14 @@ pub struct RestoreOptions {
     pub strict_metadata: bool,
     /// Skip entries that cannot be read from the repository and list them in [`Restored::skipped`].
     pub ignore_errors: bool,
+    /// Number of files restored at the same time. Kopia only.
+    pub parallel: Option<u32>,
+    /// Do not restore modification times. Kopia only.
+    pub skip_times: bool,
+    /// Do not restore modes. Kopia only.
+    pub skip_permissions: bool,
+    /// Write every file under a temporary name and rename it. Kopia only.
+    pub atomic: bool,
     /// Files or directories to restore, relative to the snapshot's root. Empty restores everything.
     pub paths: Vec<String>,
 }
@@ -65,6 +73,10 @@ impl Default for RestoreOptions {
             sparse: false,
             strict_metadata: false,
             ignore_errors: false,
+            parallel: None,
+            skip_times: false,
+            skip_permissions: false,
+            atomic: false,
             paths: Vec::new(),
         }
     }

@@ -148,7 +148,9 @@ fn exists_as(to: &Path, path: &Path, is_directory: bool) -> Result<bool, EngineE
 /// Gives a directory the entry's mode and owner, where permitted.
 pub(crate) fn set_access(directory: &Path, entry: &impl Selectable, options: &RestoreOptions) {
     let (uid, gid, mode) = entry.access();
-    let _ = fs::set_permissions(directory, fs::Permissions::from_mode(mode));
+    if !options.skip_permissions {
+        let _ = fs::set_permissions(directory, fs::Permissions::from_mode(mode));
+    }
     if options.owners {
         let _ = lchown(directory, Some(uid), Some(gid));
     }

@@ -64,6 +64,10 @@ pub(crate) fn run(
         sparse: item.options.sparse && item.options.existing == Existing::Reject,
         strict_metadata: item.options.strict_metadata,
         ignore_errors: item.options.ignore_errors,
+        parallel: item.options.parallel,
+        skip_times: item.options.skip_times,
+        skip_permissions: item.options.skip_permissions,
+        atomic: item.options.atomic,
         paths: item.paths.clone(),
     };
     log(&format!("restoring snapshot {id} into {}", to.display()));
@@ -390,6 +394,10 @@ mod tests {
                 sparse: true,
                 strict_metadata: false,
                 ignore_errors: false,
+                parallel: None,
+                skip_times: false,
+                skip_permissions: false,
+                atomic: false,
             },
         }
     }

@@ -102,6 +102,18 @@ pub struct WriteOptions {
     /// Restore the readable files of a damaged snapshot and report the others.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ignore_errors: bool,
+    /// Number of files restored at the same time. Kopia only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parallel: Option<u32>,
+    /// Do not restore modification times. Kopia only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_times: bool,
+    /// Do not restore modes. Kopia only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_permissions: bool,
+    /// Write every file under a temporary name and rename it. Kopia only.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub atomic: bool,
 }
 
 /// How to treat files that already exist in the target.

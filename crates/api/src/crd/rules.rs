@@ -480,6 +480,11 @@ pub const POLICY: &[Rule] = with_mover!(
         "self.readOnly",
         "spec.sources[].readOnly: false is not supported by this release: sources are mounted read-only",
     ),
+    rule(
+        "spec.errorHandling",
+        "!has(self.failFast) || self.failFast",
+        "spec.errorHandling.failFast: false would save a partly read source as a complete snapshot: remove the field",
+    ),
 );
 
 /// Rules for SnapshotSchedule.
@@ -634,6 +639,26 @@ pub const RESTORE: &[Rule] = with_mover!(
         "!(has(self.writeSparseFiles) && self.writeSparseFiles && ((has(self.overwriteFiles) && self.overwriteFiles) || (has(self.skipExisting) && self.skipExisting) || self.enableFileDeletion))",
         "spec.options.writeSparseFiles needs an empty target and cannot be combined with \
          overwriteFiles, skipExisting or enableFileDeletion",
+    ),
+    rule(
+        "spec.options",
+        "!has(self.writeFilesAtomically) || self.writeFilesAtomically",
+        "spec.options.writeFilesAtomically: false would let kopia write through symlinks in the target: remove the field",
+    ),
+    rule(
+        "spec.options",
+        "!(has(self.writeFilesAtomically) && has(self.writeSparseFiles) && self.writeSparseFiles)",
+        "spec.options.writeFilesAtomically makes kopia ignore writeSparseFiles: remove one of the fields",
+    ),
+    rule(
+        "spec.options",
+        "!has(self.overwriteDirectories) || (self.overwriteDirectories && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))",
+        "spec.options.overwriteDirectories must be true and requires overwriteFiles or enableFileDeletion, because files, directories and symlinks are overwritten together",
+    ),
+    rule(
+        "spec.options",
+        "!has(self.overwriteSymlinks) || (self.overwriteSymlinks && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))",
+        "spec.options.overwriteSymlinks must be true and requires overwriteFiles or enableFileDeletion, because files, directories and symlinks are overwritten together",
     ),
     rule(
         "spec.policy",

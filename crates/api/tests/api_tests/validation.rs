@@ -586,6 +586,26 @@ fn restore_source_target_and_options_are_validated() {
         ),
         (
             "spec.options",
+            json!({ "writeFilesAtomically": false }),
+            "write through symlinks",
+        ),
+        (
+            "spec.options",
+            json!({ "writeFilesAtomically": true, "writeSparseFiles": true }),
+            "ignore writeSparseFiles",
+        ),
+        (
+            "spec.options",
+            json!({ "overwriteDirectories": true }),
+            "overwritten together",
+        ),
+        (
+            "spec.options",
+            json!({ "overwriteSymlinks": false, "overwriteFiles": true }),
+            "overwritten together",
+        ),
+        (
+            "spec.options",
             json!({ "writeSparseFiles": true, "skipExisting": true }),
             "writeSparseFiles needs an empty target",
         ),

@@ -482,8 +482,8 @@ async fn invalid_restore_specs_are_rejected() -> Result<()> {
             "spec.mover.throttle is not supported",
         ),
         (
-            with(&["options"], json!({ "parallel": 8 })),
-            "spec.options.parallel is not supported",
+            with(&["options"], json!({ "writeFilesAtomically": false })),
+            "spec.options.writeFilesAtomically: false",
         ),
         (
             with(

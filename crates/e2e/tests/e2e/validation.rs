@@ -353,6 +353,10 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
             "spec.options",
             json!({ "writeSparseFiles": true, "skipExisting": true }),
         ),
+        of_restore("spec.options", json!({ "writeFilesAtomically": false })),
+        of_restore("spec.options", json!({ "writeFilesAtomically": true, "writeSparseFiles": true })),
+        of_restore("spec.options", json!({ "overwriteDirectories": true })),
+        of_restore("spec.options", json!({ "overwriteSymlinks": true })),
         of_restore("spec.policy", json!({ "waitTimeout": "soon" })),
         of_restore(
             "spec.target",
@@ -514,6 +518,11 @@ of_restore("spec", json!({ "source": { "snapshotRef": { "name": "s" } }, "target
         ),
         ("SnapshotPolicy", "spec.sources", Some(json!([{}]))),
         ("SnapshotPolicy", "spec.sources[].readOnly", Some(json!(false))),
+        (
+            "SnapshotPolicy",
+            "spec.errorHandling",
+            Some(json!({ "failFast": false })),
+        ),
         (
             "SnapshotPolicy",
             "spec.retention",

@@ -104,13 +104,14 @@ impl Entry {
             differences.push(Attribute::Owner(self.uid, self.gid));
         }
         let mode = self.mode();
-        if self.kind != "s" && mode != found.mode() & 0o7777 {
+        if !options.skip_permissions && self.kind != "s" && mode != found.mode() & 0o7777 {
             differences.push(Attribute::Mode(mode));
         }
         let newest = self.summ.as_ref().and_then(|summary| summary.max_time);
-        if newest
-            .or(self.mtime)
-            .is_some_and(|time| whole_seconds(time) != found.mtime())
+        if !options.skip_times
+            && newest
+                .or(self.mtime)
+                .is_some_and(|time| whole_seconds(time) != found.mtime())
         {
             differences.push(Attribute::Time);
         }

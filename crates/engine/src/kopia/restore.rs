@@ -47,11 +47,13 @@ fn flags(options: &RestoreOptions) -> Vec<&'static str> {
     let optional = [
         (options.delete_extra, "--delete-extra"),
         (!options.owners, "--skip-owners"),
+        (options.skip_times, "--skip-times"),
+        (options.skip_permissions, "--skip-permissions"),
         (options.sparse, "--write-sparse-files"),
         // Otherwise kopia writes through a symlink that has the name of a restored file.
         // With `--ignore-errors` it would also leave a partly written file behind.
         (
-            !options.sparse || options.ignore_errors,
+            options.atomic || !options.sparse || options.ignore_errors,
             "--write-files-atomically",
         ),
         (options.ignore_errors, "--ignore-errors"),
@@ -319,7 +321,7 @@ impl Connection {
             .into();
         arguments.push(to.into());
         arguments.extend(flags(options).into_iter().map(OsString::from));
-        if let Some(count) = self.tuning.restore_parallel {
+        if let Some(count) = options.parallel.or(self.tuning.restore_parallel) {
             arguments.push(format!("--parallel={count}").into());
         }
         progress.add_total(bytes);
@@ -418,6 +420,10 @@ mod tests {
             sparse: true,
             strict_metadata: false,
             ignore_errors: false,
+            parallel: None,
+            skip_times: false,
+            skip_permissions: false,
+            atomic: false,
             paths: Vec::new(),
         };
         assert_eq!(

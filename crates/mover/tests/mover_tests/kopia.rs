@@ -1,11 +1,13 @@
 //! Tests the mover binary against Kopia repositories. Requires `KOPIA_BIN`.
 
-use crate::restores::assert_reports_unrestored_owner;
+use crate::restores::{assert_reports_unrestored_owner, restore_item};
 use crate::support::{Fixture, PASSWORD, batch, member};
 use holdfast_protocol::outcome::{Expiring, FailureClass, OperationResult, TakenSnapshot};
+use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BackupOptions, BatchMember, CacheSizes, EngineKind, KopiaFormat, Operation};
 use serde_json::json;
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -383,4 +385,34 @@ fn verification_tuning_is_passed_to_kopia() {
     let calls = fs::read_to_string(calls).unwrap();
     let flags = "--max-errors=5 --parallel=2 --file-parallelism=3 --file-queue-length=4";
     assert!(calls.contains(flags) && calls.contains("--parallel=6"), "{calls}");
+}
+
+#[test]
+fn restore_skips_times_and_modes_on_request() {
+    let Some(fixture) = fixture() else { return };
+    let file = fs::File::open(fixture.path("source/a")).unwrap();
+    file.set_permissions(fs::Permissions::from_mode(0o754)).unwrap();
+    file.set_modified(std::time::UNIX_EPOCH + std::time::Duration::from_secs(1001))
+        .unwrap();
+    let mut item = restore_item(&fixture, &fixture.back_up(0..1)[0], Existing::Reject);
+    item.options.parallel = Some(3);
+    item.options.skip_times = true;
+    item.options.skip_permissions = true;
+    item.options.atomic = true;
+    // Skipped metadata must not count as a failure.
+    item.options.strict_metadata = true;
+    fs::create_dir_all(fixture.path("target")).unwrap();
+    let calls = fixture.path("calls");
+    let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
+    let mut command = fixture.command(&fixture.spec(Operation::Restore { item }));
+    command.env("KOPIA_BIN", wrapper);
+    let run = fixture.finish(command);
+    assert_eq!(run.class(), None, "{}", run.message);
+    let read = |path: &str| fs::read(fixture.path(path)).unwrap();
+    assert_eq!(read("target/a"), read("source/a"));
+    let restored = fs::metadata(fixture.path("target/a")).unwrap();
+    assert_eq!(restored.mode() & 0o777, 0o600);
+    assert!(restored.mtime() > 1001);
+    let calls = fs::read_to_string(calls).unwrap();
+    assert!(calls.contains("--write-files-atomically --parallel=3"), "{calls}");
 }

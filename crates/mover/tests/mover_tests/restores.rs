@@ -59,6 +59,10 @@ pub fn restore_item(fixture: &Fixture, taken: &TakenSnapshot, existing: Existing
             sparse: true,
             strict_metadata: false,
             ignore_errors: false,
+            parallel: None,
+            skip_times: false,
+            skip_permissions: false,
+            atomic: false,
         },
     }
 }

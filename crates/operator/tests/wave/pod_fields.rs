@@ -114,6 +114,22 @@ impl Fixture {
         self.server.put(&restore_path(), object);
     }
 
+    /// Completes the Job that finds the Restore's snapshot and returns the Job's path.
+    async fn resolve_snapshot(&self) -> String {
+        self.reconcile_restore().await;
+        let (path, _) = self.only_job();
+        let found = json!({
+            "version": 1, "uniqueId": "id",
+            "result": { "restore": { "resolved": { "of_identity": 1, "paths": [], "found": {
+                "snapshotId": "s1", "startTime": "2026-01-01T00:00:00Z", "sizeBytes": 1000,
+                "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
+            } } } },
+        });
+        self.end(&path, &found.to_string(), true);
+        self.reconcile_restore().await;
+        path
+    }
+
     pub async fn reconcile_restore(&self) {
         for _ in 0..4 {
             let key = ObjectKey::new("backup", "back");
@@ -152,17 +168,7 @@ impl Fixture {
 
     /// Finishes the resolve Job and returns the restore Job.
     pub async fn writing_job(&self) -> Value {
-        self.reconcile_restore().await;
-        let (path, _) = self.only_job();
-        let found = json!({
-            "version": 1, "uniqueId": "id",
-            "result": { "restore": { "resolved": { "of_identity": 1, "paths": [], "found": {
-                "snapshotId": "s1", "startTime": "2026-01-01T00:00:00Z", "sizeBytes": 1000,
-                "source": { "username": "p", "hostname": "backup", "path": "/pvc/data" },
-            } } } },
-        });
-        self.end(&path, &found.to_string(), true);
-        self.reconcile_restore().await;
+        let path = self.resolve_snapshot().await;
         let written = self.server.under(JOBS).into_iter().find(|(of, _)| of != &path);
         let Some((_, job)) = written else {
             panic!("no Job writes: {:?}", self.server.get(&restore_path()));
@@ -372,12 +378,34 @@ async fn restore_mounts_referenced_pvc() {
 }
 
 #[tokio::test]
+async fn restore_options_of_kopia_are_rejected_on_restic() {
+    let fixture = Fixture::new(10);
+    fixture.restore_of(json!({ "options": { "skipTimes": true } }));
+    fixture.resolve_snapshot().await;
+    let status = fixture.server.get(&restore_path()).unwrap()["status"].take();
+    assert_eq!(status["phase"], "Failed", "{status}");
+    assert!(
+        status.to_string().contains("skipTimes requires a Kopia"),
+        "{status}"
+    );
+}
+
+#[tokio::test]
 async fn restore_options_are_passed_to_mover() {
     for (options, field, value) in [
         (json!({ "overwriteFiles": true }), "existing", json!("replace")),
         (json!({ "skipExisting": true }), "existing", json!("keep")),
         (json!({ "enableFileDeletion": true }), "deleteOthers", json!(true)),
         (json!({ "skipOwners": true }), "owners", json!(false)),
+        (json!({ "parallel": 3 }), "parallel", json!(3)),
+        (json!({ "skipTimes": true }), "skipTimes", json!(true)),
+        (json!({ "skipPermissions": true }), "skipPermissions", json!(true)),
+        (json!({ "writeFilesAtomically": true }), "atomic", json!(true)),
+        (
+            json!({ "overwriteFiles": true, "overwriteDirectories": true, "overwriteSymlinks": true }),
+            "existing",
+            json!("replace"),
+        ),
         (json!({ "ignoreErrors": true }), "ignoreErrors", json!(true)),
         (json!({ "writeSparseFiles": false }), "sparse", json!(false)),
         (
@@ -388,6 +416,9 @@ async fn restore_options_are_passed_to_mover() {
     ] {
         let write_options = async |options: Value| {
             let fixture = Fixture::new(10);
+            fixture
+                .server
+                .edit(&repository_path(), |r| r["spec"]["engine"] = json!("Kopia"));
             fixture.restore_of(json!({ "options": options }));
             work(&fixture.writing_job().await)["operation"]["restore"]["item"]["how"].clone()
         };

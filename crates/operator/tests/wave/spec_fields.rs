@@ -186,7 +186,7 @@ async fn backup_options_are_passed_to_mover() {
         "compression": { "compressor": "s2-default", "neverCompress": ["*.jpg", ".gz"] },
         "upload": { "forceHashPercent": 10, "maxParallelFileReads": 2 },
         "files": { "ignoreRules": ["*.tmp"], "ignoreCacheDirs": false },
-        "errorHandling": { "ignoreFileErrors": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false },
+        "errorHandling": { "ignoreFileErrors": true, "failFast": true, "ignoreDirErrors": true, "ignoreUnknownTypes": false },
     });
     assert_eq!(
         backup_options("Kopia", policy).await.unwrap(),

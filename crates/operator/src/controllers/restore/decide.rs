@@ -8,6 +8,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::views::{JobView, RepositoryView};
 use crate::jobs::{MoverJob, UNEXPECTED_RESULT};
 use holdfast_api::names;
+use holdfast_api::repository::Engine;
 use holdfast_api::restore::{OnMissingSnapshot, Resolution, ResolvedRestore, RestorePhase};
 use holdfast_api::shared::duration;
 use holdfast_core::backoff;
@@ -394,6 +395,13 @@ fn start_restore(facts: &Facts, resolved: &ResolvedRestore, view: Arc<Repository
         let message = "The snapshot in status.resolved belongs to another namespace. Nothing was written. \
          Create a new Restore.";
         return Step::Fail(Reason::IdentityNotAllowed, message.into());
+    }
+    if view.spec.engine != Engine::Kopia
+        && let Some(options) = &facts.view.spec.options
+        && let Some(field) = options.kopia_only_field()
+    {
+        let message = format!("spec.options.{field} requires a Kopia repository: remove the field.");
+        return Step::Fail(Reason::InvalidSpec, message);
     }
     Step::StartRestore(view, job::target(&facts.view))
 }

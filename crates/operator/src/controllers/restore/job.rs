@@ -213,6 +213,10 @@ pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
             sparse: true,
             strict_metadata: false,
             ignore_errors: false,
+            parallel: None,
+            skip_times: false,
+            skip_permissions: false,
+            atomic: false,
         };
     };
     let existing = if options.skip_existing == Some(true) {
@@ -229,6 +233,10 @@ pub fn write_options(options: Option<&RestoreOptions>) -> WriteOptions {
         sparse: options.write_sparse_files.unwrap_or(true),
         strict_metadata: !options.ignore_permission_errors,
         ignore_errors: options.ignore_errors == Some(true),
+        parallel: options.parallel,
+        skip_times: options.skip_times == Some(true),
+        skip_permissions: options.skip_permissions == Some(true),
+        atomic: options.write_files_atomically == Some(true),
     }
 }
 
