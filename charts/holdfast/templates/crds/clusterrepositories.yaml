@@ -1219,7 +1219,7 @@ spec:
                 type: object
               mode:
                 default: ReadWrite
-                description: Access mode. Only ReadWrite is supported.
+                description: Access mode. ReadOnly allows restores, scans and verification, but no writes.
                 enum:
                 - ReadWrite
                 - ReadOnly
@@ -2171,8 +2171,10 @@ spec:
                 !has(self.create.splitter) && !has(self.create.hash) && !has(self.create.ecc))
             - message: "spec.parameters requires engine Kopia: remove the field"
               rule: self.engine == 'Kopia' || !has(self.parameters)
-            - message: "spec.mode: ReadOnly is not supported by this release: remove the field"
-              rule: self.mode == 'ReadWrite'
+            - message: "spec.mode: ReadOnly forbids writes: remove spec.parameters, and set readOnly: true in spec.server if present"
+              rule: >-
+                self.mode != 'ReadOnly' || (!has(self.parameters) && (!has(self.server) ||
+                (has(self.server.readOnly) && self.server.readOnly)))
             - message: "spec.backend.s3.pointInTime requires engine Kopia and is read-only: remove spec.parameters and spec.create"
               rule: "!has(self.backend.s3) || !has(self.backend.s3.pointInTime) || (self.engine == 'Kopia' && !has(self.parameters) && (!has(self.create) || !self.create.enabled))"
             - message: "spec.parameters.blobRetention requires spec.backend.s3: remove the field"

@@ -598,17 +598,26 @@ spec:
                       failing. Defaults to true.
                     type: boolean
                   overwriteDirectories:
-                    description: Not supported.
+                    description: >-
+                      Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which
+                      imply it.
+                    nullable: true
                     type: boolean
                   overwriteFiles:
                     description: Overwrite files that already exist in the target.
                     nullable: true
                     type: boolean
                   overwriteSymlinks:
-                    description: Not supported.
+                    description: >-
+                      Must be true, and requires `overwriteFiles` or `enableFileDeletion`, which
+                      imply it.
+                    nullable: true
                     type: boolean
                   parallel:
-                    description: Not supported.
+                    description: Number of files restored at the same time. Defaults to 8. Kopia only.
+                    maximum: 1024.0
+                    minimum: 1.0
+                    nullable: true
                     type: integer
                   skipExisting:
                     description: Keep files that already exist in the target.
@@ -619,13 +628,18 @@ spec:
                     nullable: true
                     type: boolean
                   skipPermissions:
-                    description: Not supported.
+                    description: Do not restore modes. New files are accessible only to their owner. Kopia only.
+                    nullable: true
                     type: boolean
                   skipTimes:
-                    description: Not supported.
+                    description: Do not restore modification times. Kopia only.
+                    nullable: true
                     type: boolean
                   writeFilesAtomically:
-                    description: Not supported.
+                    description: >-
+                      Write each file under a temporary name and rename it, also in an empty target.
+                      Must be true. Kopia only.
+                    nullable: true
                     type: boolean
                   writeSparseFiles:
                     description: Write sparse files. Defaults to true unless restoring over existing files.
@@ -633,18 +647,6 @@ spec:
                     type: boolean
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.options.writeFilesAtomically is not supported by this release: remove the field"
-                  rule: "!has(self.writeFilesAtomically)"
-                - message: "spec.options.parallel is not supported by this release: remove the field; the engine chooses the value"
-                  rule: "!has(self.parallel)"
-                - message: "spec.options.skipPermissions is not supported by this release: remove the field"
-                  rule: "!has(self.skipPermissions)"
-                - message: "spec.options.skipTimes is not supported by this release: remove the field"
-                  rule: "!has(self.skipTimes)"
-                - message: "spec.options.overwriteDirectories is not supported by this release: use spec.options.overwriteFiles"
-                  rule: "!has(self.overwriteDirectories)"
-                - message: "spec.options.overwriteSymlinks is not supported by this release: use spec.options.overwriteFiles, which replaces links too"
-                  rule: "!has(self.overwriteSymlinks)"
                 - message: >-
                     spec.options.skipExisting cannot be combined with overwriteFiles or
                     enableFileDeletion
@@ -653,6 +655,19 @@ spec:
                     spec.options.writeSparseFiles needs an empty target and cannot be combined with
                     overwriteFiles, skipExisting or enableFileDeletion
                   rule: "!(has(self.writeSparseFiles) && self.writeSparseFiles && ((has(self.overwriteFiles) && self.overwriteFiles) || (has(self.skipExisting) && self.skipExisting) || self.enableFileDeletion))"
+                - message: "spec.options.writeFilesAtomically: false would let kopia write through symlinks in the target: remove the field"
+                  rule: "!has(self.writeFilesAtomically) || self.writeFilesAtomically"
+                - message: "spec.options.writeFilesAtomically makes kopia ignore writeSparseFiles: remove one of the fields"
+                  rule: "!(has(self.writeFilesAtomically) && has(self.writeSparseFiles) && self.writeSparseFiles)"
+                - message: >-
+                    spec.options.overwriteDirectories must be true and requires overwriteFiles or
+                    enableFileDeletion, because files, directories and symlinks are overwritten
+                    together
+                  rule: "!has(self.overwriteDirectories) || (self.overwriteDirectories && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
+                - message: >-
+                    spec.options.overwriteSymlinks must be true and requires overwriteFiles or
+                    enableFileDeletion, because files, directories and symlinks are overwritten together
+                  rule: "!has(self.overwriteSymlinks) || (self.overwriteSymlinks && ((has(self.overwriteFiles) && self.overwriteFiles) || self.enableFileDeletion))"
               policy:
                 description: Behaviour if no snapshot matches.
                 nullable: true

@@ -138,7 +138,8 @@ spec:
                 nullable: true
                 properties:
                   failFast:
-                    description: Not supported.
+                    description: "Must be true: a backup always stops at the first fatal error. Kopia only."
+                    nullable: true
                     type: boolean
                   ignoreDirErrors:
                     default: false
@@ -156,8 +157,8 @@ spec:
                     type: boolean
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.errorHandling.failFast is not supported by this release: remove the field; a backup always stops at the first fatal error"
-                  rule: "!has(self.failFast)"
+                - message: "spec.errorHandling.failFast: false would save a partly read source as a complete snapshot: remove the field"
+                  rule: "!has(self.failFast) || self.failFast"
               extraArgs:
                 description: Not supported.
                 items:
