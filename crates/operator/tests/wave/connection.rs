@@ -343,6 +343,11 @@ async fn read_only_mode_connects_without_creation_or_maintenance() {
     fixture.reconcile_repository().await;
     let spec = crate::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
     assert_eq!(spec["operation"]["bootstrap"]["create"], false, "{spec}");
+
+    // Maintenance is only reported for a repository that has connected.
+    let fixture = kopia_on_s3();
+    set_mode(&fixture, "ReadOnly");
+    fixture.reconcile_repository().await;
     assert_eq!(
         fixture.condition(&fixture.nas(), "MaintenanceConfigured").1,
         "MaintenanceDisabled"
