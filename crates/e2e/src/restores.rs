@@ -199,9 +199,11 @@ pub async fn move_pvc(lab: &Lab, from: &str, to: &str, name: &str) -> Result<()>
         .patch(&volume, &PatchParams::default(), &Patch::Merge(keep))
         .await?;
     remove_namespace(lab, from).await?;
-    let free = json!({ "spec": { "claimRef": null } });
+    // Without a reservation, a PVC of another scenario could bind the volume first.
+    let reserve =
+        json!({ "spec": { "claimRef": { "namespace": to, "uid": null, "resourceVersion": null } } });
     volumes
-        .patch(&volume, &PatchParams::default(), &Patch::Merge(free))
+        .patch(&volume, &PatchParams::default(), &Patch::Merge(reserve))
         .await?;
     lab.create(objects::namespace(to, "e2e")).await?;
     let mut rebound = objects::pvc(to, name);
