@@ -159,7 +159,6 @@ pub const POLICY: &[Unsupported] = with_mover!(
         "limitMb",
         "remove the field; kopia would stop and leave an incomplete snapshot"
     ),
-    typed(Shape::String, "spec.verification", "successExpr", REMOVE),
     typed(
         Shape::String,
         "spec.verification.quick",

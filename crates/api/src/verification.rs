@@ -19,9 +19,11 @@ pub struct Verification {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0, max = 100))]
     pub verify_files_percent: Option<u8>,
-    /// Not supported yet.
+    /// CEL expression over `stats`, `snapshot`, `restored` and `tier` that must be true for a run to pass, such
+    /// as `stats.files > 0`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub success_expr: Option<UnsupportedValue>,
+    #[schemars(length(min = 1, max = 1024))]
+    pub success_expr: Option<String>,
 }
 
 /// A check with sampled reads.
@@ -121,7 +123,7 @@ pub struct VerificationRun {
     /// Damaged snapshots found by the last complete run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub damage: Option<String>,
-    /// Why the run could not complete.
+    /// Why the run could not complete or did not satisfy `successExpr`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -1,7 +1,11 @@
-//! Decides when to check that a SnapshotPolicy's backups are readable (`spec.verification`).
+//! Decides when to check that a SnapshotPolicy's backups are readable (`spec.verification`), and whether a
+//! result satisfies the user's `successExpr`.
 
+use crate::identity::expression;
 use crate::schedule::{ScheduleError, Timetable};
+use cel::Value;
 use jiff::{SignedDuration, Timestamp};
+use std::collections::HashMap;
 
 const MAX_WAIT: SignedDuration = SignedDuration::from_hours(24);
 
@@ -56,4 +60,62 @@ fn due_at(check: &Check) -> Result<Option<Timestamp>, String> {
 #[must_use]
 pub fn describe(error: ScheduleError) -> String {
     error.to_string().replace("spec.schedule.", "")
+}
+
+/// The result of a run that found no damage. Unknown values are `None`, and an expression cannot read them.
+pub struct Passed<'a> {
+    /// Whether the run restored the newest snapshot.
+    pub deep: bool,
+    /// ID of the newest snapshot.
+    pub snapshot_id: Option<&'a str>,
+    /// Number of files in that snapshot.
+    pub files: Option<u64>,
+    /// Total size of those files in bytes.
+    pub bytes: Option<u64>,
+}
+
+/// Applies `spec.verification.successExpr`, with the variables of Kopiur's API.
+///
+/// # Errors
+/// A message for the user if the expression is false, invalid or cannot be evaluated.
+pub fn check_success(text: &str, run: &Passed<'_>) -> Result<(), String> {
+    let int = |count: Option<u64>| count.and_then(|n| i64::try_from(n).ok()).map(Value::Int);
+    let tier = if run.deep { "deep" } else { "quick" };
+    let stats = [
+        ("files", int(run.files)),
+        ("bytes", int(run.bytes)),
+        ("errors", Some(Value::Int(0))),
+    ];
+    // Both engines authenticate the data that they restore, so a mismatch has already failed the run.
+    let restored = [
+        ("files", int(run.files)),
+        ("checksumMatches", Some(Value::Bool(true))),
+    ];
+    let variables = [
+        ("stats", object(&stats)),
+        ("snapshot", object(&[("id", run.snapshot_id.map(Value::from))])),
+        ("restored", if run.deep { object(&restored) } else { object(&[]) }),
+        ("tier", Value::from(tier)),
+    ];
+    let problem = match expression::evaluate_bool(text, &variables) {
+        Ok(true) => return Ok(()),
+        Ok(false) => "is false".to_owned(),
+        Err(error) => error,
+    };
+    let show = |count: Option<u64>| count.map_or_else(|| "unknown".to_owned(), |n| n.to_string());
+    Err(format!(
+        "spec.verification.successExpr {problem} (tier: {tier}, stats.files: {}, stats.bytes: {}). Check the \
+         expression and the contents of the newest snapshot.",
+        show(run.files),
+        show(run.bytes)
+    ))
+}
+
+/// A CEL map of the known fields.
+fn object(fields: &[(&str, Option<Value>)]) -> Value {
+    let known: HashMap<&str, Value> = fields
+        .iter()
+        .filter_map(|(name, value)| Some((*name, value.clone()?)))
+        .collect();
+    known.into()
 }

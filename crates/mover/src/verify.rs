@@ -65,6 +65,16 @@ pub(crate) fn run(
         );
         return Err(failure(FailureClass::OperationFailed, message).into());
     }
+    if let Some(newest) = snapshots.first() {
+        let sizes = newest.sizes.as_ref();
+        result.newest_id = Some(newest.id.clone());
+        result.newest_files = sizes.map(|s| {
+            s.files_new
+                .saturating_add(s.files_modified)
+                .saturating_add(s.files_unchanged)
+        });
+        result.newest_bytes = sizes.map(|s| s.size_bytes);
+    }
     log(&format!("verified {} snapshots", result.snapshots));
     Ok(OperationResult::Verified(result))
 }

@@ -193,6 +193,15 @@ pub struct Verification {
     pub files: u64,
     /// Bytes written by the test restore.
     pub bytes: u64,
+    /// Full id of the newest snapshot. Set only if the verification passed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_id: Option<String>,
+    /// Number of files in that snapshot, if its metadata has the total.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_files: Option<u64>,
+    /// Logical size of that snapshot in bytes, if its metadata has the total.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub newest_bytes: Option<u64>,
 }
 
 /// A newly created snapshot.

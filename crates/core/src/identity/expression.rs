@@ -1,4 +1,5 @@
-//! Evaluates the user-supplied CEL expressions that compute a snapshot's username or hostname.
+//! Evaluates the user-supplied CEL expressions that compute a snapshot's username or hostname, or decide whether
+//! a verification passed.
 //!
 //! Expressions are untrusted. Length, operator count and nesting are limited and loops are rejected, which
 //! bounds stack, time and memory. Panics in the CEL library become errors. Evaluation is deterministic.
@@ -17,7 +18,7 @@ pub const MAX_OPERATORS: usize = 24;
 /// Maximum nesting of brackets and conditionals. The parser recurses on the caller's stack.
 pub const MAX_DEPTH: usize = 8;
 
-/// Variables available to expressions.
+/// Variables available to identity expressions.
 pub const VARIABLES: [&str; 5] = ["namespace", "policyName", "labels", "annotations", "cluster"];
 
 /// Internal alias for the variable `namespace`, which is a reserved word in CEL.
@@ -28,13 +29,13 @@ const NAMESPACE_ALIAS: &str = "__namespace__";
 /// # Errors
 /// If the expression is invalid or exceeds a limit. The caller prefixes the message with the field path.
 pub fn check(text: &str) -> Result<(), String> {
-    catch_panic(|| read(text, &Arc::new(Env::stdlib())).map(drop))
+    catch_panic(|| read(text, &Arc::new(Env::stdlib()), &VARIABLES).map(drop))
 }
 
 /// Whether the expression uses `variable`; false for an invalid expression.
 #[must_use]
 pub fn references_variable(text: &str, variable: &str) -> bool {
-    let read = catch_panic(|| read(text, &Arc::new(Env::stdlib())));
+    let read = catch_panic(|| read(text, &Arc::new(Env::stdlib()), &VARIABLES));
     read.is_ok_and(|program| program.references().variables().contains(&variable))
 }
 
@@ -45,7 +46,7 @@ pub fn references_variable(text: &str, variable: &str) -> bool {
 pub fn evaluate(text: &str, policy: &PolicyContext<'_>) -> Result<String, String> {
     catch_panic(|| {
         let env = Arc::new(Env::stdlib());
-        let program = read(text, &env)?;
+        let program = read(text, &env, &VARIABLES)?;
         let mut context = Context::with_env(env);
         context.add_variable_from_value(NAMESPACE_ALIAS, policy.namespace);
         context.add_variable_from_value("policyName", policy.policy);
@@ -55,6 +56,24 @@ pub fn evaluate(text: &str, policy: &PolicyContext<'_>) -> Result<String, String
         match program.execute(&context) {
             Ok(Value::String(value)) => Ok(value.as_str().to_owned()),
             Ok(other) => Err(format!("must return a string, but returns a {}", other.type_of())),
+            Err(error) => Err(format!("cannot be evaluated: {}", one_line(&error.to_string()))),
+        }
+    })
+}
+
+/// Evaluates a boolean expression over the named values, with the same limits as [`evaluate`].
+pub(crate) fn evaluate_bool(text: &str, variables: &[(&'static str, Value)]) -> Result<bool, String> {
+    catch_panic(|| {
+        let env = Arc::new(Env::stdlib());
+        let names: Vec<&str> = variables.iter().map(|(name, _)| *name).collect();
+        let program = read(text, &env, &names)?;
+        let mut context = Context::with_env(env);
+        for (name, value) in variables {
+            context.add_variable_from_value(*name, value.clone());
+        }
+        match program.execute(&context) {
+            Ok(Value::Bool(value)) => Ok(value),
+            Ok(other) => Err(format!("must return a bool, but returns a {}", other.type_of())),
             Err(error) => Err(format!("cannot be evaluated: {}", one_line(&error.to_string()))),
         }
     })
@@ -75,7 +94,7 @@ fn catch_panic<T>(operation: impl FnOnce() -> Result<T, String>) -> Result<T, St
     })
 }
 
-fn read(text: &str, env: &Arc<Env>) -> Result<Program, String> {
+fn read(text: &str, env: &Arc<Env>, variables: &[&str]) -> Result<Program, String> {
     if text.trim().is_empty() {
         return Err("is empty: remove the field or enter a CEL expression".to_owned());
     }
@@ -115,13 +134,20 @@ fn read(text: &str, env: &Arc<Env>) -> Result<Program, String> {
     let mut unknown: Vec<&str> = references
         .variables()
         .into_iter()
-        .filter(|name| *name != NAMESPACE_ALIAS && !VARIABLES[1..].contains(name))
+        .map(|name| {
+            if name == NAMESPACE_ALIAS {
+                VARIABLES[0]
+            } else {
+                name
+            }
+        })
+        .filter(|name| !variables.contains(name))
         .collect();
     unknown.sort_unstable();
     if let Some(unknown) = unknown.first() {
         return Err(format!(
             "uses the unknown variable {unknown}; available variables: {}",
-            VARIABLES.join(", ")
+            variables.join(", ")
         ));
     }
     Ok(program)

@@ -40,6 +40,11 @@ fn flipped_byte_names_affected_snapshots(engine: EngineKind) {
         (intact.snapshots, intact.damaged, intact.files, intact.bytes),
         (3, 0, 3, 201_500)
     );
+    let (quick, _) = verify(&fixture, 0, None);
+    assert_eq!(
+        (quick.newest_id.as_ref(), quick.newest_files, quick.newest_bytes),
+        (affected.first(), Some(3), Some(201_500))
+    );
 
     let files = walk(&fixture.path("repository")).into_iter();
     let pack = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();

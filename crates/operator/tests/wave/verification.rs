@@ -50,8 +50,11 @@ fn checked(snapshots: u64, damaged: &[&str]) -> String {
         snapshots,
         damaged: damaged.len() as u64,
         damaged_ids: damaged.iter().map(|id| (*id).to_owned()).collect(),
-        files: 0,
-        bytes: 0,
+        files: 2,
+        bytes: 20,
+        newest_id: Some("newest".to_owned()),
+        newest_files: Some(3),
+        newest_bytes: None,
     });
     json!({ "version": 1, "uniqueId": "id", "result": result }).to_string()
 }
@@ -275,4 +278,37 @@ async fn tuning_reaches_the_job_and_requires_kopia() {
     );
     let spec = serde_json::from_value(fixture.server.get(&policy_path()).unwrap()["spec"].take()).unwrap();
     assert_eq!(holdfast_api::source_options::restic_violations(&spec).len(), 5);
+}
+
+#[tokio::test]
+async fn success_expr_can_only_fail_a_run() {
+    for (mode, expression, failure) in [
+        ("quick", "stats.files == 3 && stats.errors == 0", None),
+        ("quick", "tier == 'quick' && snapshot.id == 'newest'", None),
+        ("deep", "restored.files == 2 && restored.checksumMatches", None),
+        ("deep", "tier == 'deep' && stats.bytes == 20", None),
+        ("quick", "stats.files > 3", Some("is false")),
+        ("quick", "stats.bytes >= 0", Some("cannot be evaluated")),
+        ("quick", "restored.checksumMatches", Some("cannot be evaluated")),
+        ("quick", "stats.files", Some("must return a bool")),
+        ("quick", "namespace == 'a'", Some("unknown variable namespace")),
+        ("quick", "[1].all(n, true)", Some("uses a loop")),
+    ] {
+        let fixture = verifying(json!({ mode: yearly(), "successExpr": expression }));
+        run(&fixture, &checked(1, &[])).await;
+        let (_, reason, message) = verified(&fixture);
+        let expected = failure.map_or("Verified", |_| "VerificationFailed");
+        assert_eq!(reason, expected, "{expression}: {message}");
+        assert!(failure.is_none_or(|text| message.contains(text)), "{message}");
+        let policy = fixture.server.get(&policy_path()).unwrap();
+        assert_eq!(policy["status"]["lastVerified"].is_null(), failure.is_some());
+    }
+    for (result, reason) in [
+        (checked(1, &["id"]), "SnapshotsDamaged"),
+        (checked(0, &[]), "VerificationFailed"),
+    ] {
+        let fixture = verifying(json!({ "quick": yearly(), "successExpr": "true" }));
+        run(&fixture, &result).await;
+        assert_eq!(verified(&fixture).1, reason);
+    }
 }

@@ -11,11 +11,21 @@ use holdfast_api::conditions::VERIFIED;
 use holdfast_api::policy::SnapshotPolicyStatus;
 use holdfast_api::verification::VerificationRun;
 use holdfast_api::{SnapshotPolicy, names};
+use holdfast_core::verification::{Passed, check_success};
 use holdfast_protocol::outcome::{OperationResult, Verification};
 use std::sync::Arc;
 
 const DAMAGED: &str = "SnapshotsDamaged";
 const FAILED: &str = "VerificationFailed";
+
+/// The result of a complete run.
+enum Verdict {
+    Passed,
+    /// Describes the damaged snapshots.
+    Damaged(String),
+    /// No damage was found, but `successExpr` is not satisfied, for this reason.
+    Rejected(String),
+}
 
 /// Records a finished Job, unless that was already done.
 pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob) -> Result<(), Error> {
@@ -31,8 +41,13 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
     if last.is_some_and(|run| run.job_uid == job.job.uid()) {
         return Ok(());
     }
-    let (damage, error) = match parse_result(ctx, policy, job) {
-        Ok(damage) => (damage, None),
+    let (damage, error) = match parse_result(ctx, policy, job, mode) {
+        Ok(Verdict::Passed) => (None, None),
+        Ok(Verdict::Damaged(damage)) => (Some(damage), None),
+        Ok(Verdict::Rejected(why)) => (
+            None,
+            Some(format!("The backups of {target} failed verification: {why}")),
+        ),
         // An incomplete run does not disprove earlier damage.
         Err(error) => (
             last.and_then(|run| run.damage.clone()),
@@ -67,26 +82,48 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
     Ok(())
 }
 
-/// Returns a description of the damage, if any, or the error that kept the Job from checking.
-fn parse_result(ctx: &Context, policy: &SnapshotPolicy, job: &MoverJob) -> Result<Option<String>, String> {
+/// Returns the verdict, or the error that kept the Job from checking.
+fn parse_result(
+    ctx: &Context,
+    policy: &SnapshotPolicy,
+    job: &MoverJob,
+    mode: Mode,
+) -> Result<Verdict, String> {
     let outcome = job.output.outcome().map_err(|cause| format!("{cause}."))?;
     match (
         &outcome.result,
         outcome.error.as_ref().map(|failure| failure.message.clone()),
     ) {
-        (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(Some(describe_damage(
-            ctx,
-            policy,
-            result,
-            &detail.unwrap_or_default(),
-        ))),
+        (OperationResult::Verified(result), detail) if result.damaged > 0 => Ok(Verdict::Damaged(
+            describe_damage(ctx, policy, result, &detail.unwrap_or_default()),
+        )),
         (_, Some(error)) => Err(error),
-        (OperationResult::Verified(result), None) if result.snapshots > 0 => Ok(None),
+        (OperationResult::Verified(result), None) if result.snapshots > 0 => {
+            Ok(apply_success_expr(policy, result, mode))
+        }
         (OperationResult::Verified(_), None) => {
             Err("the repository has no snapshots of this policy's source.".into())
         }
         (_, None) => Err(UNEXPECTED_RESULT.into()),
     }
+}
+
+fn apply_success_expr(policy: &SnapshotPolicy, result: &Verification, mode: Mode) -> Verdict {
+    let spec = policy.spec.verification.as_ref();
+    let Some(text) = spec.and_then(|spec| spec.success_expr.as_deref()) else {
+        return Verdict::Passed;
+    };
+    let (files, bytes) = match mode {
+        Mode::Quick => (result.newest_files, result.newest_bytes),
+        Mode::Deep => (Some(result.files), Some(result.bytes)),
+    };
+    let run = Passed {
+        deep: mode == Mode::Deep,
+        snapshot_id: result.newest_id.as_deref(),
+        files,
+        bytes,
+    };
+    check_success(text, &run).map_or_else(Verdict::Rejected, |()| Verdict::Passed)
 }
 
 fn describe_damage(ctx: &Context, policy: &SnapshotPolicy, result: &Verification, detail: &str) -> String {
