@@ -457,3 +457,29 @@ async fn sharing_the_unique_id_of_another_namespace_needs_its_password() {
         );
     }
 }
+
+#[tokio::test]
+async fn read_only_mode_allows_restores_and_catalog_scans() {
+    let fixture = Fixture::new(10);
+    set_mode(&fixture, "ReadOnly");
+    fixture.restore_of(json!({}));
+    let spec = crate::pod_fields::work(&fixture.writing_job().await);
+    assert!(spec["operation"]["restore"].is_object(), "{spec}");
+
+    let fixture = Fixture::new(10);
+    set_mode(&fixture, "ReadOnly");
+    *fixture.ctx.endpoint.write().unwrap() = Some(Endpoint {
+        address: "127.0.0.1:1".to_owned(),
+        server_name: "nobody".to_owned(),
+        ca: String::new(),
+    });
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["catalog"] = json!({ "periodicRefresh": true })
+    });
+    fixture.connects().await;
+    fixture.server.edit(&repository_path(), |r| {
+        r["status"]["catalog"] = json!({ "lastRefreshAt": LONG_AGO })
+    });
+    fixture.reconcile_repository().await;
+    assert_eq!(fixture.listings_begun(), 1, "{}", fixture.nas());
+}
