@@ -49,9 +49,9 @@ pub struct MoverDefaults {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 0))]
     pub ttl_seconds_after_finished: Option<i32>,
-    /// Not supported yet.
+    /// Bandwidth limits of each Job. Kopia only, and only in a repository's `moverDefaults`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub throttle: Option<UnsupportedValue>,
+    pub throttle: Option<Throttle>,
     /// Additional pod labels.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
@@ -60,6 +60,26 @@ pub struct MoverDefaults {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("maxProperties" = 32))]
     pub pod_annotations: Option<BTreeMap<String, String>>,
+}
+
+/// Limits on the traffic between a Job and the repository.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Throttle {
+    /// Average upload limit in bytes per second. Unlimited by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub upload_bytes_per_second: Option<i64>,
+    /// Average download limit in bytes per second. Unlimited by default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub download_bytes_per_second: Option<i64>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub read_ops_per_second: Option<UnsupportedValue>,
+    /// Not supported yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_ops_per_second: Option<UnsupportedValue>,
 }
 
 /// Placement of backup pods relative to the source PVC.

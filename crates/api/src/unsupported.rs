@@ -77,14 +77,14 @@ const ZONE: &str = "set the schedule's timezone, which applies to both quick and
 const BACKUPS_ONLY: &str = "remove the field; it applies only to backups";
 const EPOCH: &str = "remove the field; kopia's safety margins depend on it";
 
-const SCRATCH: &str = "set it in the repository's spec.moverDefaults";
+const BYTES_ONLY: &str = "limit bytes per second; kopia has no connection flag for request rates";
+const DEFAULTS_ONLY: &str = "set it in the repository's spec.moverDefaults";
 
 /// The given fields, followed by the unsupported mover settings at path `$at`.
 macro_rules! with_mover {
     ($($at:literal)|+, $($row:expr),* $(,)?) => {
         &[
             $($row,)* $(
-            object($at, "throttle", REMOVE),
             typed(Shape::Objects, concat!($at, ".resources"), "claims", REMOVE),
         )+
         ]
@@ -94,7 +94,20 @@ macro_rules! with_mover {
 /// Unsupported fields of Repository and ClusterRepository.
 pub const REPOSITORY: &[Unsupported] = with_mover!(
     "spec.moverDefaults" | "spec.maintenance.mover",
-    object("spec.maintenance.mover", "scratch", SCRATCH),
+    object("spec.maintenance.mover", "scratch", DEFAULTS_ONLY),
+    object("spec.maintenance.mover", "throttle", DEFAULTS_ONLY),
+    typed(
+        Shape::Integer,
+        "spec.moverDefaults.throttle",
+        "readOpsPerSecond",
+        BYTES_ONLY
+    ),
+    typed(
+        Shape::Integer,
+        "spec.moverDefaults.throttle",
+        "writeOpsPerSecond",
+        BYTES_ONLY
+    ),
     typed(Shape::String, "spec.catalog", "foreignSnapshots", REMOVE),
     typed(Shape::String, "spec.maintenance.schedule.quick", "timezone", ZONE),
     typed(Shape::String, "spec.maintenance.schedule.full", "timezone", ZONE),
@@ -140,7 +153,8 @@ pub const CLUSTER_REPOSITORY: &[Unsupported] = &[];
 /// Unsupported fields of SnapshotPolicy.
 pub const POLICY: &[Unsupported] = with_mover!(
     "spec.mover",
-    object("spec.mover", "scratch", SCRATCH),
+    object("spec.mover", "scratch", DEFAULTS_ONLY),
+    object("spec.mover", "throttle", DEFAULTS_ONLY),
     typed(
         Shape::Boolean,
         "spec.files",
@@ -202,7 +216,8 @@ pub const SNAPSHOT: &[Unsupported] = &[];
 /// Unsupported fields of Maintenance.
 pub const MAINTENANCE: &[Unsupported] = with_mover!(
     "spec.mover",
-    object("spec.mover", "scratch", SCRATCH),
+    object("spec.mover", "scratch", DEFAULTS_ONLY),
+    object("spec.mover", "throttle", DEFAULTS_ONLY),
     typed(Shape::String, "spec.schedule.quick", "timezone", ZONE),
     typed(Shape::String, "spec.schedule.full", "timezone", ZONE),
     typed(
@@ -235,7 +250,8 @@ const DESTINATION: &str = "use spec.destination.filesystem or spec.destination.s
 /// Unsupported fields of RepositoryReplication.
 pub const REPLICATION: &[Unsupported] = with_mover!(
     "spec.mover",
-    object("spec.mover", "scratch", SCRATCH),
+    object("spec.mover", "scratch", DEFAULTS_ONLY),
+    object("spec.mover", "throttle", DEFAULTS_ONLY),
     object(
         "spec.mover",
         "cache",
@@ -286,7 +302,8 @@ pub const REPLICATION: &[Unsupported] = with_mover!(
 /// Unsupported fields of Restore.
 pub const RESTORE: &[Unsupported] = with_mover!(
     "spec.mover",
-    object("spec.mover", "scratch", SCRATCH),
+    object("spec.mover", "scratch", DEFAULTS_ONLY),
+    object("spec.mover", "throttle", DEFAULTS_ONLY),
     object("spec.mover", "sourceColocation", BACKUPS_ONLY),
     object(
         "spec.mover.inheritSecurityContextFrom",

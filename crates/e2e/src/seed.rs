@@ -222,6 +222,7 @@ fn job(lab: &Lab, set: &Set, repository: &Value, n: usize, members: &[Member]) -
             user: None,
             cache: None,
             kopia: None,
+            throttle: None,
         },
         operation: Operation::Backup {
             items: members

@@ -109,6 +109,7 @@ mod tests {
             user: None,
             cache: None,
             kopia: None,
+            throttle: None,
         }
     }
 

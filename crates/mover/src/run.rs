@@ -154,6 +154,8 @@ fn engine(repository: &RepositoryAccess, settings: &Settings) -> Box<dyn Engine>
                 contents: kept(sizes.contents),
                 metadata: kept(sizes.metadata),
             });
+            let throttle = repository.throttle.unwrap_or_default();
+            let kopia = kopia.with_throttle(throttle.upload, throttle.download);
             let KopiaFormat {
                 encryption,
                 splitter,

@@ -55,6 +55,9 @@ pub struct RepositoryAccess {
     /// Kopia format and parameters. Only set for a bootstrap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kopia: Option<KopiaFormat>,
+    /// Bandwidth limits. Kopia only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub throttle: Option<Throttle>,
 }
 
 /// kopia cache sizes in MiB, as `[soft limit, hard limit]`.
@@ -75,6 +78,16 @@ impl Default for CacheSizes {
             metadata: [512, 1024],
         }
     }
+}
+
+/// Bandwidth limits of a repository connection. `None` is unlimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Throttle {
+    /// Bytes per second written to the repository.
+    pub upload: Option<u64>,
+    /// Bytes per second read from the repository.
+    pub download: Option<u64>,
 }
 
 /// Concurrency and error limits of a Kopia verification. `None` selects the default.

@@ -115,6 +115,11 @@ pub const REPOSITORY: &[Rule] = with_mover!(
     ),
     rule(
         "spec",
+        "self.engine == 'Kopia' || !has(self.moverDefaults) || !has(self.moverDefaults.throttle)",
+        "spec.moverDefaults.throttle requires engine Kopia: remove the field",
+    ),
+    rule(
+        "spec",
         "self.engine == 'Kopia' || !has(self.moverDefaults) || !has(self.moverDefaults.cache)",
         "spec.moverDefaults.cache requires engine Kopia, because the Restic engine uses no cache: \
      remove the field",

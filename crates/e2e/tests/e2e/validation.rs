@@ -258,6 +258,10 @@ fn violations() -> Vec<(&'static str, &'static str, Option<Value>)> {
             _ => objects::repository(NS, "r", "claim", "secret", None),
         };
         kopia["spec"]["engine"] = json!("Kopia");
+        let mut throttled = kopia["spec"].clone();
+        throttled["engine"] = json!("Restic");
+        throttled["moverDefaults"]["throttle"] = json!({ "uploadBytesPerSecond": 1000 });
+        list.push((kind, "spec", Some(throttled)));
         let mut read_only = kopia["spec"].clone();
         read_only["mode"] = json!("ReadOnly");
         read_only["parameters"] = json!({ "epoch": { "minDuration": "6h" } });

@@ -70,6 +70,7 @@ pub struct Kopia {
     cache: Option<Cache>,
     format: Format,
     point_in_time: Option<Timestamp>,
+    throttle_flags: Vec<String>,
 }
 
 impl Kopia {
@@ -100,6 +101,17 @@ impl Kopia {
         }
     }
 
+    /// Limits the bandwidth of each kopia process, in bytes per second. `None` is unlimited.
+    #[must_use]
+    pub fn with_throttle(self, upload: Option<u64>, download: Option<u64>) -> Self {
+        let upload = upload.map(|limit| format!("--max-upload-speed={limit}"));
+        let download = download.map(|limit| format!("--max-download-speed={limit}"));
+        Self {
+            throttle_flags: upload.into_iter().chain(download).collect(),
+            ..self
+        }
+    }
+
     /// Sets the repository format and parameters.
     #[must_use]
     pub fn with_format(self, format: Format) -> Self {
@@ -113,6 +125,7 @@ pub struct Connection {
     cache: Option<Cache>,
     format: Format,
     point_in_time: Option<Timestamp>,
+    throttle_flags: Vec<String>,
     at: Location,
     unique_id: String,
     backup_progress: Option<ProgressCounter>,
@@ -233,6 +246,7 @@ impl Connection {
             cache: engine.cache.clone(),
             format: engine.format.clone(),
             point_in_time: engine.point_in_time,
+            throttle_flags: engine.throttle_flags.clone(),
             at,
             unique_id: String::new(),
             backup_progress: None,
@@ -244,6 +258,7 @@ impl Connection {
     fn storage(&self, verb: &str) -> Vec<OsString> {
         let mut arguments = self.location_arguments(verb);
         arguments.extend(CONNECTION.map(Into::into));
+        arguments.extend(self.throttle_flags.iter().map(OsString::from));
         arguments.extend(self.cache.iter().flat_map(Cache::arguments));
         arguments
     }

@@ -416,3 +416,27 @@ fn restore_skips_times_and_modes_on_request() {
     let calls = fs::read_to_string(calls).unwrap();
     assert!(calls.contains("--write-files-atomically --parallel=3"), "{calls}");
 }
+
+#[test]
+fn throttle_is_passed_to_every_connection() {
+    let Some(fixture) = fixture() else { return };
+    let calls = fixture.path("calls");
+    let wrapper = program(&fixture, &format!("echo \"$*\" >> '{}'", calls.display()));
+    let mut spec = fixture.spec(Operation::Backup {
+        items: vec![fixture.item("uid-0")],
+    });
+    spec.repository.throttle = Some(holdfast_protocol::work::Throttle {
+        upload: Some(70_000_000),
+        download: Some(90_000_000),
+    });
+    let mut command = fixture.command(&spec);
+    command.env("KOPIA_BIN", wrapper);
+    let run = fixture.finish(command);
+    assert_eq!(run.class(), None, "{}", run.message);
+    let calls = fs::read_to_string(calls).unwrap();
+    let flags = "--max-upload-speed=70000000 --max-download-speed=90000000";
+    assert!(calls.contains(flags), "{calls}");
+    for call in calls.lines().filter(|call| call.contains("repository connect")) {
+        assert!(call.contains(flags), "{call}");
+    }
+}

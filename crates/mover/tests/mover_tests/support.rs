@@ -112,6 +112,7 @@ impl Fixture {
                 user: self.user,
                 cache: None,
                 kopia: None,
+                throttle: None,
             },
             operation,
             results: None,

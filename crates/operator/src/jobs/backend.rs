@@ -3,7 +3,7 @@
 
 use crate::cache::views::RepositoryView;
 use holdfast_api::repository::{Engine, NfsVolume, S3Backend};
-use holdfast_protocol::work::{BucketAccess, EngineKind, RepositoryAccess};
+use holdfast_protocol::work::{BucketAccess, EngineKind, RepositoryAccess, Throttle};
 use holdfast_protocol::{BACKEND_CA, BACKEND_DIR, REPOSITORY_DIR};
 use serde_json::{Value, json};
 
@@ -106,6 +106,10 @@ pub fn access(view: &RepositoryView) -> RepositoryAccess {
         user: None,
         cache: None,
         kopia: None,
+        throttle: view.mover_defaults().throttle.map(|limits| Throttle {
+            upload: limits.upload_bytes_per_second.and_then(|n| n.try_into().ok()),
+            download: limits.download_bytes_per_second.and_then(|n| n.try_into().ok()),
+        }),
     }
 }
 

@@ -483,3 +483,18 @@ async fn read_only_mode_allows_restores_and_catalog_scans() {
     fixture.reconcile_repository().await;
     assert_eq!(fixture.listings_begun(), 1, "{}", fixture.nas());
 }
+
+#[tokio::test]
+async fn throttle_is_passed_to_mover() {
+    let fixture = kopia_on_s3();
+    fixture.server.edit(&repository_path(), |r| {
+        r["spec"]["moverDefaults"]["throttle"] =
+            json!({ "uploadBytesPerSecond": 7, "downloadBytesPerSecond": 9 })
+    });
+    fixture.reconcile_repository().await;
+    let spec = crate::pod_fields::work(&fixture.connecting().expect("a bootstrap Job"));
+    assert_eq!(
+        spec["repository"]["throttle"],
+        json!({ "upload": 7, "download": 9 })
+    );
+}
