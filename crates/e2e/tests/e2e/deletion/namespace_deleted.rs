@@ -41,7 +41,7 @@ async fn namespace_deletion_keeps_the_data() -> Result<()> {
         .patch(
             &volume,
             &PatchParams::default(),
-            &patch(json!({ "claimRef": null })),
+            &patch(json!({ "claimRef": { "namespace": after, "uid": null, "resourceVersion": null } })),
         )
         .await?;
     let mut claim = objects::pvc(&after, VAULT_PVC);
