@@ -1113,6 +1113,8 @@ spec:
                     x-kubernetes-validations:
                     - message: "spec.maintenance.mover.scratch is not supported by this release: set it in the repository's spec.moverDefaults"
                       rule: "!has(self.scratch)"
+                    - message: "spec.maintenance.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
+                      rule: "!has(self.throttle)"
                     - message: "spec.maintenance.mover.privilegedMode is not supported by this release: remove the field"
                       rule: "!has(self.privilegedMode)"
                     - message: "spec.maintenance.mover.ttlSecondsAfterFinished is not supported by this release: remove the field"
@@ -1121,8 +1123,6 @@ spec:
                       rule: "!has(self.inheritSecurityContextFrom)"
                     - message: "spec.maintenance.mover.sourceColocation is not supported by this release: remove the field; it applies only to backups"
                       rule: "!has(self.sourceColocation)"
-                    - message: "spec.maintenance.mover.throttle is not supported by this release: remove the field"
-                      rule: "!has(self.throttle)"
                     - message: "spec.maintenance.mover.podLabels has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
                       rule: "!has(self.podLabels) || self.podLabels.all(k, !k.startsWith('kopiur.home-operations.com/') && !k.startsWith('batch.kubernetes.io/') && !k.startsWith('container.apparmor.security.') && !k.startsWith('container.seccomp.security.') && !k.startsWith('seccomp.security.') && k != 'app.kubernetes.io/managed-by' && k != 'job-name' && k != 'controller-uid')"
                     - message: "spec.maintenance.mover.podAnnotations has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
@@ -1606,9 +1606,35 @@ spec:
                         type: string
                     type: object
                   throttle:
-                    description: Not supported.
+                    description: >-
+                      Bandwidth limits of each Job. Kopia only, and only in a repository's
+                      `moverDefaults`.
+                    nullable: true
+                    properties:
+                      downloadBytesPerSecond:
+                        description: Average download limit in bytes per second. Unlimited by default.
+                        format: int64
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      readOpsPerSecond:
+                        description: Not supported.
+                        type: integer
+                      uploadBytesPerSecond:
+                        description: Average upload limit in bytes per second. Unlimited by default.
+                        format: int64
+                        minimum: 1.0
+                        nullable: true
+                        type: integer
+                      writeOpsPerSecond:
+                        description: Not supported.
+                        type: integer
                     type: object
-                    x-kubernetes-preserve-unknown-fields: true
+                    x-kubernetes-validations:
+                    - message: "spec.moverDefaults.throttle.readOpsPerSecond is not supported by this release: limit bytes per second; kopia has no connection flag for request rates"
+                      rule: "!has(self.readOpsPerSecond)"
+                    - message: "spec.moverDefaults.throttle.writeOpsPerSecond is not supported by this release: limit bytes per second; kopia has no connection flag for request rates"
+                      rule: "!has(self.writeOpsPerSecond)"
                   tolerations:
                     description: Tolerations of the pod.
                     items:
@@ -1649,8 +1675,6 @@ spec:
                     type: integer
                 type: object
                 x-kubernetes-validations:
-                - message: "spec.moverDefaults.throttle is not supported by this release: remove the field"
-                  rule: "!has(self.throttle)"
                 - message: "spec.moverDefaults.podLabels has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
                   rule: "!has(self.podLabels) || self.podLabels.all(k, !k.startsWith('kopiur.home-operations.com/') && !k.startsWith('batch.kubernetes.io/') && !k.startsWith('container.apparmor.security.') && !k.startsWith('container.seccomp.security.') && !k.startsWith('seccomp.security.') && k != 'app.kubernetes.io/managed-by' && k != 'job-name' && k != 'controller-uid')"
                 - message: "spec.moverDefaults.podAnnotations has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
@@ -2151,6 +2175,10 @@ spec:
             x-kubernetes-validations:
             - message: "spec.seed is not supported by this release: remove the field"
               rule: "!has(self.seed)"
+            - message: "spec.moverDefaults.throttle requires engine Kopia: remove the field"
+              rule: >-
+                self.engine == 'Kopia' || !has(self.moverDefaults) ||
+                !has(self.moverDefaults.throttle)
             - message: "spec.moverDefaults.cache requires engine Kopia, because the Restic engine uses no cache: remove the field"
               rule: >-
                 self.engine == 'Kopia' || !has(self.moverDefaults) ||

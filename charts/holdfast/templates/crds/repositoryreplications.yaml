@@ -628,6 +628,8 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.mover.scratch is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.scratch)"
+                - message: "spec.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
+                  rule: "!has(self.throttle)"
                 - message: "spec.mover.cache is not supported by this release: remove the field; replication reads each object once"
                   rule: "!has(self.cache)"
                 - message: "spec.mover.inheritSecurityContextFrom is not supported by this release: remove the field; it applies only to backups"
@@ -638,8 +640,6 @@ spec:
                   rule: "!has(self.privilegedMode)"
                 - message: "spec.mover.ttlSecondsAfterFinished is not supported by this release: remove the field"
                   rule: "!has(self.ttlSecondsAfterFinished)"
-                - message: "spec.mover.throttle is not supported by this release: remove the field"
-                  rule: "!has(self.throttle)"
                 - message: "spec.mover.podLabels has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
                   rule: "!has(self.podLabels) || self.podLabels.all(k, !k.startsWith('kopiur.home-operations.com/') && !k.startsWith('batch.kubernetes.io/') && !k.startsWith('container.apparmor.security.') && !k.startsWith('container.seccomp.security.') && !k.startsWith('seccomp.security.') && k != 'app.kubernetes.io/managed-by' && k != 'job-name' && k != 'controller-uid')"
                 - message: "spec.mover.podAnnotations has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"

@@ -567,10 +567,10 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.mover.scratch is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.scratch)"
+                - message: "spec.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
+                  rule: "!has(self.throttle)"
                 - message: "spec.mover.sourceColocation is not supported by this release: remove the field; it applies only to backups"
                   rule: "!has(self.sourceColocation)"
-                - message: "spec.mover.throttle is not supported by this release: remove the field"
-                  rule: "!has(self.throttle)"
                 - message: "spec.mover: runAsUser must not be negative, and 0 requires privilegedMode: true or unset"
                   rule: "[has(self.securityContext) && has(self.securityContext.runAsUser) ? self.securityContext.runAsUser : 1, has(self.podSecurityContext) && has(self.podSecurityContext.runAsUser) ? self.podSecurityContext.runAsUser : 1].all(id, id > 0 || (id == 0 && (!has(self.privilegedMode) || self.privilegedMode)))"
                 - message: "spec.mover.podLabels has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"

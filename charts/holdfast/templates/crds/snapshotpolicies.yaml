@@ -925,7 +925,7 @@ spec:
                 x-kubernetes-validations:
                 - message: "spec.mover.scratch is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.scratch)"
-                - message: "spec.mover.throttle is not supported by this release: remove the field"
+                - message: "spec.mover.throttle is not supported by this release: set it in the repository's spec.moverDefaults"
                   rule: "!has(self.throttle)"
                 - message: "spec.mover: runAsUser must not be negative, and 0 requires privilegedMode: true or unset"
                   rule: "[has(self.securityContext) && has(self.securityContext.runAsUser) ? self.securityContext.runAsUser : 1, has(self.podSecurityContext) && has(self.podSecurityContext.runAsUser) ? self.podSecurityContext.runAsUser : 1].all(id, id > 0 || (id == 0 && (!has(self.privilegedMode) || self.privilegedMode)))"
@@ -1305,7 +1305,12 @@ spec:
                     - message: "spec.verification.quick.jitter is not supported by this release: move it under quick.schedule"
                       rule: "!has(self.jitter)"
                   successExpr:
-                    description: Not supported.
+                    description: |-
+                      CEL expression over `stats`, `snapshot`, `restored` and `tier` that must be true for a run to pass, such
+                      as `stats.files > 0`.
+                    maxLength: 1024
+                    minLength: 1
+                    nullable: true
                     type: string
                   verifyFilesPercent:
                     description: Percentage of files that a quick run reads. Defaults to 1.
@@ -1314,9 +1319,6 @@ spec:
                     nullable: true
                     type: integer
                 type: object
-                x-kubernetes-validations:
-                - message: "spec.verification.successExpr is not supported by this release: remove the field"
-                  rule: "!has(self.successExpr)"
               volumeSnapshotClassName:
                 description: "VolumeSnapshotClass for `copyMethod: Snapshot`. Defaults to the CSI driver's only or default class."
                 maxLength: 253
@@ -1487,7 +1489,7 @@ spec:
                     nullable: true
                     type: string
                   error:
-                    description: Why the run could not complete.
+                    description: Why the run could not complete or did not satisfy `successExpr`.
                     nullable: true
                     type: string
                   finishedAt:
@@ -1531,7 +1533,7 @@ spec:
                     nullable: true
                     type: string
                   error:
-                    description: Why the run could not complete.
+                    description: Why the run could not complete or did not satisfy `successExpr`.
                     nullable: true
                     type: string
                   finishedAt:
@@ -1644,7 +1646,7 @@ spec:
                       nullable: true
                       type: string
                     error:
-                      description: Why the run could not complete.
+                      description: Why the run could not complete or did not satisfy `successExpr`.
                       nullable: true
                       type: string
                     finishedAt:
