@@ -168,7 +168,15 @@ impl Lab {
 pub fn test_kubeconfig() -> Option<PathBuf> {
     let path = std::env::var_os("HOLDFAST_E2E_KUBECONFIG").filter(|path| !path.is_empty());
     if path.is_none() {
-        println!("skipped: no cluster (HOLDFAST_E2E_KUBECONFIG is not set)");
+        // The test harness names the thread after the test.
+        if std::thread::current()
+            .name()
+            .is_some_and(|test| test.starts_with("full::"))
+        {
+            println!("skipped: only in `cargo xtask test --full`");
+        } else {
+            println!("skipped: no cluster (HOLDFAST_E2E_KUBECONFIG is not set)");
+        }
     }
     path.map(PathBuf::from)
 }

@@ -31,6 +31,7 @@ const NOT_IN_DEMO: &[&str] = &[
     "_unreported_artifacts",
     "_stranded_bytes",
     // Features.
+    "kopiur_maintenance_",
     "_prune_held",
     "_policy_cascade_",
     "_orphaned_",
