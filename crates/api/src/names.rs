@@ -39,7 +39,8 @@ pub const QUEUE_JOB: &str = "kopiur.home-operations.com/lane-job";
 /// Annotation on a deletion queue's Lease during a hold: JSON with the newest held deletion time and the
 /// threshold of each repository object, including deleted ones.
 pub const QUEUE_LATCH: &str = "kopiur.home-operations.com/lane-latch";
-/// Annotation on a deletion queue's Lease: comma-separated future-dated acknowledgements that cannot be used again.
+/// Annotation on the Lease that stores a repository's deletion state. Lists, separated by commas, the future
+/// timestamps already seen in `allow-mass-deletion`, so that applying them again approves no further deletions.
 pub const QUEUE_USED_ACKNOWLEDGEMENTS: &str = "kopiur.home-operations.com/used-acknowledgements";
 /// Name prefix of the ConfigMaps that store a source's recent prunes and backup sizes.
 pub const HISTORY_PREFIX: &str = "holdfast-history-";

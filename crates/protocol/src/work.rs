@@ -231,7 +231,7 @@ pub enum Operation {
     Verify {
         /// The source whose snapshots are checked.
         source: Source,
-        /// Share of the data to download and decrypt, from 0 to 100.
+        /// Percentage of the backup data to download and verify, from 0 to 100.
         read_percent: u8,
         /// Also restore the newest snapshot into this empty directory.
         #[serde(default, skip_serializing_if = "Option::is_none")]

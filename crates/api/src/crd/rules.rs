@@ -492,6 +492,17 @@ pub const POLICY: &[Rule] = with_mover!(
     ),
 );
 
+const SCHEDULE_CRON: Rule = rule(
+    "spec.schedule",
+    r"self.cron.matches('^\\S+( +\\S+){4}$')",
+    "spec.schedule.cron needs five fields: minute hour day month weekday",
+);
+const SCHEDULE_JITTER: Rule = rule(
+    "spec.schedule",
+    JITTER,
+    "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
+);
+
 /// Rules for SnapshotSchedule.
 pub const SCHEDULE: &[Rule] = &[
     rule(
@@ -505,16 +516,8 @@ pub const SCHEDULE: &[Rule] = &[
         "spec.policySelector.matchExpressions[].values must be set for In and NotIn, and empty \
          for other operators",
     ),
-    rule(
-        "spec.schedule",
-        r"self.cron.matches('^\\S+( +\\S+){4}$')",
-        "spec.schedule.cron needs five fields: minute hour day month weekday",
-    ),
-    rule(
-        "spec.schedule",
-        JITTER,
-        "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
-    ),
+    SCHEDULE_CRON,
+    SCHEDULE_JITTER,
 ];
 
 /// Rules for Artifact.
@@ -783,16 +786,8 @@ pub const REPLICATION: &[Rule] = &[
         "self.kind != 'ClusterRepository' || !has(self.__namespace__)",
         "spec.sourceRef.namespace is not allowed with kind ClusterRepository: remove it",
     ),
-    rule(
-        "spec.schedule",
-        r"self.cron.matches('^\\S+( +\\S+){4}$')",
-        "spec.schedule.cron needs five fields: minute hour day month weekday",
-    ),
-    rule(
-        "spec.schedule",
-        JITTER,
-        "spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m",
-    ),
+    SCHEDULE_CRON,
+    SCHEDULE_JITTER,
 ];
 
 /// Rules for Snapshot.

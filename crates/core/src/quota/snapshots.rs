@@ -483,8 +483,8 @@ impl RepositoryPrefixes {
         Self(prefixes.map(str::to_owned).collect())
     }
 
-    /// Whether the object is a file of such a repository. The name must fit the repository format too, or a
-    /// repository at the top of a directory would exempt every other backup in that directory.
+    /// Whether the S3 key belongs to a repository whose data is already charged through Snapshots. The key must
+    /// also be a kopia or restic file name, so that other backups under the same prefix stay charged.
     pub fn contains(&self, key: &str) -> bool {
         // Velero's repositories have the same formats.
         !self.0.is_empty()

@@ -9,8 +9,9 @@ use crate::quota::{Application, ListingEntry, Record, Size};
 use jiff::Timestamp;
 use std::collections::BTreeMap;
 
-/// Records the first miss of each backup that has never been listed or sized, and is older than all listed
-/// backups of its series. `observed` holds the namespace's records as updated by this listing.
+/// Marks as missing the backups that a driver probably pruned before Holdfast first listed the bucket. Such a
+/// backup has no size, appeared in no listing, and is older than all listed backups of its series.
+/// `observed` holds the namespace's records as updated by this listing.
 pub(super) fn before_first_listing<'a>(
     records: impl Iterator<Item = &'a Record>,
     observed: &'a [Record],

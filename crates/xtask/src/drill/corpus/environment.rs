@@ -18,7 +18,7 @@ use crate::{deploy, sh};
 
 /// The StorageClass and VolumeSnapshotClass of the local CSI driver.
 pub const CLASS: &str = "holdfast-csi";
-/// Every pod that mounts a replaced NFS export gets this group, like an export that maps all clients to one user.
+/// The drill replaces NFS volumes with PVCs. Pods that mount such a PVC share this GID, to imitate `all_squash`.
 const EXPORT_GROUP: &str = "3000";
 
 pub struct Environment<'a> {
