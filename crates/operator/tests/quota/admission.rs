@@ -1,7 +1,7 @@
 //! Tests the quota admission webhook by creating BackupJobs through a real API server.
 
 use super::driver;
-use super::fixture::{CONTROLLER_MANAGER, COUNT, Fixture, SIZE, rejection};
+use super::fixture::{CONTROLLER_MANAGER, COUNT, Fixture, SIZE, TIMEOUT, rejection};
 use super::operator::Tenant;
 use super::webhook::{Webhook, job, material, server_names};
 use holdfast_api::backups::{Backup, RestoreJob};
@@ -14,7 +14,7 @@ use k8s_openapi::api::admissionregistration::v1::ValidatingWebhookConfiguration;
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use serde_json::json;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 /// Cases webhook 1 and 13: the test user is in `system:masters`.
@@ -194,6 +194,8 @@ async fn native_quota_rejection_leaks_no_reservation() {
         .until_used("cap", &[(native, "0"), (SIZE, "0"), (COUNT, "0")])
         .await;
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
+    // Native quota admission reads a cache, which may not have the initial count yet.
+    webhook.until(true).await;
     for name in ["one", "two"] {
         webhook.submit(name, false).await.expect("admitted");
     }
@@ -203,6 +205,11 @@ async fn native_quota_rejection_leaks_no_reservation() {
         .until("both jobs to be recorded", async || {
             webhook.admission.settle_recorded() == 0
         })
+        .await;
+    // A resync that overlaps a create resets the native count until the next resync.
+    tenant
+        .fixture
+        .until_used("cap", &[(native, "2"), (SIZE, "0"), (COUNT, "0")])
         .await;
     let before = webhook.decisions();
     let (code, message) = rejection(webhook.submit("three", false).await);
@@ -256,10 +263,8 @@ async fn raised_limit_applies_while_controller_manager_is_paused() {
     tenant.fixture.program("pause", CONTROLLER_MANAGER).await;
     tenant.fixture.merge_hard("cap", json!({ SIZE: "2Gi" })).await;
     let mut response = webhook.submit("nightly", true).await;
-    for _ in 0..50 {
-        if response.is_ok() {
-            break;
-        }
+    let started = Instant::now();
+    while response.is_err() && started.elapsed() < TIMEOUT {
         tokio::time::sleep(Duration::from_millis(200)).await;
         response = webhook.submit("nightly", true).await;
     }
@@ -278,14 +283,13 @@ async fn job_deleted_after_admission_counts_until_run_ends() {
     let Some(tenant) = Tenant::new("deleted").await else {
         return;
     };
-    driver::install(&tenant).await;
     tenant.fixture.quota("cap", json!({ COUNT: "1" })).await;
     tenant.fixture.until_used("cap", &[(COUNT, "0")]).await;
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
     webhook.submit("short", false).await.expect("admitted");
     tenant.job_status("short", json!({ "phase": "Running" })).await;
     driver::run_of(&tenant, "short", "InProgress").await;
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    tenant.until_states(&[("InFlight Admitted", 1)]).await;
     let gone = tenant.jobs().delete("short", &DeleteParams::default()).await;
     gone.expect("deleted");
     tenant.until_states(&[("InFlight JobDeleted", 1)]).await;
@@ -317,23 +321,22 @@ async fn unstarted_job_stops_counting_after_a_day_with_event() {
     let webhook = Webhook::open(&tenant, &[tenant.namespace()]).await;
     webhook.until(true).await;
     webhook.close().await;
-    let removed = tenant
-        .operator
-        .metric("cozystack_backup_quota_records_removed_total{reason=\"NeverTakenUp\"}");
     tenant
         .fixture
         .until("the event", async || {
             !tenant.events("NeverTakenUp").await.is_empty()
         })
         .await;
+    let removed = tenant
+        .operator
+        .metric("cozystack_backup_quota_records_removed_total{reason=\"NeverTakenUp\"}");
     let events = tenant.events("NeverTakenUp").await;
     tenant
         .jobs()
         .delete("orphan", &DeleteParams::default())
         .await
         .expect("deleted");
-    tenant.operator.stop();
-    tenant.operator.start();
+    tenant.operator.restart();
     // The metric includes other tests' jobs, because the clock is shared.
     assert!(removed.is_some_and(|jobs| jobs >= 1.0), "{removed:?}");
     assert_eq!(events.len(), 1, "{events:?}");
@@ -380,7 +383,7 @@ async fn certificate_rotation_fails_no_request() {
     )
     .await;
     let end = CancellationToken::new();
-    tokio::spawn(publish_bundle(
+    let publisher = tokio::spawn(publish_bundle(
         tenant.operator.ctx().client.clone(),
         webhook.certs.clone(),
         Leadership::always(),
@@ -413,6 +416,7 @@ async fn certificate_rotation_fails_no_request() {
     println!("{requests} requests, each on a new connection");
     // Control: an unpublished CA must fail the handshake.
     end.cancel();
+    publisher.await.expect("no panic");
     webhook.certs.load(&material()).expect("served");
     webhook.cut().await;
     let (_, message) = rejection(webhook.submit("nightly", true).await);

@@ -1,8 +1,11 @@
 //! Tests that Velero's deletion results free quota, and that CRDs can be added and removed while the operator
 //! runs.
 
+use super::fixture::Fixture;
 use super::operator::{Tenant, apply, grant_read, install_crd, permissive};
 use holdfast_api::names;
+use holdfast_operator::quota::QuotaContext;
+use holdfast_operator::quota::cache::Kind;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use serde_json::{Value, json};
@@ -13,22 +16,19 @@ fn velero(tenant: &Tenant, kind: &str, plural: &str) -> Api<DynamicObject> {
 }
 
 /// Installs Velero's CRDs and waits until they are watched.
-pub async fn install(tenant: &Tenant) {
+pub async fn install(fixture: &Fixture, ctx: &QuotaContext) {
     for (kind, plural, version) in [
         ("Backup", "backups", "v1"),
         ("DeleteBackupRequest", "deletebackuprequests", "v1"),
         ("DataUpload", "datauploads", "v2alpha1"),
     ] {
         install_crd(
-            &tenant.fixture.client,
+            &fixture.client,
             permissive("velero.io", version, kind, plural, "Namespaced"),
         )
         .await;
     }
-    let ctx = tenant.operator.ctx();
-    use holdfast_operator::quota::cache::Kind;
-    tenant
-        .fixture
+    fixture
         .until("Velero's kinds to be watched", async || {
             [Kind::VeleroBackup, Kind::VeleroRequest, Kind::VeleroUpload]
                 .iter()
@@ -131,7 +131,6 @@ async fn data_uploads_are_charged_until_velero_expires_the_backup() {
     let Some(tenant) = Tenant::exclusive("uploads").await else {
         return;
     };
-    install(&tenant).await;
     tenant.quota().await;
     let backups = velero(&tenant, "Backup", "backups");
     for name in ["removed", "expired"] {
@@ -171,7 +170,6 @@ async fn requested_deletion_is_charged_until_driver_confirms() {
     let Some(tenant) = Tenant::new("velero").await else {
         return;
     };
-    install(&tenant).await;
     tenant.quota().await;
     for name in ["good", "bad", "swept"] {
         backed_up(&tenant, name).await;
@@ -218,7 +216,7 @@ async fn requested_deletion_is_charged_until_driver_confirms() {
 
 #[tokio::test]
 async fn strategy_crd_can_be_installed_and_removed_at_run_time() {
-    let Some(tenant) = Tenant::new("late").await else {
+    let Some(tenant) = Tenant::exclusive("late").await else {
         return;
     };
     tenant.quota().await;

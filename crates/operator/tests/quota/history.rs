@@ -29,7 +29,10 @@ async fn usage_matches_recount_after_random_history() {
         return;
     };
     tenant.quota().await;
-    let seed = RandomState::new().build_hasher().finish() | 1;
+    let seed = std::env::var("PROPTEST_RNG_SEED").map_or_else(
+        |_| RandomState::new().build_hasher().finish(),
+        |seed| seed.parse().expect("a number"),
+    ) | 1;
     println!("seed {seed}");
     let mut rng = Rng(seed);
     let mut live: BTreeMap<String, usize> = BTreeMap::new();
@@ -57,7 +60,7 @@ async fn usage_matches_recount_after_random_history() {
                     let name = &names[rng.below(names.len())];
                     // A Backup created and deleted while the operator is down cannot be counted.
                     if !stopped {
-                        settle(&tenant).await;
+                        tenant.until_recorded(name).await;
                         tenant.delete_backup(name).await;
                         live.remove(name);
                     }

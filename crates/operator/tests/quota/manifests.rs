@@ -150,7 +150,12 @@ async fn cozystack_manifests_are_applied_and_counted() {
         )
         .await;
     let unreported = "cozystack_backup_quota_unreported_artifacts{namespace=\"tenant-acme\"}";
-    assert_eq!(tenant.operator.metric(unreported), Some(7.0));
+    tenant
+        .fixture
+        .until("seven artifacts of unknown size", async || {
+            tenant.operator.metric(unreported) == Some(7.0)
+        })
+        .await;
 
     for name in of_manifests {
         namespaces

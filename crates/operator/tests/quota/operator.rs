@@ -29,7 +29,11 @@ pub const USER: &str = "holdfast-test-operator";
 pub const ETCD: &str = "Etcd";
 
 static OPERATOR: OnceCell<TestOperator> = OnceCell::const_new();
-/// Held exclusively by tests that stop the operator or delete its records.
+/// Held exclusively by tests whose actions affect every namespace:
+///
+/// - Stopping the operator or deleting all Artifacts.
+/// - Installing a watched CRD: the webhook rejects BackupJobs until the new kind is listed.
+/// - Creating or deleting a BackupStore: `unaccounted` changes in the annotation of every ResourceQuota.
 static EXCLUSIVE: RwLock<()> = RwLock::const_new(());
 
 /// The operator instance shared by all tests.
@@ -58,7 +62,24 @@ impl TestOperator {
             running: Mutex::new(None),
         };
         operator.start();
+        operator.until_synced(fixture).await;
+        super::driver::install(fixture, &operator.ctx()).await;
         operator
+    }
+
+    async fn until_synced(&self, fixture: &Fixture) {
+        let ctx = self.ctx();
+        fixture
+            .until("the operator's initial sync", async || {
+                ctx.cache.is_complete() && ctx.backlog.has_resynced()
+            })
+            .await;
+    }
+
+    /// Restarts the operator, so that no watch event from this test arrives during the next test.
+    pub fn restart(&self) {
+        self.stop();
+        self.start();
     }
 
     /// Starts the operator.
@@ -211,32 +232,29 @@ pub async fn apply(client: &Client, kind: &str, api_version: &str, plural: &str,
         .expect("applied");
 }
 
-/// Installs a CRD and waits until it is established.
+/// Installs a CRD and waits until API discovery lists its kind, which happens after the CRD is established.
 pub async fn install_crd(client: &Client, mut crd: Value) {
     crd["apiVersion"] = json!("apiextensions.k8s.io/v1");
     crd["kind"] = json!("CustomResourceDefinition");
     let name = crd["metadata"]["name"].as_str().expect("a name").to_owned();
     let api: Api<CustomResourceDefinition> = Api::all(client.clone());
     let params = PatchParams::apply("tests").force();
-    api.patch(&name, &params, &Patch::Apply(&crd))
+    let spec = api
+        .patch(&name, &params, &Patch::Apply(&crd))
         .await
-        .expect("defined");
-    for _ in 0..300 {
-        let conditions = api
-            .get(&name)
-            .await
-            .expect("read")
-            .status
-            .and_then(|status| status.conditions);
-        let established = |c: &k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinitionCondition| {
-            c.type_ == "Established" && c.status == "True"
-        };
-        if conditions.is_some_and(|all| all.iter().any(established)) {
-            return;
-        }
+        .expect("defined")
+        .spec;
+    let version = spec
+        .versions
+        .iter()
+        .find(|version| version.served)
+        .expect("a served version");
+    let kind = GroupVersionKind::gvk(&spec.group, &version.name, &spec.names.kind);
+    let started = std::time::Instant::now();
+    while let Err(error) = kube::discovery::pinned_kind(client, &kind).await {
+        assert!(started.elapsed() < TIMEOUT, "{name} is not served: {error}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    panic!("{name} is not established");
 }
 
 /// A CRD without schema validation.
@@ -270,6 +288,7 @@ impl Tenant {
         let fixture = Fixture::new(test).await?;
         let shared = EXCLUSIVE.read().await;
         let operator = OPERATOR.get_or_init(|| TestOperator::open(&fixture)).await;
+        operator.until_synced(&fixture).await;
         Some(Self {
             fixture,
             operator,
@@ -283,6 +302,7 @@ impl Tenant {
         let fixture = Fixture::new(test).await?;
         let exclusive = EXCLUSIVE.write().await;
         let operator = OPERATOR.get_or_init(|| TestOperator::open(&fixture)).await;
+        operator.until_synced(&fixture).await;
         Some(Self {
             fixture,
             operator,
@@ -369,6 +389,40 @@ impl Tenant {
             .delete(name, &DeleteParams::default())
             .await
             .expect("deleted");
+    }
+
+    /// Waits until a Backup is recorded, and returns its UID.
+    pub async fn until_recorded(&self, name: &str) -> String {
+        let uid = self
+            .backups()
+            .get(name)
+            .await
+            .expect("read")
+            .metadata
+            .uid
+            .expect("a UID");
+        let (ctx, item) = (
+            self.operator.ctx(),
+            quota::ledger::Item::Backup(uid.as_str().into()),
+        );
+        let is_recorded = || ctx.ledger.read(|ledger| ledger.of_backup(&uid).next().is_some());
+        self.fixture
+            .until("the Backup to be recorded", async || {
+                ctx.backlog.has_resynced() && is_recorded() && !ctx.backlog.contains(&item)
+            })
+            .await;
+        uid
+    }
+
+    /// Deletes a Backup and waits until the deletion is recorded.
+    pub async fn delete_recorded_backup(&self, name: &str) {
+        let (ctx, uid) = (self.operator.ctx(), self.until_recorded(name).await);
+        self.delete_backup(name).await;
+        self.fixture
+            .until("the deletion to be recorded", async || {
+                ctx.ledger.read(|ledger| ledger.of_backup(&uid).next().is_none())
+            })
+            .await;
     }
 
     /// Creates a BackupJob whose class does not exist.

@@ -2,6 +2,7 @@
 
 use super::fixture::COUNT;
 use super::operator::{ETCD, Tenant};
+use super::webhook::SlowServerLookup;
 use axum::http::Request;
 use holdfast_api::backups::Plan;
 use holdfast_api::names;
@@ -37,7 +38,7 @@ impl HttpWebhook {
         let (plans, rejections) = PlanNotifier::new();
         let admission = AdmissionWebhook::new(
             ctx.clone(),
-            Arc::new(KubeJobLookup(client.clone())),
+            Arc::new(SlowServerLookup(KubeJobLookup(client.clone()))),
             Leadership::always(),
             ctx.metrics.clone(),
             plans,

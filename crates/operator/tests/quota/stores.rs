@@ -150,7 +150,7 @@ fn is_ready(status: &BackupStoreStatus, expected: &str, reason: &str) -> bool {
 
 #[tokio::test]
 async fn listing_measures_and_releases_with_approval_for_large_releases() {
-    let Some(tenant) = Tenant::new("stores").await else {
+    let Some(tenant) = Tenant::exclusive("stores").await else {
         return;
     };
     tenant.quota().await;
@@ -160,6 +160,7 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     for name in ["one", "two"] {
         tenant.backup(name, MONGO, Some(&tenant.uri(name)), None).await;
     }
+    tenant.until_states(&[("Attributed BackupSeen", 2)]).await;
     tenant.until_used("0", "2").await;
     let archive = TestStore::open(&tenant).await;
     tenant.until_used("5Mi", "2").await;
@@ -174,7 +175,7 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     assert_eq!((last.objects, last.bytes), (3, 5 << 20));
 
     // Data deleted directly is released only after two listings.
-    tenant.delete_backup("one").await;
+    tenant.delete_recorded_backup("one").await;
     archive.prune("one.db");
     archive.list().await;
     assert_eq!(tenant.fixture.used("cap").await[SIZE], "5Mi");
@@ -182,7 +183,7 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
     tenant.until_used("4Mi", "1").await;
 
     // Releasing most of the remaining bytes requires approval.
-    tenant.delete_backup("two").await;
+    tenant.delete_recorded_backup("two").await;
     archive.prune("two.db");
     archive.list().await;
     let status = archive.list().await;
@@ -209,17 +210,19 @@ async fn listing_measures_and_releases_with_approval_for_large_releases() {
         })
         .await;
     archive.close().await;
+    tenant.operator.restart();
     tenant.end().await;
 }
 
 #[tokio::test]
 async fn failed_listing_keeps_usage_and_reports_error() {
-    let Some(tenant) = Tenant::new("stores").await else {
+    let Some(tenant) = Tenant::exclusive("stores").await else {
         return;
     };
     tenant.quota().await;
     TestStore::put(&tenant, "one.db", 1 << 20);
     tenant.backup("one", MONGO, Some(&tenant.uri("one")), None).await;
+    tenant.until_states(&[("Attributed BackupSeen", 1)]).await;
     tenant.until_used("0", "1").await;
     let archive = TestStore::open(&tenant).await;
     tenant.until_used("1Mi", "1").await;
@@ -255,12 +258,13 @@ async fn failed_listing_keeps_usage_and_reports_error() {
     assert!(status.last_error.expect("why").contains("/keys not found"));
     assert_eq!(tenant.fixture.used("cap").await[SIZE], "1Mi");
     archive.close().await;
+    tenant.operator.restart();
     tenant.end().await;
 }
 
 #[tokio::test]
 async fn versioned_condition_follows_bucket_setting() {
-    let Some(tenant) = Tenant::new("versions").await else {
+    let Some(tenant) = Tenant::exclusive("versions").await else {
         return;
     };
     let server = Scripted::start(0, |_| String::new()).await;
@@ -304,5 +308,6 @@ async fn versioned_condition_follows_bucket_setting() {
         requested.expect("asked");
     }
     api.delete(name, &DeleteParams::default()).await.expect("deleted");
+    tenant.operator.restart();
     tenant.end().await;
 }

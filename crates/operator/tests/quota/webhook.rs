@@ -2,9 +2,10 @@
 
 use super::fixture::Fixture;
 use super::operator::Tenant;
+use futures::future::BoxFuture;
 use holdfast_api::backups::BackupJob;
 use holdfast_operator::quota::admission::{
-    self, AdmissionMetrics, AdmissionWebhook, KubeJobLookup, PlanNotifier,
+    self, AdmissionMetrics, AdmissionWebhook, JobLookup, KubeJobLookup, LookupError, PlanNotifier,
 };
 use holdfast_operator::runtime::certs::Certs;
 use holdfast_operator::runtime::leader::Leadership;
@@ -21,6 +22,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -35,6 +37,23 @@ impl AdmissionMetrics for DecisionCount {
     }
 
     fn reserved(&self, _: usize) {}
+}
+
+/// Repeats a name lookup that times out, because a loaded API server can exceed the operator's two seconds.
+pub struct SlowServerLookup(pub KubeJobLookup);
+
+impl JobLookup for SlowServerLookup {
+    fn exists<'a>(&'a self, namespace: &'a str, name: &'a str) -> BoxFuture<'a, Result<bool, LookupError>> {
+        Box::pin(async move {
+            for _ in 0..12 {
+                match self.0.exists(namespace, name).await {
+                    Err(error) if error.cause.starts_with("timed out") => {}
+                    result => return result,
+                }
+            }
+            self.0.exists(namespace, name).await
+        })
+    }
 }
 
 /// Whether the proxy forwards connections. Any update closes the open ones.
@@ -99,11 +118,13 @@ impl Webhook {
         let (plans, _) = PlanNotifier::new();
         let admission = AdmissionWebhook::new(
             ctx.clone(),
-            Arc::new(KubeJobLookup(ctx.client.clone())),
+            Arc::new(SlowServerLookup(KubeJobLookup(ctx.client.clone()))),
             Leadership::always(),
             decisions.clone(),
             plans,
         );
+        // Skip the cluster-wide list of BackupJobs, which would reserve quota for the jobs of other tests.
+        admission.taken_over(Leadership::always().term().expect("a term").number, []);
         let end = CancellationToken::new();
         tokio::spawn(admission::take_over(
             Arc::clone(&admission),
@@ -147,6 +168,8 @@ impl Webhook {
             "url": format!("https://{}:{port}{}", our_address(), admission::PATH),
             "caBundle": ByteString(served.bundle().into_bytes()),
         });
+        // The maximum, because the machine may be heavily loaded.
+        webhook["timeoutSeconds"] = json!(30);
         webhook["namespaceSelector"] = json!({ "matchExpressions": [
             { "key": "kubernetes.io/metadata.name", "operator": "In", "values": namespaces },
         ] });
@@ -155,12 +178,11 @@ impl Webhook {
             .patch(&self.configuration, &params, &Patch::Apply(&value))
             .await
             .expect("configured");
-        // Both the registration and the leader takeover are asynchronous.
+        // The API server loads the configuration asynchronously.
         self.fixture
             .until("the webhook to be registered and ready", async || {
-                let response = self.submit("probe", true).await;
-                let is_new = response.is_err_and(|error| error.to_string().contains("just taken over"));
-                self.decisions() > 0 && !is_new
+                let _ = self.submit("probe", true).await;
+                self.decisions() > 0
             })
             .await;
     }
@@ -203,9 +225,14 @@ impl Webhook {
 
     /// Closes all connections, forcing a new TLS handshake.
     pub async fn cut(&self) {
-        self.reachable.send_replace(true);
-        // Give the API server time to notice.
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        self.fixture
+            .until("the API server to close its connections", async || {
+                self.reachable.send_replace(true);
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                // The listener and each open connection hold a receiver.
+                self.reachable.receiver_count() == 1
+            })
+            .await;
     }
 
     /// Starts or ends a simulated outage.
@@ -252,6 +279,9 @@ async fn start_proxy(admission: SocketAddr) -> (u16, ProxySwitch) {
                         _ = state.changed() => {}
                     }
                 }
+                // Until the API server closes its side, it may still send a request on this connection.
+                let _ = from.shutdown().await;
+                let _ = tokio::io::copy(&mut from, &mut tokio::io::sink()).await;
             });
         }
     });

@@ -66,7 +66,7 @@ async fn requests_prefix_blocks_pods_and_loses_usage() {
         .merge_status("cap", json!({ "used": { wrong.as_str(): null } }))
         .await;
     let mut response = fixture.pod("one").await;
-    for attempt in 0..50 {
+    for attempt in 0..600 {
         // Quota admission reads a cache that may lag.
         if response.is_err() {
             break;

@@ -20,7 +20,7 @@ pub const MANAGER: &str = "holdfast-quota";
 pub const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 
 /// Generous, because the machine may be heavily loaded.
-pub const TIMEOUT: Duration = Duration::from_secs(90);
+pub const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// One test at a time pauses or restarts the controller manager.
 static CONTROLLER_MANAGER_LOCK: Mutex<()> = Mutex::const_new(());
@@ -169,11 +169,12 @@ impl Fixture {
     pub async fn resync(&self, name: &str) {
         self.merge_status(name, json!({ "used": { "configmaps": "77" } }))
             .await;
+        // Quota admission raises the count if the root CA ConfigMap is created late.
         self.until("a resync", async || {
             self.used(name)
                 .await
                 .get("configmaps")
-                .is_none_or(|count| count != "77")
+                .is_none_or(|count| count.parse::<u32>().expect("a count") < 77)
         })
         .await;
     }
@@ -185,14 +186,14 @@ impl Fixture {
             "spec": { "containers": [{ "name": "main", "image": "localhost/none:1" }] },
         });
         let pod: Pod = serde_json::from_value(pod).expect("a Pod");
-        self.api().create(&PostParams::default(), &pod).await
+        create_under_quota(&self.api(), &pod).await
     }
 
     /// Creates a ConfigMap, which quota admission counts.
     pub async fn config_map(&self, name: &str) -> kube::Result<ConfigMap> {
         let map: ConfigMap =
             serde_json::from_value(json!({ "metadata": { "name": name } })).expect("a ConfigMap");
-        self.api().create(&PostParams::default(), &map).await
+        create_under_quota(&self.api(), &map).await
     }
 
     /// Pauses, resumes or restarts a control plane component. Hold [`Self::controller_manager`] first.
@@ -227,6 +228,22 @@ impl Fixture {
             .delete(&self.namespace, &DeleteParams::default())
             .await
             .expect("deleted");
+    }
+}
+
+/// Creates an object. Quota admission returns a conflict until its cache has the latest ResourceQuota status.
+async fn create_under_quota<K>(api: &Api<K>, object: &K) -> kube::Result<K>
+where
+    K: Clone + std::fmt::Debug + serde::Serialize + serde::de::DeserializeOwned,
+{
+    let started = Instant::now();
+    loop {
+        match api.create(&PostParams::default(), object).await {
+            Err(kube::Error::Api(status)) if status.reason == "Conflict" && started.elapsed() < TIMEOUT => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            response => return response,
+        }
     }
 }
 

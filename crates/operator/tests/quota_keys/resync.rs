@@ -67,14 +67,22 @@ async fn usage_survives_pod_admission_and_resync() {
         .publish("cap", json!({ SIZE: "3Gi" }))
         .await
         .expect("published");
+    // A resync that overlaps a create resets the Pod count until the next resync.
+    let until_pods = async |count: &str| {
+        fixture
+            .until("the Pods to be counted", async || {
+                let used = fixture.used("cap").await;
+                assert_eq!(used[SIZE], "3Gi");
+                used["pods"] == count
+            })
+            .await;
+    };
     fixture.pod("one").await.expect("admitted");
     fixture.pod("two").await.expect("admitted");
     fixture.resync("cap").await;
-    let used = fixture.used("cap").await;
-    assert_eq!((used["pods"].as_str(), used[SIZE].as_str()), ("2", "3Gi"));
+    until_pods("2").await;
     fixture.pod("three").await.expect("admitted");
-    let used = fixture.used("cap").await;
-    assert_eq!((used["pods"].as_str(), used[SIZE].as_str()), ("3", "3Gi"));
+    until_pods("3").await;
     fixture.end().await;
 }
 

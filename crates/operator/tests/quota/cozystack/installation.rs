@@ -103,7 +103,6 @@ impl Cozystack {
             )
             .await;
         }
-        crate::driver::install(&self.tenant).await;
     }
 
     /// Applies the default strategies and the BackupClass `cozy-default`.
@@ -238,6 +237,7 @@ impl Cozystack {
         for crd in holdfast_api::crd::cozystack() {
             install_crd(&self.tenant.fixture.client, json!(crd)).await;
         }
+        self.tenant.operator.restart();
         self.tenant.end().await;
     }
 }

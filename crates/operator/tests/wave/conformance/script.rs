@@ -288,15 +288,16 @@ async fn lists(r: &mut Runner, all: &str) {
         json!({ "data": { "c": "4" } }),
     )
     .await;
+    // A consistent list waits for the API server's watch cache, so the watch has every event at its start.
+    let now = r
+        .get("list again", &format!("{all}?labelSelector=of%3Dscript"))
+        .await;
     let from = version(&begin);
     let from = from.as_str().unwrap_or_default();
     let watch = format!(
-        "{all}?labelSelector=of%3Dscript&watch=1&timeoutSeconds=1&allowWatchBookmarks=true&resourceVersion={from}"
+        "{all}?labelSelector=of%3Dscript&watch=1&timeoutSeconds=5&allowWatchBookmarks=true&resourceVersion={from}"
     );
     r.watch("a watch replays events since the first list", &watch)
-        .await;
-    let now = r
-        .get("list again", &format!("{all}?labelSelector=of%3Dscript"))
         .await;
     let now = version(&now);
     let now = now.as_str().unwrap_or_default();
