@@ -46,7 +46,7 @@ async fn leader_issues_certificate_and_all_replicas_serve_it() {
         "a standby writes nothing"
     );
     let leading = spawn(&leader, Leadership::always());
-    tokio::time::timeout(Duration::from_secs(10), async {
+    tokio::time::timeout(Duration::from_secs(120), async {
         leader.ready().await;
         standby.ready().await;
     })

@@ -42,7 +42,7 @@ impl Fixture {
         );
     }
 
-    /// Creates a schedule whose next run is due.
+    /// Creates a schedule whose next run is due. The schedule is yearly, so that no second run falls within a test.
     pub fn due_schedule(&self, spec: Value) {
         let slot = due();
         let zone = spec["schedule"]["timezone"].clone();
@@ -55,7 +55,7 @@ impl Fixture {
                     "finalizers": ["kopiur.home-operations.com/schedule-cleanup"],
                 },
                 "spec": spec,
-                "status": { "nextSchedule": { "at": slot, "cron": "*/10 * * * *", "timezone": zone } },
+                "status": { "nextSchedule": { "at": slot, "cron": "0 3 1 1 *", "timezone": zone } },
             }),
         );
     }
@@ -99,14 +99,14 @@ impl Fixture {
 fn named(replace: &str) -> Value {
     json!({
         "policyRef": { "name": "web" },
-        "schedule": { "cron": "*/10 * * * *", "concurrencyPolicy": replace },
+        "schedule": { "cron": "0 3 1 1 *", "concurrencyPolicy": replace },
     })
 }
 
 fn selecting() -> Value {
     json!({
         "policySelector": { "matchLabels": { "tier": "gold" } },
-        "schedule": { "cron": "*/10 * * * *", "concurrencyPolicy": "Forbid" },
+        "schedule": { "cron": "0 3 1 1 *", "concurrencyPolicy": "Forbid" },
     })
 }
 

@@ -160,7 +160,7 @@ async fn snapshot_that_never_started_can_be_deleted() {
 async fn schedule_runs_each_target_independently() {
     let fixture = two_by_two();
     fixture.server.remove(&snapshot_path("a"));
-    fixture.due_schedule(json!({ "policyRef": { "name": "p" }, "schedule": { "cron": "*/10 * * * *" } }));
+    fixture.due_schedule(json!({ "policyRef": { "name": "p" }, "schedule": { "cron": "0 3 1 1 *" } }));
     edit(
         &fixture,
         &far_path(),

@@ -83,6 +83,7 @@ impl Runner {
             .current_dir(&context.workspace)
             .env_remove("HOLDFAST_E2E_KUBECONFIG")
             .env_remove("HOLDFAST_E2E_CONTROL_PLANE")
+            .envs(seed(context))
             .envs(env);
         let log = context.log(profile);
         let success = run_logged(profile, &log, &mut command)?;
@@ -133,6 +134,7 @@ impl Runner {
             .env("RUSTC_BOOTSTRAP", "1")
             .args(["--exact", ""])
             .args(tests)
+            .envs(seed(context))
             .envs(env);
         let name = format!("{label}-{}", binary.replace("::", "-"));
         let log = context.log(&name);
@@ -152,6 +154,12 @@ impl Runner {
             .context("nextest reported no target directory")?;
         Ok(Path::new(target).join("debug").join(name))
     }
+}
+
+/// Fixes the seed of randomized tests, so that a commit always gets the same result. The full tier tries new seeds.
+fn seed(context: &Context) -> Option<(&'static str, &'static str)> {
+    const SEED: &str = "PROPTEST_RNG_SEED";
+    (!context.args.full && std::env::var_os(SEED).is_none()).then_some((SEED, "20260101"))
 }
 
 /// Adds a failure if the process failed without a failing test, or if an unfiltered run ran nothing.

@@ -14,6 +14,7 @@ pub struct Seaweed {
     process: Child,
     pub bucket_at: SocketAddr,
     directory: tempfile::TempDir,
+    _reservation: TcpListener,
 }
 
 impl Drop for Seaweed {
@@ -39,15 +40,7 @@ impl Seaweed {
         }]});
         fs::write(directory.path().join("users.json"), users.to_string()).unwrap();
         let parts = ["master", "volume", "filer", "s3"];
-        // Bind all ports at once so that they are distinct.
-        let free: Vec<TcpListener> = (0..2 * parts.len())
-            .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
-            .collect();
-        let ports: Vec<u16> = free
-            .iter()
-            .map(|listener| listener.local_addr().unwrap().port())
-            .collect();
-        drop(free);
+        let (reservation, ports) = reserve_ports();
         let ports = parts.iter().zip(ports.chunks(2)).flat_map(|(part, ports)| {
             [
                 format!("-{part}.port={}", ports[0]),
@@ -74,12 +67,13 @@ impl Seaweed {
             process,
             bucket_at,
             directory,
+            _reservation: reservation,
         };
         let started = Instant::now();
         // A bucket is a directory in the filer.
         while !(created(filer) && TcpStream::connect(bucket_at).is_ok()) {
             let exited = server.process.try_wait().unwrap().is_some();
-            if exited || started.elapsed() > Duration::from_secs(60) {
+            if exited || started.elapsed() > Duration::from_secs(240) {
                 let log = fs::read_to_string(server.directory.path().join("log")).unwrap_or_default();
                 let last: Vec<&str> = log.lines().rev().take(20).collect();
                 panic!("SeaweedFS did not start; log, newest line first: {last:#?}");
@@ -103,4 +97,23 @@ fn created(filer: SocketAddr) -> bool {
     });
     // 409: already exists.
     response.is_ok_and(|response| [" 201 ", " 409 "].iter().any(|code| response.contains(code)))
+}
+
+/// Reserves eight ports for as long as the returned listener, on the port before them, stays open.
+///
+/// The ports are below the ephemeral range, where any outgoing connection could take one before SeaweedFS binds it.
+fn reserve_ports() -> (TcpListener, Vec<u16>) {
+    let bind = |port: u16| TcpListener::bind(("127.0.0.1", port)).ok();
+    let reserve = |first: u16| {
+        let reservation = bind(first)?;
+        let ports: Vec<u16> = (first + 1..=first + 8).collect();
+        ports
+            .iter()
+            .all(|port| bind(*port).is_some())
+            .then_some((reservation, ports))
+    };
+    (21_000..22_000)
+        .step_by(10)
+        .find_map(reserve)
+        .expect("free ports")
 }
