@@ -7,6 +7,7 @@ use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::{policy, reconcile_snapshot, schedule};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use std::sync::LazyLock;
 
 const GROUP: &str = "/apis/kopiur.home-operations.com/v1alpha1/namespaces/backup";
 const BY: &str = "kopiur.home-operations.com/pruned-by";
@@ -14,6 +15,10 @@ const BY: &str = "kopiur.home-operations.com/pruned-by";
 fn schedule_path() -> String {
     format!("{GROUP}/snapshotschedules/nightly")
 }
+
+/// A cron expression that last fired two minutes ago, so that no further run becomes due during a test.
+pub static EVERY_TEN_MINUTES: LazyLock<String> =
+    LazyLock::new(|| format!("{}-59/10 * * * *", (Timestamp::now().as_second() / 60 - 2) % 10));
 
 /// Returns a time 30 seconds ago.
 fn due() -> String {
@@ -42,7 +47,7 @@ impl Fixture {
         );
     }
 
-    /// Creates a schedule whose next run is due. The schedule is yearly, so that no second run falls within a test.
+    /// Creates a schedule whose next run is due.
     pub fn due_schedule(&self, spec: Value) {
         let slot = due();
         let zone = spec["schedule"]["timezone"].clone();
@@ -55,7 +60,7 @@ impl Fixture {
                     "finalizers": ["kopiur.home-operations.com/schedule-cleanup"],
                 },
                 "spec": spec,
-                "status": { "nextSchedule": { "at": slot, "cron": "0 3 1 1 *", "timezone": zone } },
+                "status": { "nextSchedule": { "at": slot, "cron": *EVERY_TEN_MINUTES, "timezone": zone } },
             }),
         );
     }
@@ -99,14 +104,14 @@ impl Fixture {
 fn named(replace: &str) -> Value {
     json!({
         "policyRef": { "name": "web" },
-        "schedule": { "cron": "0 3 1 1 *", "concurrencyPolicy": replace },
+        "schedule": { "cron": *EVERY_TEN_MINUTES, "concurrencyPolicy": replace },
     })
 }
 
 fn selecting() -> Value {
     json!({
         "policySelector": { "matchLabels": { "tier": "gold" } },
-        "schedule": { "cron": "0 3 1 1 *", "concurrencyPolicy": "Forbid" },
+        "schedule": { "cron": *EVERY_TEN_MINUTES, "concurrencyPolicy": "Forbid" },
     })
 }
 

@@ -160,7 +160,9 @@ async fn snapshot_that_never_started_can_be_deleted() {
 async fn schedule_runs_each_target_independently() {
     let fixture = two_by_two();
     fixture.server.remove(&snapshot_path("a"));
-    fixture.due_schedule(json!({ "policyRef": { "name": "p" }, "schedule": { "cron": "0 3 1 1 *" } }));
+    fixture.due_schedule(
+        json!({ "policyRef": { "name": "p" }, "schedule": { "cron": *crate::schedules::EVERY_TEN_MINUTES } }),
+    );
     edit(
         &fixture,
         &far_path(),
