@@ -2,7 +2,7 @@
 //! Holdfast code, and [`scan`] requests a catalog scan from the operator.
 
 use crate::lab::Lab;
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, until};
 use crate::{objects, pods};
 use anyhow::{Context, Result, ensure};
 use holdfast_api::repository::{Engine, RepositoryStatus};
@@ -13,7 +13,6 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
-use std::time::Duration;
 
 /// Counts the files in restic's `snapshots` directory, or the entries of `kopia snapshot list`.
 pub async fn files(lab: &Lab, namespace: &str, claim: &str) -> Result<u64> {
@@ -95,7 +94,7 @@ pub async fn kopia(
     container["command"] = json!(command);
     pod["initContainers"] = json!([connect]);
     pod["containers"] = json!([container]);
-    pods::run(lab, job, Duration::from_secs(120)).await
+    pods::run(lab, job, TIMEOUT).await
 }
 
 /// Requests a catalog scan and returns the number of snapshots found.
@@ -118,7 +117,7 @@ where
     let patch = json!({ "metadata": { "annotations": { names::SCAN_REQUESTED_AT: request } } });
     api.patch(name, &PatchParams::default(), &Patch::Merge(patch))
         .await?;
-    until("the catalog scan", Duration::from_secs(120), || async {
+    until("the catalog scan", TIMEOUT, || async {
         let status = status(api.get(name).await?).unwrap_or_default();
         let catalog = status.catalog.unwrap_or_default();
         if catalog.scan_request_honored.as_deref() == Some(request.as_str()) {

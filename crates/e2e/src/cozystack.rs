@@ -15,7 +15,7 @@ use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use crate::scenario::{remove_namespace, suffix};
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, until};
 use crate::{Lab, objects, testkit};
 
 /// The BackupClass served by the fake backup driver.
@@ -48,7 +48,7 @@ pub async fn install(client: &Client) -> Result<()> {
     }
     for name in names {
         let what = format!("{name} to be served");
-        until(&what, Duration::from_secs(60), || async {
+        until(&what, TIMEOUT, || async {
             let crd = crds.get(&name).await?;
             let conditions = crd.status.and_then(|s| s.conditions).unwrap_or_default();
             let served = conditions
@@ -128,7 +128,7 @@ impl Tenant {
             namespace,
         };
         let what = format!("the initial quota usage of {}", this.namespace);
-        until(&what, Duration::from_secs(60), || async {
+        until(&what, TIMEOUT, || async {
             let used = this.used().await?;
             Ok(if used.is_empty() {
                 Poll::Pending("nothing published".to_owned())
@@ -170,6 +170,20 @@ impl Tenant {
         }
     }
 
+    /// Requests a BackupJob that must exceed the quota, and returns the rejection. Fails if it is admitted.
+    pub async fn exceed_quota(&self, name: &str, application: &str, bytes: u64) -> Result<String> {
+        // The webhook also rejects requests while its cache syncs, and a call to the webhook can time out.
+        until("a quota decision", TIMEOUT, || async {
+            Ok(match self.request(name, SIZED, application, bytes).await? {
+                Admission::Admitted(_) => Poll::Ready(None),
+                Admission::Rejected(why) if why.contains("exceeded quota") => Poll::Ready(Some(why)),
+                Admission::Rejected(why) => Poll::Pending(why),
+            })
+        })
+        .await?
+        .with_context(|| format!("BackupJob {name} was admitted over the limit"))
+    }
+
     /// The names of the tenant's BackupJobs.
     pub async fn jobs(&self) -> Result<Vec<String>> {
         let api: Api<BackupJob> = self.lab.api(&self.namespace);
@@ -180,16 +194,12 @@ impl Tenant {
     /// Creates a BackupJob and waits until it succeeds.
     pub async fn back_up(&self, name: &str, kind: &str, application: &str, bytes: u64) -> Result<()> {
         // The webhook briefly counts both a finished BackupJob and its Backup.
-        until(
-            &format!("{name} to be admitted"),
-            Duration::from_secs(20),
-            || async {
-                Ok(match self.request(name, kind, application, bytes).await? {
-                    Admission::Admitted(_) => Poll::Ready(()),
-                    Admission::Rejected(why) => Poll::Pending(why),
-                })
-            },
-        )
+        until(&format!("{name} to be admitted"), TIMEOUT, || async {
+            Ok(match self.request(name, kind, application, bytes).await? {
+                Admission::Admitted(_) => Poll::Ready(()),
+                Admission::Rejected(why) => Poll::Pending(why),
+            })
+        })
         .await?;
         self.succeeded(name).await
     }
@@ -197,18 +207,15 @@ impl Tenant {
     /// Waits until a BackupJob succeeds.
     pub async fn succeeded(&self, name: &str) -> Result<()> {
         let jobs: Api<BackupJob> = self.lab.api(&self.namespace);
-        until(
-            &format!("{name} to succeed"),
-            Duration::from_secs(120),
-            || async {
-                let phase = jobs.get(name).await?.status.and_then(|status| status.phase);
-                Ok(match phase {
-                    Some(JobPhase::Succeeded) => Poll::Ready(()),
-                    Some(JobPhase::Pending | JobPhase::Running | JobPhase::Failed | JobPhase::Unknown)
-                    | None => Poll::Pending(format!("{phase:?}")),
-                })
-            },
-        )
+        until(&format!("{name} to succeed"), TIMEOUT, || async {
+            let phase = jobs.get(name).await?.status.and_then(|status| status.phase);
+            Ok(match phase {
+                Some(JobPhase::Succeeded) => Poll::Ready(()),
+                Some(JobPhase::Pending | JobPhase::Running | JobPhase::Failed | JobPhase::Unknown) | None => {
+                    Poll::Pending(format!("{phase:?}"))
+                }
+            })
+        })
         .await
     }
 

@@ -3,7 +3,7 @@
 
 use crate::scenario::{Scenario, describe_condition, release_command, shell};
 use crate::seed::Member;
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, eventually, until};
 use anyhow::{Context, Result};
 use holdfast_api::{Repository, Snapshot, conditions, names};
 use k8s_openapi::api::events::v1::Event;
@@ -107,16 +107,16 @@ impl Scenario {
         .await
     }
 
-    /// Waits up to two minutes until a Snapshot is gone.
+    /// Waits until a Snapshot is gone.
     pub async fn gone(&self, name: &str) -> Result<()> {
-        self.gone_within(name, Duration::from_secs(120)).await
+        self.gone_within(name, TIMEOUT).await
     }
 
     /// Waits until exactly the named Snapshots remain, ignoring discovered ones.
     pub async fn left(&self, names: &[&str]) -> Result<()> {
         let wanted: BTreeSet<String> = names.iter().map(|n| (*n).to_owned()).collect();
         let what = format!("exactly {} Snapshots to be left", wanted.len());
-        until(&what, Duration::from_secs(120), || async {
+        until(&what, TIMEOUT, || async {
             let left: BTreeSet<String> = self.recorded().await?.iter().map(ResourceExt::name_any).collect();
             Ok(if left == wanted {
                 Poll::Ready(())
@@ -131,7 +131,7 @@ impl Scenario {
     pub async fn held(&self, members: &[Member]) -> Result<()> {
         let wanted = uids(members);
         let what = format!("exactly {} Snapshots to be held", wanted.len());
-        until(&what, Duration::from_secs(60), || async {
+        until(&what, TIMEOUT, || async {
             let all = self.recorded().await?;
             let held: BTreeSet<String> = all
                 .iter()
@@ -155,26 +155,32 @@ impl Scenario {
         Ok(all.into_iter().filter_map(|e| e.note).collect())
     }
 
+    /// Waits for exactly `count` events with this reason. The operator emits most events after the status update.
+    pub async fn wait_for_events(&self, reason: &str, count: usize) -> Result<()> {
+        eventually(&format!("{count} {reason} events"), || async {
+            let messages = self.event_messages(reason).await?;
+            anyhow::ensure!(messages.len() == count, "{messages:?}");
+            Ok(())
+        })
+        .await
+    }
+
     /// Waits for exactly one event with this reason for each UID in `about`.
     pub async fn events(&self, reason: &str, about: &BTreeSet<String>) -> Result<Vec<Event>> {
         let api: Api<Event> = self.lab.api(&self.namespace);
         let reason_selector = ListParams::default().fields(&format!("reason={reason}"));
-        until(
-            &format!("an event {reason} for each"),
-            Duration::from_secs(30),
-            || async {
-                let all = api.list(&reason_selector).await?.items;
-                let regarding: BTreeSet<String> = all
-                    .iter()
-                    .filter_map(|e| e.regarding.as_ref()?.uid.clone())
-                    .collect();
-                Ok(if all.len() == about.len() && regarding == *about {
-                    Poll::Ready(all)
-                } else {
-                    Poll::Pending(format!("{} events about {}", all.len(), regarding.len()))
-                })
-            },
-        )
+        until(&format!("an event {reason} for each"), TIMEOUT, || async {
+            let all = api.list(&reason_selector).await?.items;
+            let regarding: BTreeSet<String> = all
+                .iter()
+                .filter_map(|e| e.regarding.as_ref()?.uid.clone())
+                .collect();
+            Ok(if all.len() == about.len() && regarding == *about {
+                Poll::Ready(all)
+            } else {
+                Poll::Pending(format!("{} events about {}", all.len(), regarding.len()))
+            })
+        })
         .await
     }
 }

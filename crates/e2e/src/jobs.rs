@@ -3,6 +3,7 @@
 //!
 //! A Job could be missed while the watch restarts, so restarts are counted.
 
+use crate::wait::{TIMEOUT, eventually};
 use anyhow::Result;
 use futures::StreamExt;
 use holdfast_api::names;
@@ -26,6 +27,8 @@ pub struct Batch {
     pub seen: Instant,
     /// When the Job was observed to finish.
     pub ended: Option<Instant>,
+    /// The resourceVersion at which the Job finished.
+    pub ended_revision: Option<u64>,
     /// Whether the Job succeeded.
     pub succeeded: bool,
     /// When the Job's deletion was observed.
@@ -126,7 +129,7 @@ impl Watch {
                 crate::Poll::Pending("no list yet".into())
             })
         };
-        crate::until("the watch on Jobs", std::time::Duration::from_secs(30), ready).await?;
+        crate::until("the watch on Jobs", TIMEOUT, ready).await?;
         Ok(watch)
     }
 
@@ -136,6 +139,16 @@ impl Watch {
         let mut all: Vec<Batch> = lock(&self.seen).batches.values().cloned().collect();
         all.sort_by_key(|b| b.seen);
         all
+    }
+
+    /// Waits until the watch has delivered the end of every Job seen so far.
+    pub async fn wait_idle(&self) -> Result<()> {
+        eventually("every Job to end", || async {
+            let alive = self.all().into_iter().find(Batch::is_alive);
+            anyhow::ensure!(alive.is_none(), "{alive:?}");
+            Ok(())
+        })
+        .await
     }
 
     /// The Jobs that cover any of `uids`.
@@ -171,6 +184,11 @@ impl Watch {
     }
 }
 
+/// An object's resourceVersion as a number, which orders the changes of all kinds that share an etcd cluster.
+pub(crate) fn revision(object: &impl kube::Resource) -> Option<u64> {
+    object.meta().resource_version.as_ref()?.parse().ok()
+}
+
 fn lock(seen: &Mutex<Observed>) -> MutexGuard<'_, Observed> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -200,12 +218,14 @@ impl Observed {
                     .unwrap_or_default(),
                 seen: Instant::now(),
                 ended: None,
+                ended_revision: None,
                 succeeded: false,
                 removed: None,
                 started: false,
             });
         if has("Complete") || has("Failed") {
             batch.ended.get_or_insert_with(Instant::now);
+            batch.ended_revision = batch.ended_revision.or(revision(job));
             batch.succeeded = has("Complete");
         }
         let pods = status.active.unwrap_or(0) + status.succeeded.unwrap_or(0) + status.failed.unwrap_or(0);

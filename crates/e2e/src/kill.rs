@@ -4,7 +4,7 @@
 //! deleted with a zero grace period.
 
 use crate::lab::{DEPLOYMENT, Lab};
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, until};
 use anyhow::{Context, Result, bail};
 use holdfast_api::names;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -83,7 +83,7 @@ impl Leaders {
         crate::until_every(
             Duration::from_millis(50),
             "another replica to lead",
-            Duration::from_secs(90),
+            TIMEOUT,
             || async {
                 Ok(match self.now() {
                     Some(leader) if Some(&leader.identity) != old.map(|l| &l.identity) => Poll::Ready(leader),
@@ -215,26 +215,22 @@ pub async fn operator_environment(
 /// Waits until the operator's rollout is complete.
 pub async fn rolled_out(lab: &Lab) -> Result<()> {
     let api: Api<Deployment> = lab.api(names::OPERATOR_NAMESPACE);
-    until(
-        "the operator's replicas to be ready",
-        Duration::from_secs(180),
-        || async {
-            let deployment = api.get(DEPLOYMENT).await?;
-            let wanted = deployment.spec.and_then(|s| s.replicas).unwrap_or(1);
-            let status = deployment.status.unwrap_or_default();
-            let seen = status.observed_generation == deployment.metadata.generation;
-            let (updated, ready, all) = (
-                status.updated_replicas.unwrap_or(0),
-                status.ready_replicas.unwrap_or(0),
-                status.replicas.unwrap_or(0),
-            );
-            let done = seen && updated == wanted && ready == wanted && all == wanted;
-            Ok(if done {
-                Poll::Ready(())
-            } else {
-                Poll::Pending(format!("{updated} updated, {ready} ready of {all}"))
-            })
-        },
-    )
+    until("the operator's replicas to be ready", TIMEOUT, || async {
+        let deployment = api.get(DEPLOYMENT).await?;
+        let wanted = deployment.spec.and_then(|s| s.replicas).unwrap_or(1);
+        let status = deployment.status.unwrap_or_default();
+        let seen = status.observed_generation == deployment.metadata.generation;
+        let (updated, ready, all) = (
+            status.updated_replicas.unwrap_or(0),
+            status.ready_replicas.unwrap_or(0),
+            status.replicas.unwrap_or(0),
+        );
+        let done = seen && updated == wanted && ready == wanted && all == wanted;
+        Ok(if done {
+            Poll::Ready(())
+        } else {
+            Poll::Pending(format!("{updated} updated, {ready} ready of {all}"))
+        })
+    })
     .await
 }

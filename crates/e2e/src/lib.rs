@@ -23,4 +23,4 @@ pub mod wait;
 
 pub use lab::Lab;
 pub use scenario::Scenario;
-pub use wait::{Poll, none_left, until, until_every};
+pub use wait::{Poll, TIMEOUT, eventually, none_left, until, until_every};

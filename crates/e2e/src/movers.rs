@@ -3,7 +3,7 @@
 //!
 //! The kubelet reports whole seconds, so an overlap shorter than one second may be missed.
 
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, until};
 use anyhow::Result;
 use futures::StreamExt;
 use holdfast_api::names;
@@ -14,7 +14,6 @@ use kube::api::Api;
 use kube::runtime::watcher::{self, Event};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use tokio::task::JoinHandle;
 
 /// One run of a mover container.
@@ -98,7 +97,7 @@ impl Movers {
             }
         });
         let movers = Self { seen, task };
-        until("the watch on pods", Duration::from_secs(30), || async {
+        until("the watch on pods", TIMEOUT, || async {
             Ok(if lock(&movers.seen).ready {
                 Poll::Ready(())
             } else {

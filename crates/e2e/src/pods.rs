@@ -1,7 +1,7 @@
 //! Runs a helper Job for a test and collects its output.
 
 use crate::lab::Lab;
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, eventually, until};
 use crate::{objects, restores, scenario, tier};
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::batch::v1::Job;
@@ -45,18 +45,17 @@ pub async fn run(lab: &Lab, job: Value, limit: Duration) -> Result<JobOutput> {
     found.sort_by(|a, b| b.metadata.creation_timestamp.cmp(&a.metadata.creation_timestamp));
     let pod = found.first().context("the Job's pod is gone")?;
     let pod_name = pod.metadata.name.clone().unwrap_or_default();
-    let log = pods
-        .logs(&pod_name, &LogParams::default())
-        .await
-        .unwrap_or_default();
+    let read_log = || async { anyhow::Ok(pods.logs(&pod_name, &LogParams::default()).await?) };
     let message = message(pod);
     if !succeeded {
+        let log = read_log().await.unwrap_or_default();
         let tail: Vec<&str> = log.lines().rev().take(5).collect();
         bail!(
             "the Job {namespace}/{name} failed: {message} {}",
             tail.join(" | ")
         );
     }
+    let log = eventually("the pod's log", read_log).await?;
     jobs.delete(&name, &DeleteParams::background()).await?;
     Ok(JobOutput { message, log })
 }
@@ -80,7 +79,7 @@ pub async fn run_on_pvc(lab: &Lab, namespace: &str, pvc: &str, script: &str) -> 
         let name = format!("script-{}", scenario::suffix());
         let script = format!("cd /volumes/{pvc} && {script}");
         let job = objects::shell_job(namespace, &name, &lab.tools_image, &[pvc.to_owned()], &script);
-        return Ok(run(lab, job, Duration::from_secs(120)).await?.log);
+        return Ok(run(lab, job, TIMEOUT).await?.log);
     };
     let user = objects::USER.to_string();
     let output = tokio::process::Command::new("setpriv")

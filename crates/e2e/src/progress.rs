@@ -1,7 +1,7 @@
 //! Tracks the progress of a wave (a mass deletion of Snapshots) by watching the Snapshots and their delete
 //! Jobs.
 
-use crate::jobs::Watch;
+use crate::jobs::{Watch, revision};
 use crate::lab::Lab;
 use anyhow::Result;
 use futures::StreamExt;
@@ -11,7 +11,6 @@ use kube::runtime::watcher::{self, Event};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
 use tokio::task::JoinHandle;
 
 /// The deletion status of one Snapshot.
@@ -59,7 +58,7 @@ struct Observed {
     statuses: BTreeMap<String, DeletionStatus>,
     /// The cache contents before a relist.
     before: BTreeMap<String, DeletionStatus>,
-    gone: BTreeMap<String, Instant>,
+    gone: BTreeMap<String, u64>,
 }
 
 impl Observed {
@@ -73,20 +72,20 @@ impl Observed {
             Event::InitDone => {
                 for uid in mem::take(&mut self.before).into_keys() {
                     if !self.statuses.contains_key(&uid) {
-                        self.mark_removed(uid);
+                        self.mark_removed(uid, None);
                     }
                 }
             }
             Event::Delete(s) => {
-                let uid = s.metadata.uid.unwrap_or_default();
+                let uid = s.metadata.uid.clone().unwrap_or_default();
                 self.statuses.remove(&uid);
-                self.mark_removed(uid);
+                self.mark_removed(uid, revision(&s));
             }
         }
     }
 
-    fn mark_removed(&mut self, uid: String) {
-        self.gone.entry(uid).or_insert_with(Instant::now);
+    fn mark_removed(&mut self, uid: String, revision: Option<u64>) {
+        self.gone.entry(uid).or_insert(revision.unwrap_or(u64::MAX));
     }
 }
 
@@ -131,9 +130,9 @@ impl Wave {
         }
     }
 
-    /// When each Snapshot's removal was observed, by UID.
+    /// The resourceVersion of each Snapshot's removal, by UID; `u64::MAX` if only a relist showed the removal.
     #[must_use]
-    pub fn gone(&self) -> BTreeMap<String, Instant> {
+    pub fn gone(&self) -> BTreeMap<String, u64> {
         let mut gone = lock(&self.seen).gone.clone();
         gone.retain(|uid, _| self.members.contains(uid));
         gone

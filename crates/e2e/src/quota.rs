@@ -3,15 +3,14 @@
 
 use crate::cozystack::Tenant;
 use crate::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, VAULT_PVC};
+use crate::wait::TIMEOUT;
 use crate::{Lab, Poll, Scenario, objects, pods, until};
 use anyhow::{Context, Result, ensure};
 use holdfast_api::ledger::ArtifactState;
 use holdfast_api::{SnapshotSchedule, conditions, names};
 use kube::ResourceExt;
 use serde_json::json;
-use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
 const SCHEDULE: &str = "nightly";
 
 /// A namespace with a quota, a repository and a policy with `keepLatest: 2`.

@@ -2,7 +2,7 @@
 
 use crate::lab::Lab;
 use crate::scenario::{describe_condition, remove_namespace};
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, until};
 use crate::{objects, pods};
 use anyhow::{Context, Result, bail};
 use holdfast_api::restore::{RestorePhase, RestoreStatus};
@@ -11,10 +11,6 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::path::PathBuf;
-use std::time::Duration;
-
-/// Long enough for the three attempts of a failing restore.
-const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A Restore.
 #[must_use]
@@ -169,23 +165,19 @@ pub async fn admit(lab: &Lab, namespace: &str, level: &str) -> Result<()> {
 /// Waits until a PVC is bound.
 pub async fn claim(lab: &Lab, namespace: &str, name: &str) -> Result<PersistentVolumeClaim> {
     let api: Api<PersistentVolumeClaim> = lab.api(namespace);
-    until(
-        &format!("PVC {name} to be bound"),
-        Duration::from_secs(180),
-        || async {
-            let claim = api.get(name).await?;
-            let phase = claim
-                .status
-                .as_ref()
-                .and_then(|s| s.phase.clone())
-                .unwrap_or_default();
-            Ok(if phase == "Bound" {
-                Poll::Ready(claim)
-            } else {
-                Poll::Pending(phase)
-            })
-        },
-    )
+    until(&format!("PVC {name} to be bound"), TIMEOUT, || async {
+        let claim = api.get(name).await?;
+        let phase = claim
+            .status
+            .as_ref()
+            .and_then(|s| s.phase.clone())
+            .unwrap_or_default();
+        Ok(if phase == "Bound" {
+            Poll::Ready(claim)
+        } else {
+            Poll::Pending(phase)
+        })
+    })
     .await
 }
 

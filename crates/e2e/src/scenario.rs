@@ -3,7 +3,7 @@
 
 use crate::lab::Lab;
 use crate::seed::{self, Location, Member, Set};
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, eventually, until};
 use crate::{count, objects, pods};
 use anyhow::{Context, Result};
 use holdfast_api::repository::{Repository, RepositoryPhase};
@@ -94,7 +94,7 @@ impl Scenario {
     /// Waits until the repository is Ready.
     pub async fn repository_ready(&self) -> Result<Repository> {
         let api: Api<Repository> = self.lab.api(&self.namespace);
-        until("the repository to be Ready", Duration::from_secs(120), || async {
+        until("the repository to be Ready", TIMEOUT, || async {
             let repository = api.get(REPOSITORY).await?;
             let status = repository.status.clone().unwrap_or_default();
             if status.phase == Some(RepositoryPhase::Ready) && status.unique_id.is_some() {
@@ -115,14 +115,23 @@ impl Scenario {
         wanted: impl Fn(&Condition) -> bool,
     ) -> Result<Condition> {
         let api: Api<Repository> = self.lab.api(&self.namespace);
-        until(
-            &format!("the repository's condition {kind}"),
-            Duration::from_secs(120),
-            || async {
-                let status = api.get(REPOSITORY).await?.status.unwrap_or_default();
-                Ok(poll_condition(&status.conditions, kind, &wanted))
-            },
-        )
+        until(&format!("the repository's condition {kind}"), TIMEOUT, || async {
+            let status = api.get(REPOSITORY).await?.status.unwrap_or_default();
+            Ok(poll_condition(&status.conditions, kind, &wanted))
+        })
+        .await
+    }
+
+    /// Waits until the operator has reconciled the current spec of every SnapshotPolicy in the namespace.
+    pub async fn policies_observed(&self) -> Result<()> {
+        let api: Api<holdfast_api::SnapshotPolicy> = self.lab.api(&self.namespace);
+        eventually("the policies to be reconciled", || async {
+            for policy in api.list(&Default::default()).await? {
+                let observed = policy.status.as_ref().and_then(|s| s.observed_generation);
+                anyhow::ensure!(observed == policy.metadata.generation, "{policy:?}");
+            }
+            Ok(())
+        })
         .await
     }
 
@@ -146,7 +155,7 @@ impl Scenario {
     ) -> Result<Condition> {
         until(
             &format!("the condition {kind} of Snapshot {name}"),
-            Duration::from_secs(120),
+            TIMEOUT,
             || async {
                 let snapshot = self.snapshot(name).await?.context("not found")?;
                 Ok(poll_condition(
@@ -169,7 +178,7 @@ impl Scenario {
 
     /// Waits until a Snapshot succeeded.
     pub async fn succeeded(&self, name: &str) -> Result<Snapshot> {
-        self.succeeded_within(name, Duration::from_secs(180)).await
+        self.succeeded_within(name, TIMEOUT).await
     }
 
     /// Waits up to `limit` until a Snapshot succeeds.
@@ -226,7 +235,7 @@ impl Scenario {
     pub async fn delete_schedule(&self, name: &str) -> Result<()> {
         let api: Api<SnapshotSchedule> = self.lab.api(&self.namespace);
         api.delete(name, &DeleteParams::background()).await?;
-        until("the schedule to be gone", Duration::from_secs(30), || async {
+        until("the schedule to be gone", TIMEOUT, || async {
             let existing = api.get_opt(name).await?.is_some();
             Ok(if existing {
                 Poll::Pending("still exists".into())
@@ -268,7 +277,7 @@ impl Scenario {
 /// Waits until a ClusterRepository is Ready.
 pub async fn shared_ready(lab: &Lab, name: &str) -> Result<()> {
     let api: Api<ClusterRepository> = Api::all(lab.client.clone());
-    until("the repository to be Ready", Duration::from_secs(120), || async {
+    until("the repository to be Ready", TIMEOUT, || async {
         let list = api.get(name).await?.status.unwrap_or_default().conditions;
         Ok(if conditions::is_true(&list, conditions::READY) {
             Poll::Ready(())
@@ -282,13 +291,13 @@ pub async fn shared_ready(lab: &Lab, name: &str) -> Result<()> {
 /// Deletes a namespace and waits until it is gone.
 pub async fn remove_namespace(lab: &Lab, namespace: &str) -> Result<()> {
     let api: Api<Namespace> = Api::all(lab.client.clone());
-    if api.get_opt(namespace).await?.is_none() {
-        return Ok(());
+    match api.delete(namespace, &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        result => _ = result?,
     }
-    api.delete(namespace, &DeleteParams::default()).await?;
     until(
         &format!("the namespace {namespace} to be gone"),
-        Duration::from_secs(240),
+        TIMEOUT,
         || async {
             let Some(left) = api.get_opt(namespace).await? else {
                 return Ok(Poll::Ready(()));

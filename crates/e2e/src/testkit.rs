@@ -1,7 +1,5 @@
 //! Deploys the S3 server and the fake Cozystack backup driver from `crates/testkit` into the test cluster.
 
-use std::time::Duration;
-
 use anyhow::Result;
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
@@ -10,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, 
 use serde_json::{Value, json};
 
 use crate::objects::{USER, namespace};
-use crate::wait::{Poll, until};
+use crate::wait::{Poll, TIMEOUT, until};
 use crate::{Lab, pods, scenario};
 
 /// The testkit image on the local cluster.
@@ -77,7 +75,7 @@ async fn wait_available(lab: &Lab, namespace: &str, deployment: &str) -> Result<
     let deployments: Api<Deployment> = lab.api(namespace);
     until(
         &format!("Deployment {deployment} to be available"),
-        Duration::from_secs(120),
+        TIMEOUT,
         || async {
             let status = deployments.get(deployment).await?.status.unwrap_or_default();
             Ok(match status.available_replicas {
@@ -132,7 +130,7 @@ impl Fakes {
                 "spec": pod(&self.image, args, "default", "Never"),
             } },
         });
-        pods::run(lab, job, Duration::from_secs(60)).await.map(drop)
+        pods::run(lab, job, TIMEOUT).await.map(drop)
     }
 
     /// Deletes the namespace and the driver's RBAC objects.

@@ -8,6 +8,10 @@ use std::fmt::Debug;
 use std::future::Future;
 use std::time::{Duration, Instant};
 
+/// The limit for a wait that is expected to succeed. It outlasts the backoffs of the operator and of Kubernetes'
+/// controllers on a busy node, and costs a passing test nothing.
+pub const TIMEOUT: Duration = Duration::from_secs(300);
+
 /// The result of one poll.
 #[derive(Debug)]
 pub enum Poll<T> {
@@ -51,6 +55,18 @@ where
         }
         tokio::time::sleep(interval).await;
     }
+}
+
+/// Waits up to [`TIMEOUT`] until `check` succeeds, for a change that normally takes effect within a second.
+pub async fn eventually<T, F>(description: &str, mut check: impl FnMut() -> F) -> Result<T>
+where
+    F: Future<Output = Result<T>>,
+{
+    until_every(Duration::from_millis(250), description, TIMEOUT, || {
+        let result = check();
+        async move { result.await.map(Poll::Ready) }
+    })
+    .await
 }
 
 /// Waits until no object's name satisfies `matches`.

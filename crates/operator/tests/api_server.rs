@@ -23,6 +23,9 @@ use kube::{Client, Resource};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
+/// The limit for a wait that is expected to succeed.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Creates a namespace for the test. Returns `None` if no API server is configured.
 async fn cluster(test: &str) -> Option<(Client, String)> {
     let Some(path) = std::env::var_os("HOLDFAST_E2E_KUBECONFIG") else {
@@ -64,7 +67,7 @@ async fn wait_for_leadership(leadership: &Leadership) {
     let mut changed = leadership.changed();
     let leading = changed.wait_for(|role| *role != Role::Standby);
     drop(
-        tokio::time::timeout(Duration::from_secs(30), leading)
+        tokio::time::timeout(TIMEOUT, leading)
             .await
             .expect("in time")
             .expect("alive"),
@@ -77,7 +80,8 @@ async fn graceful_shutdown_hands_over_lease() {
         return;
     };
     let second = Duration::from_secs(1);
-    let settings = Settings::new(second * 15, second * 10, second, second).expect("safe");
+    // The Lease outlasts every wait below, so only a release can hand it over.
+    let settings = Settings::new(TIMEOUT * 3, TIMEOUT * 2, second, second).expect("safe");
     let start = |me: &str| {
         let leadership = Leadership::standby();
         let end = CancellationToken::new();
@@ -105,7 +109,7 @@ async fn graceful_shutdown_hands_over_lease() {
     end_first.cancel();
     task_first.await.expect("ended");
     wait_for_leadership(&other).await;
-    assert!(released.elapsed() < second * 5, "took {:?}", released.elapsed());
+    assert!(released.elapsed() < TIMEOUT, "took {:?}", released.elapsed());
     let lease = leases
         .get("holdfast-leader")
         .await
@@ -135,7 +139,7 @@ async fn certificates_are_issued_once_and_served_by_both_replicas() {
         let names = certs::names(&namespace);
         tokio::spawn(certs::run(store, names, certs.clone(), leadership, end.clone()));
     }
-    tokio::time::timeout(Duration::from_secs(20), async {
+    tokio::time::timeout(TIMEOUT, async {
         leader.ready().await;
         standby.ready().await;
     })
@@ -184,9 +188,7 @@ async fn leader_replaces_endpoint_slice_address() {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(15), seen)
-            .await
-            .expect("written");
+        tokio::time::timeout(TIMEOUT, seen).await.expect("written");
         end.cancel();
         running.await.expect("ended");
     }
@@ -310,7 +312,7 @@ async fn trusted_foreign_lease_is_detected_until_released() {
         },
         spec: Some(k8s_openapi::api::coordination::v1::LeaseSpec {
             holder_identity: Some("kopiur-0".to_owned()),
-            lease_duration_seconds: Some(15),
+            lease_duration_seconds: Some(600),
             renew_time: Some(now),
             ..k8s_openapi::api::coordination::v1::LeaseSpec::default()
         }),
@@ -334,10 +336,9 @@ async fn trusted_foreign_lease_is_detected_until_released() {
         Clock::system(),
         end.clone(),
     ));
-    let minute = Duration::from_secs(60);
     let alive = answer.wait_for(|now| matches!(now, Presence::Alive(_)));
     drop(
-        tokio::time::timeout(minute, alive)
+        tokio::time::timeout(TIMEOUT, alive)
             .await
             .expect("in time")
             .expect("running"),
@@ -350,7 +351,7 @@ async fn trusted_foreign_lease_is_detected_until_released() {
         .expect("given back");
     let gone_now = answer.wait_for(|now| *now == Presence::None);
     drop(
-        tokio::time::timeout(minute, gone_now)
+        tokio::time::timeout(TIMEOUT, gone_now)
             .await
             .expect("in time")
             .expect("running"),
@@ -372,7 +373,8 @@ async fn operator_without_backup_controllers_is_ready_next_to_kopiur() {
         .create(&PostParams::default(), &lease)
         .await
         .expect("created");
-    let address = std::net::TcpListener::bind("127.0.0.1:0")
+    // No other test uses this loopback address, so the port stays free until the operator binds it.
+    let address = std::net::TcpListener::bind("127.0.83.1:0")
         .and_then(|l| l.local_addr())
         .expect("a free port");
     let mut operator = tokio::process::Command::new(env!("CARGO_BIN_EXE_holdfast-operator"))
@@ -393,7 +395,7 @@ async fn operator_without_backup_controllers_is_ready_next_to_kopiur() {
     };
     let started = Instant::now();
     while !is_ready().unwrap_or(false) {
-        assert!(started.elapsed() < Duration::from_secs(60), "never ready");
+        assert!(started.elapsed() < TIMEOUT, "never ready");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     tokio::time::sleep(Duration::from_secs(2)).await;

@@ -4,7 +4,7 @@
 use anyhow::{Context, Result};
 use holdfast_api::{conditions, names};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, json};
-use holdfast_e2e::{Lab, Poll, lab, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, eventually, lab, objects, until};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use k8s_openapi::api::batch::v1::Job;
@@ -14,7 +14,6 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{Api, ListParams, PostParams};
 use serde_json::json;
-use std::time::Duration;
 
 #[tokio::test]
 async fn manual_snapshot_records_its_result() -> Result<()> {
@@ -154,7 +153,7 @@ async fn schedule_creates_one_snapshot_per_slot() -> Result<()> {
     let scenario = Scenario::with_repository(&lab, "scheduled", None).await?;
     let schedule = objects::schedule(&scenario.namespace, "now", POLICY, true, Some("Delete"));
     let uid = lab.create(schedule).await?.metadata.uid.context("a UID")?;
-    let created = until("the schedule's Snapshot", Duration::from_secs(30), || async {
+    let created = until("the schedule's Snapshot", TIMEOUT, || async {
         let all = scenario.snapshots().await?;
         Ok(all
             .into_iter()
@@ -199,9 +198,13 @@ async fn only_the_leader_writes() -> Result<()> {
         return Ok(());
     };
     let system = names::OPERATOR_NAMESPACE;
-    let deployment = lab.api::<Deployment>(system).get(lab::DEPLOYMENT).await?;
-    let ready = deployment.status.and_then(|s| s.ready_replicas).unwrap_or(0);
-    assert_eq!(ready, 2, "the standby replica must be ready too");
+    eventually("the standby replica to be ready too", || async {
+        let deployment = lab.api::<Deployment>(system).get(lab::DEPLOYMENT).await?;
+        let ready = deployment.status.and_then(|s| s.ready_replicas).unwrap_or(0);
+        anyhow::ensure!(ready == 2, "{ready} replicas are ready");
+        Ok(())
+    })
+    .await?;
     let holder = || async {
         let lease = lab.api::<Lease>(system).get(names::LEADER_LEASE).await?;
         let identity = lease.spec.and_then(|s| s.holder_identity).context("no leader")?;
@@ -223,7 +226,7 @@ async fn only_the_leader_writes() -> Result<()> {
     lab.create(objects::policy(ns, POLICY, REPOSITORY, DATA_PVC, None))
         .await?;
     let events: Api<Event> = lab.api(ns);
-    let ours = until("the event", Duration::from_secs(30), || async {
+    let ours = until("the event", TIMEOUT, || async {
         let all = events.list(&ListParams::default()).await?.items;
         let ours: Vec<Event> = all
             .into_iter()

@@ -6,13 +6,12 @@ mod daily;
 use anyhow::{Context, Result, ensure};
 use holdfast_api::{conditions, names};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
-use holdfast_e2e::{Lab, Poll, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, eventually, until};
 use kube::api::Api;
 use kube::config::Kubeconfig;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::time::Duration;
 use tokio::process::Command;
 
 /// The plugin's exit code and output.
@@ -76,6 +75,12 @@ impl User {
         }
         let path = std::env::temp_dir().join(format!("{user}.kubeconfig"));
         std::fs::write(&path, serde_json::to_vec(&config)?)?;
+        let config = kube::Config::from_custom_kubeconfig(config, &Default::default()).await?;
+        let api = Api::<holdfast_api::Snapshot>::namespaced(kube::Client::try_from(config)?, &self.namespace);
+        eventually("the RoleBinding to take effect", || async {
+            Ok(api.list(&Default::default()).await?)
+        })
+        .await?;
         Ok(Self {
             plugin: self.plugin.clone(),
             kubeconfig: path,
@@ -109,7 +114,7 @@ async fn held(scenario: &Scenario, wanted: usize) -> Result<String> {
             c.status == "True" && c.message.contains(&reported)
         })
         .await?;
-    until("each to be marked", Duration::from_secs(60), || async {
+    until("each to be marked", TIMEOUT, || async {
         let all = scenario.snapshots().await?;
         let marked = all
             .iter()
@@ -127,7 +132,7 @@ async fn held(scenario: &Scenario, wanted: usize) -> Result<String> {
 }
 
 async fn all_gone(scenario: &Scenario) -> Result<()> {
-    until("every Snapshot to be gone", Duration::from_secs(90), || async {
+    until("every Snapshot to be gone", TIMEOUT, || async {
         let left = scenario.snapshots().await?.len();
         Ok(if left == 0 {
             Poll::Ready(())
@@ -184,6 +189,21 @@ async fn forecast_matches_hold_and_release_deletes() -> Result<()> {
         reported.err
     );
 
+    for (selector, listed) in [("team", false), ("!team", true)] {
+        let report = admin
+            .run(&["waves", "-l", selector, "-o", "json"])
+            .await?
+            .json()?;
+        let waves = report["waves"]
+            .as_array()
+            .context("the output has no list of waves")?;
+        assert_eq!(
+            waves.iter().any(|wave| wave["kind"] == "Repository"),
+            listed,
+            "{report}"
+        );
+    }
+
     // Release requires confirmation and the acknowledge verb.
     let object = format!("repository/{REPOSITORY}");
     let reported = admin.run(&["release", &object]).await?;
@@ -206,7 +226,7 @@ async fn forecast_matches_hold_and_release_deletes() -> Result<()> {
     assert!(message.contains(&format!("=\"{value}\"")), "{message}");
     all_gone(&scenario).await?;
     assert_eq!(scenario.count().await?, 0);
-    until("nothing more to release", Duration::from_secs(30), || async {
+    until("nothing more to release", TIMEOUT, || async {
         let reported = admin.run(&["release", &object]).await?;
         Ok(
             if reported.out.contains("has no held deletions") && reported.code == Some(0) {
@@ -290,7 +310,8 @@ async fn reject_keeps_the_data() -> Result<()> {
     let reported = editor.run(&["reject", "--yes", "-o", "json"]).await?;
     assert_eq!(reported.code, Some(0), "{}", reported.err);
     assert_eq!(reported.json()?["marked"], 4);
-    all_gone(&scenario).await?;
+    // A scan soon creates discovered Snapshots for the retained data.
+    scenario.left(&[]).await?;
     assert_eq!(scenario.count().await?, 4, "the data of all is kept");
     assert_eq!(acknowledged(&scenario).await?, None);
     let reported = editor.run(&["reject", "--yes"]).await?;

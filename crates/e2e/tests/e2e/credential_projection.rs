@@ -7,7 +7,7 @@ use holdfast_api::{ClusterRepository, SnapshotPolicy, conditions, names};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::restores::{completed, content, restore, wait_for_reason};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario, remove_namespace, shared_ready, suffix};
-use holdfast_e2e::{Lab, Poll, count, none_left, objects, testkit, until, until_every};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, count, none_left, objects, testkit, until, until_every};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
@@ -97,7 +97,7 @@ impl Shared {
 
     /// Waits for a projected Secret.
     async fn wait_for_copy(&self) -> Result<Secret> {
-        let (interval, limit) = (Duration::from_millis(100), Duration::from_secs(120));
+        let (interval, limit) = (Duration::from_millis(100), TIMEOUT);
         until_every(interval, "a copy of the credentials", limit, || async {
             Ok(match self.copies().await?.pop() {
                 Some(copy) => Poll::Ready(copy),
@@ -108,7 +108,7 @@ impl Shared {
     }
 
     async fn no_copies(&self) -> Result<()> {
-        until("the copies to be gone", Duration::from_secs(60), || async {
+        until("the copies to be gone", TIMEOUT, || async {
             let left = self.copies().await?;
             Ok(match left.as_slice() {
                 [] => Poll::Ready(()),
@@ -239,16 +239,10 @@ async fn deletes_when_its_policy_is_gone(scenario: &Scenario, name: &str) -> Res
     let cascade = Patch::Merge(json!({ "spec": { "deletion": { "onPolicyDelete": "Delete" } } }));
     policies.patch(POLICY, &PatchParams::default(), &cascade).await?;
     policies.delete(POLICY, &DeleteParams::default()).await?;
-    none_left(
-        &policies,
-        "the policy to be gone",
-        Duration::from_secs(60),
-        |one| one == POLICY,
-    )
-    .await?;
+    none_left(&policies, "the policy to be gone", TIMEOUT, |one| one == POLICY).await?;
     let without_policy = Instant::now();
     scenario.gone(name).await?;
-    let deleted = until("the delete Job to end", Duration::from_secs(30), || async {
+    let deleted = until("the delete Job to end", TIMEOUT, || async {
         let batch = watch.with_member_of(&uids).pop();
         Ok(match batch {
             Some(batch) if batch.ended.is_some() => Poll::Ready(batch),

@@ -4,13 +4,12 @@ use anyhow::Result;
 use holdfast_api::conditions::HOOKS_SUCCEEDED;
 use holdfast_api::names::STAGE_PREFIX;
 use holdfast_e2e::scenario::{REPOSITORY, Scenario};
-use holdfast_e2e::{Lab, Poll, objects, pods, restores, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, pods, restores, until};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::ResourceExt;
 use kube::api::{Api, ApiResource, DynamicObject, GroupVersionKind, ListParams, ObjectMeta};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 fn snapshot_api(lab: &Lab, kind: &str) -> Api<DynamicObject> {
     let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", kind);
@@ -53,7 +52,7 @@ pub async fn start(name: &str) -> Result<Option<Scenario>> {
     let metadata = json!({ "name": "app", "namespace": ns, "labels": { "app": "db" } });
     lab.create(json!({ "apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec }))
         .await?;
-    until("the application to run", Duration::from_secs(180), || async {
+    until("the application to run", TIMEOUT, || async {
         let status = lab.api::<Pod>(ns).get("app").await?.status.unwrap_or_default();
         Ok(match status.phase.as_deref() {
             Some("Running") => Poll::Ready(()),
@@ -93,40 +92,36 @@ pub async fn restored(scenario: &Scenario, name: &str, script: &str) -> Result<S
 /// Waits until every temporary object is gone, and then removes the classes and the namespace.
 pub async fn end_without_leaks(scenario: Scenario) -> Result<()> {
     let (lab, ns, all) = (&scenario.lab, &scenario.namespace, ListParams::default());
-    until(
-        "the temporary copies to be deleted",
-        Duration::from_secs(180),
-        || async {
-            let pvcs = lab.api::<PersistentVolumeClaim>(ns).list(&all).await?;
-            let mut left = Vec::from_iter(
-                pvcs.iter()
-                    .map(|pvc| pvc.name_any())
-                    .filter(|name| name.starts_with(STAGE_PREFIX)),
+    until("the temporary copies to be deleted", TIMEOUT, || async {
+        let pvcs = lab.api::<PersistentVolumeClaim>(ns).list(&all).await?;
+        let mut left = Vec::from_iter(
+            pvcs.iter()
+                .map(|pvc| pvc.name_any())
+                .filter(|name| name.starts_with(STAGE_PREFIX)),
+        );
+        let volumes = Api::all_with(lab.client.clone(), &ApiResource::erase::<PersistentVolume>(&()));
+        for (api, class) in [
+            (volumes, "storageClassName"),
+            (snapshot_api(lab, "VolumeSnapshot"), "volumeSnapshotClassName"),
+            (
+                snapshot_api(lab, "VolumeSnapshotContent"),
+                "volumeSnapshotClassName",
+            ),
+        ] {
+            let found: Vec<DynamicObject> = api.list(&all).await?.items;
+            left.extend(
+                found
+                    .iter()
+                    .filter(|o| o.data["spec"][class] == *ns)
+                    .map(|o| o.name_any()),
             );
-            let volumes = Api::all_with(lab.client.clone(), &ApiResource::erase::<PersistentVolume>(&()));
-            for (api, class) in [
-                (volumes, "storageClassName"),
-                (snapshot_api(lab, "VolumeSnapshot"), "volumeSnapshotClassName"),
-                (
-                    snapshot_api(lab, "VolumeSnapshotContent"),
-                    "volumeSnapshotClassName",
-                ),
-            ] {
-                let found: Vec<DynamicObject> = api.list(&all).await?.items;
-                left.extend(
-                    found
-                        .iter()
-                        .filter(|o| o.data["spec"][class] == *ns)
-                        .map(|o| o.name_any()),
-                );
-            }
-            Ok(if left.is_empty() {
-                Poll::Ready(())
-            } else {
-                Poll::Pending(left.join(", "))
-            })
-        },
-    )
+        }
+        Ok(if left.is_empty() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending(left.join(", "))
+        })
+    })
     .await?;
     Api::<StorageClass>::all(lab.client.clone())
         .delete(ns, &Default::default())

@@ -4,10 +4,9 @@ use anyhow::{Context, Result};
 use holdfast_api::maintenance::{Maintenance, MaintenanceStatus};
 use holdfast_api::{Repository, conditions, names};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, describe_condition};
-use holdfast_e2e::{Lab, Poll, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 const NAME: &str = "care";
 /// A cron expression that does not fire during a test.
@@ -35,7 +34,7 @@ async fn wait_for_status(
     wanted: impl Fn(&MaintenanceStatus) -> bool,
 ) -> Result<MaintenanceStatus> {
     let api: Api<Maintenance> = scenario.lab.api(&scenario.namespace);
-    until(what, Duration::from_secs(240), || async {
+    until(what, TIMEOUT, || async {
         let status = api.get(NAME).await?.status.unwrap_or_default();
         if wanted(&status) {
             return Ok(Poll::Ready(status));
@@ -183,7 +182,7 @@ async fn foreign_owner_blocks_maintenance_until_takeover() -> Result<()> {
 
     let api: Api<Maintenance> = lab.api(ns);
     api.delete(NAME, &DeleteParams::background()).await?;
-    until("the Maintenance to be gone", Duration::from_secs(30), || async {
+    until("the Maintenance to be gone", TIMEOUT, || async {
         Ok(match api.get_opt(NAME).await? {
             None => Poll::Ready(()),
             Some(_) => Poll::Pending("still exists".into()),

@@ -6,10 +6,9 @@ use anyhow::{Context, Result};
 use holdfast_api::maintenance::Maintenance;
 use holdfast_api::{ClusterRepository, SnapshotSchedule, names};
 use holdfast_e2e::scenario::{DATA_PVC, REPOSITORY, Scenario, json, shared_ready, suffix};
-use holdfast_e2e::{Lab, Poll, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 /// The only document of a file.
 fn manifest(file: &str) -> Result<Value> {
@@ -23,7 +22,7 @@ fn manifest(file: &str) -> Result<Value> {
 
 /// Waits for the schedule's `status.nextSchedule`.
 async fn next_slot(schedules: &Api<SnapshotSchedule>, name: &str) -> Result<Value> {
-    until("the next slot", Duration::from_secs(60), || async {
+    until("the next slot", TIMEOUT, || async {
         let next = json(&schedules.get(name).await?)?["status"]["nextSchedule"].clone();
         Ok(if next["at"].is_string() {
             Poll::Ready(next)
@@ -46,7 +45,7 @@ async fn make_due(schedules: &Api<SnapshotSchedule>, name: &str) -> Result<()> {
 
 /// Waits for `count` Snapshots and returns their names.
 async fn wait_for_snapshots(scenario: &Scenario, count: usize) -> Result<Vec<String>> {
-    until(&format!("{count} Snapshots"), Duration::from_secs(60), || async {
+    until(&format!("{count} Snapshots"), TIMEOUT, || async {
         let all = scenario.snapshots().await?;
         Ok(if all.len() == count {
             Poll::Ready(all.into_iter().filter_map(|s| s.metadata.name).collect())
@@ -118,6 +117,7 @@ async fn selector_fans_out() -> Result<()> {
     next_slot(&schedules, "tier-one-nightly").await?;
     assert!(scenario.snapshots().await?.is_empty(), "runOnCreate: false");
 
+    scenario.policies_observed().await?;
     make_due(&schedules, "tier-one-nightly").await?;
     let names = wait_for_snapshots(&scenario, 2).await?;
     let mut policies = Vec::new();
@@ -162,7 +162,7 @@ async fn external_maintenance_runs() -> Result<()> {
     let owner = maintenance["spec"]["ownership"]["owner"].clone();
     lab.create(maintenance).await?;
     let api: Api<Maintenance> = lab.api(ns);
-    let status = until("both slots", Duration::from_secs(60), || async {
+    let status = until("both slots", TIMEOUT, || async {
         let status = json(&api.get(&name).await?)?["status"].clone();
         let next = |mode: &str| status[mode]["nextScheduledAt"].is_string();
         Ok(if next("quick") && next("full") {
@@ -176,7 +176,7 @@ async fn external_maintenance_runs() -> Result<()> {
     let now = jiff::Timestamp::now().to_string();
     let patch = Patch::Merge(json!({ "status": { "quick": { "nextScheduledAt": now } } }));
     api.patch_status(&name, &PatchParams::default(), &patch).await?;
-    let status = until("a quick run", Duration::from_secs(240), || async {
+    let status = until("a quick run", TIMEOUT, || async {
         let status = json(&api.get(&name).await?)?["status"].clone();
         Ok(if status["quick"]["lastRunAt"].is_string() {
             Poll::Ready(status)
@@ -200,7 +200,7 @@ async fn external_maintenance_runs() -> Result<()> {
 
 async fn wait_repository_gone(lab: &Lab, name: &str) -> Result<()> {
     let repositories: Api<ClusterRepository> = Api::all(lab.client.clone());
-    until("the repository to be gone", Duration::from_secs(60), || async {
+    until("the repository to be gone", TIMEOUT, || async {
         Ok(match repositories.get_opt(name).await? {
             None => Poll::Ready(()),
             Some(_) => Poll::Pending("still exists".into()),

@@ -6,11 +6,10 @@ use holdfast_api::repository::Engine;
 use holdfast_api::snapshot::SnapshotStatus;
 use holdfast_api::{Snapshot, SnapshotPolicy, conditions};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario, VAULT_PVC};
-use holdfast_e2e::{Lab, Poll, count, none_left, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, count, none_left, objects, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 async fn set_pin(scenario: &Scenario, name: &str, pin: bool) -> Result<()> {
     let api: Api<Snapshot> = scenario.lab.api(&scenario.namespace);
@@ -59,10 +58,7 @@ async fn pin_is_set_cleared_and_deleted_with_the_snapshot() -> Result<()> {
     }
     let api: Api<Snapshot> = lab.api(&scenario.namespace);
     api.delete("kept", &DeleteParams::default()).await?;
-    none_left(&api, "the deleted Snapshot", Duration::from_secs(120), |name| {
-        name == "kept"
-    })
-    .await?;
+    none_left(&api, "the deleted Snapshot", TIMEOUT, |name| name == "kept").await?;
     let listed = stored_ids(&scenario).await?;
     ensure!(listed.len() == 1, "one is left: {listed:?}");
     ensure!(
@@ -106,22 +102,15 @@ async fn external_pin_is_detected_and_preserved() -> Result<()> {
         scenario.back_up(another, POLICY).await?;
     }
     let api: Api<Snapshot> = lab.api(ns);
-    none_left(&api, "the pruned Snapshot", Duration::from_secs(180), |name| {
-        name == "second"
+    none_left(&api, "the pruned Snapshot", TIMEOUT, |name| name == "second").await?;
+    until("the pruned snapshot to be gone", TIMEOUT, || async {
+        let listed = stored_ids(&scenario).await?;
+        Ok(if listed.len() == 2 && listed.contains(&now) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending(format!("{now}: {listed:?}"))
+        })
     })
-    .await?;
-    until(
-        "the pruned snapshot to be gone",
-        Duration::from_secs(60),
-        || async {
-            let listed = stored_ids(&scenario).await?;
-            Ok(if listed.len() == 2 && listed.contains(&now) {
-                Poll::Ready(())
-            } else {
-                Poll::Pending(format!("{now}: {listed:?}"))
-            })
-        },
-    )
     .await?;
     wait_for_reason(&scenario, "first", "PinnedInRepository").await?;
     scenario.end().await

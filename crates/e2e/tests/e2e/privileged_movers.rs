@@ -11,10 +11,9 @@ use holdfast_e2e::restores::{
 use holdfast_e2e::scenario::{
     DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, remove_namespace, shell, suffix,
 };
-use holdfast_e2e::{Lab, Poll, objects, pods, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, pods, until};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Namespace, Pod};
-use k8s_openapi::api::events::v1::Event;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -36,7 +35,7 @@ async fn root(lab: &Lab, namespace: &str, claim: &str, script: &str) -> Result<p
     let script = format!("cd /volumes/{claim} && {script}");
     let mut job = objects::shell_job(namespace, &name, &lab.tools_image, &[claim.to_owned()], &script);
     as_root(&mut job);
-    let ended = pods::run(lab, job, Duration::from_secs(120)).await?;
+    let ended = pods::run(lab, job, TIMEOUT).await?;
     admit(lab, namespace, level).await?;
     Ok(ended)
 }
@@ -142,7 +141,7 @@ async fn unprivileged_backup_fails_on_unreadable_files() -> Result<()> {
     let mut run = objects::snapshot(ns, "run", POLICY);
     run["spec"]["failurePolicy"] = json!({ "backoffLimit": 0 });
     lab.create(run).await?;
-    let status = until("the run to fail", Duration::from_secs(120), || async {
+    let status = until("the run to fail", TIMEOUT, || async {
         let status = scenario
             .snapshot("run")
             .await?
@@ -210,16 +209,16 @@ async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result
     assert!(reported.message.contains(&command), "{}", reported.message);
     // A requeue must not repeat the event.
     tokio::time::sleep(Duration::from_secs(15)).await;
-    let events: Api<Event> = lab.api(ns);
-    let warned = ListParams::default().fields(&format!("reason={NOT_PERMITTED}"));
-    assert_eq!(events.list(&warned).await?.items.len(), 1);
+    scenario.wait_for_events(NOT_PERMITTED, 1).await?;
     let jobs: Api<Job> = lab.api(ns);
     assert!(jobs.get_opt("asks").await?.is_none(), "nothing runs");
 
     // The suggested command satisfies the operator, but Pod Security admission still rejects the pod.
     shell(&lab, &format!("{command} --overwrite"), lab.kubeconfig.parent()).await?;
     let rejected = scenario
-        .snapshot_condition("asks", conditions::READY, |c| c.reason == "JobRefused")
+        .snapshot_condition("asks", conditions::READY, |c| {
+            c.reason == "JobRefused" && c.message.contains("PodSecurity")
+        })
         .await?;
     for word in [
         "violates PodSecurity \"restricted:latest\"",
@@ -233,9 +232,7 @@ async fn privileged_mover_requires_namespace_opt_in_and_pod_security() -> Result
         .await?;
     assert_eq!(agreed.reason, "Permitted");
     admit(&lab, ns, "baseline").await?;
-    scenario
-        .succeeded_within("asks", Duration::from_secs(300))
-        .await?;
+    scenario.succeeded_within("asks", TIMEOUT).await?;
     assert_security_context(&pod(&lab, ns, "asks").await?, &["DAC_OVERRIDE", "SETUID"]);
 
     // Repository files belong to the unprivileged user, so an ordinary mover can delete them.

@@ -1,20 +1,17 @@
 //! Tests that deleting Backup or Snapshot objects does not free backup storage quota, and that the quota never blocks a
 //! restore.
 
-use std::time::Duration;
-
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use holdfast_api::ledger::ArtifactState;
 use holdfast_api::names;
-use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
+use holdfast_e2e::cozystack::{self, SIZED, Tenant};
 use holdfast_e2e::quota::LimitedTenant;
 use holdfast_e2e::scenario::{shell, suffix};
 use holdfast_e2e::testkit::{self, Fakes};
-use holdfast_e2e::{Lab, Poll, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use serde_json::json;
 
 const MIB: u64 = 1 << 20;
-const SOON: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn snapshots_rotate_at_the_limit_and_wait_above_it() -> Result<()> {
@@ -48,8 +45,8 @@ async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<(
     for name in ["one", "two", "three"] {
         tenant.back_up(name, SIZED, "control", MIB).await?;
     }
-    tenant.until_used("3Mi", "3", SOON).await?;
-    let rejected = rejection(tenant.request("four", SIZED, "control", MIB).await?)?;
+    tenant.until_used("3Mi", "3", TIMEOUT).await?;
+    let rejected = tenant.exceed_quota("four", "control", MIB).await?;
     ensure!(
         rejected.contains("exceeded quota: backup-storage")
             && rejected.contains("backups.cozystack.io/size=3Mi"),
@@ -57,7 +54,7 @@ async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<(
     );
 
     ensure!(tenant.delete_backups().await? == 3, "three Backups were recorded");
-    until("the Artifacts to be retained", SOON, || async {
+    until("the Artifacts to be retained", TIMEOUT, || async {
         let records = tenant.records().await?;
         let states: Vec<ArtifactState> = records
             .iter()
@@ -70,8 +67,8 @@ async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<(
         })
     })
     .await?;
-    tenant.until_used("3Mi", "3", SOON).await?;
-    rejection(tenant.request("five", SIZED, "control", MIB).await?)?;
+    tenant.until_used("3Mi", "3", TIMEOUT).await?;
+    tenant.exceed_quota("five", "control", MIB).await?;
     // Restores are not subject to the quota.
     lab.create(json!({
         "apiVersion": "backups.cozystack.io/v1alpha1", "kind": "RestoreJob",
@@ -81,11 +78,4 @@ async fn deleting_backups_frees_no_quota_and_restores_are_admitted() -> Result<(
     .await?;
     tenant.end().await?;
     fakes.end(&lab).await
-}
-
-fn rejection(asked: Admission) -> Result<String> {
-    match asked {
-        Admission::Rejected(why) => Ok(why),
-        Admission::Admitted(name) => bail!("{name} was admitted over the limit"),
-    }
 }

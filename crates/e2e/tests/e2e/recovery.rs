@@ -5,11 +5,10 @@ use anyhow::Result;
 use holdfast_api::snapshot::{Snapshot, SnapshotPhase};
 use holdfast_api::{Repository, conditions};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, suffix};
-use holdfast_e2e::{Lab, Poll, objects, pods, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, eventually, objects, pods, until};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
-use std::time::Duration;
 
 #[tokio::test]
 async fn recovers_from_missing_secret() -> Result<()> {
@@ -68,7 +67,7 @@ async fn recovers_from_wrong_password() -> Result<()> {
     repositories
         .delete(REPOSITORY, &DeleteParams::background())
         .await?;
-    until("the object to be gone", Duration::from_secs(30), || async {
+    until("the object to be gone", TIMEOUT, || async {
         let existing = repositories.get_opt(REPOSITORY).await?.is_some();
         Ok(if existing {
             Poll::Pending("still exists".into())
@@ -173,7 +172,7 @@ async fn backend_outage_queues_one_scheduled_run_and_recovers() -> Result<()> {
     lab.create(schedule).await?;
     // Let at least two cron slots pass.
     let began = jiff::Timestamp::now();
-    until("two slots to pass", Duration::from_secs(180), || async {
+    until("two slots to pass", TIMEOUT, || async {
         let waited = jiff::Timestamp::now().duration_since(began).as_secs();
         let runs = parked(&scenario).await?.len();
         anyhow::ensure!(runs <= 1, "{runs} runs while the backend is away");
@@ -187,12 +186,17 @@ async fn backend_outage_queues_one_scheduled_run_and_recovers() -> Result<()> {
     let parked = parked(&scenario).await?.remove(0);
     let status = parked.status.unwrap_or_default();
     assert_eq!(status.phase, Some(SnapshotPhase::Pending));
-    let caught = scenario
-        .snapshot("caught")
-        .await?
-        .and_then(|s| s.status)
-        .unwrap_or_default();
-    assert_eq!(caught.phase, Some(SnapshotPhase::Pending), "{caught:?}");
+    // The Job first uses up its own retries.
+    eventually("the interrupted backup to be Pending", || async {
+        let caught = scenario
+            .snapshot("caught")
+            .await?
+            .and_then(|s| s.status)
+            .unwrap_or_default();
+        anyhow::ensure!(caught.phase == Some(SnapshotPhase::Pending), "{caught:?}");
+        Ok(())
+    })
+    .await?;
 
     set_unreadable(&lab, ns, false).await?;
     scenario.repository_ready().await?;
@@ -225,5 +229,5 @@ async fn set_unreadable(lab: &Lab, namespace: &str, unreadable: bool) -> Result<
         &[VAULT_PVC.to_owned()],
         &script,
     );
-    pods::run(lab, job, Duration::from_secs(120)).await.map(drop)
+    pods::run(lab, job, TIMEOUT).await.map(drop)
 }

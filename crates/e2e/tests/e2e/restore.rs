@@ -8,11 +8,10 @@ use holdfast_e2e::restores::{
     set_attribute, wait_for_reason,
 };
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, VAULT_PVC, remove_namespace};
-use holdfast_e2e::{Lab, Poll, none_left, objects, pods, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, none_left, objects, pods, until};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt;
-use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -40,7 +39,7 @@ async fn create_files(lab: &Lab, namespace: &str) -> Result<()> {
         &script,
     );
     as_root(&mut job);
-    pods::run(lab, job, Duration::from_secs(120)).await?;
+    pods::run(lab, job, TIMEOUT).await?;
     admit(lab, namespace, "restricted").await
 }
 
@@ -210,7 +209,7 @@ async fn created_pvc_outlives_the_restore() -> Result<()> {
     let first = content(&lab, ns, DATA_PVC).await?;
     let change = format!("echo changed > /volumes/{DATA_PVC}/blob");
     let job = objects::shell_job(ns, "change", &lab.tools_image, &[DATA_PVC.to_owned()], &change);
-    pods::run(&lab, job, Duration::from_secs(60)).await?;
+    pods::run(&lab, job, TIMEOUT).await?;
     scenario.back_up("second", POLICY).await?;
     let second = content(&lab, ns, DATA_PVC).await?;
     assert_ne!(first.entries, second.entries);
@@ -309,9 +308,7 @@ async fn missing_snapshot_follows_on_missing_snapshot() -> Result<()> {
         claims.get_opt("never").await?.is_none(),
         "a failed Restore created a PVC"
     );
-    let events: Api<Event> = lab.api(ns);
-    let warned = ListParams::default().fields("reason=SnapshotMissing");
-    assert_eq!(events.list(&warned).await?.items.len(), 2);
+    scenario.wait_for_events("SnapshotMissing", 2).await?;
 
     // The waiting Restore uses the next snapshot.
     wait_for_reason(&lab, ns, "waits", "SnapshotNotFound").await?;
@@ -389,12 +386,12 @@ async fn populator_fills_new_and_recreated_pvcs() -> Result<()> {
     // A recreated PVC is populated from the latest snapshot.
     let more = format!("echo more > /volumes/{DATA_PVC}/more");
     let job = objects::shell_job(ns, "more", &lab.tools_image, &[DATA_PVC.to_owned()], &more);
-    pods::run(&lab, job, Duration::from_secs(60)).await?;
+    pods::run(&lab, job, TIMEOUT).await?;
     scenario.back_up("two", POLICY).await?;
     let now = content(&lab, ns, DATA_PVC).await?;
     let claims: Api<PersistentVolumeClaim> = lab.api(ns);
     claims.delete("app", &DeleteParams::default()).await?;
-    until("the PVC to be gone", Duration::from_secs(60), || async {
+    until("the PVC to be gone", TIMEOUT, || async {
         let left = claims.get_opt("app").await?.is_some();
         Ok(if left {
             Poll::Pending("still exists".into())
@@ -426,12 +423,9 @@ async fn populator_fills_new_and_recreated_pvcs() -> Result<()> {
 /// Waits until the populator's temporary PVCs are gone.
 async fn no_primes(lab: &Lab, namespace: &str) -> Result<()> {
     let claims: Api<PersistentVolumeClaim> = lab.api(namespace);
-    none_left(
-        &claims,
-        "the temporary PVCs to be gone",
-        Duration::from_secs(60),
-        |name| name.starts_with(names::PRIME_PREFIX),
-    )
+    none_left(&claims, "the temporary PVCs to be gone", TIMEOUT, |name| {
+        name.starts_with(names::PRIME_PREFIX)
+    })
     .await
 }
 

@@ -7,12 +7,11 @@ use holdfast_api::repository::{Repository, RepositoryPhase};
 use holdfast_e2e::scenario::{
     DATA_PVC, POLICY, REPOSITORY, SECRET, Scenario, describe_condition, json, remove_namespace, suffix,
 };
-use holdfast_e2e::{Lab, Poll, count, objects, testkit, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, count, objects, testkit, until};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, ListParams};
 use serde_json::json;
-use std::time::Duration;
 
 #[tokio::test]
 async fn s3_repository_supports_backup_and_deletion() -> Result<()> {
@@ -87,17 +86,13 @@ async fn s3_repository_supports_backup_and_deletion() -> Result<()> {
     // Another object over the same bucket and prefix is the same repository.
     lab.create(repository("second")).await?;
     let repositories: Api<Repository> = lab.api(ns);
-    let second = until(
-        "the second object to be Ready",
-        Duration::from_secs(120),
-        || async {
-            let status = repositories.get("second").await?.status.unwrap_or_default();
-            Ok(match status.phase {
-                Some(RepositoryPhase::Ready) if status.unique_id.is_some() => Poll::Ready(status),
-                _ => Poll::Pending(describe_condition(&status.conditions, conditions::READY)),
-            })
-        },
-    )
+    let second = until("the second object to be Ready", TIMEOUT, || async {
+        let status = repositories.get("second").await?.status.unwrap_or_default();
+        Ok(match status.phase {
+            Some(RepositoryPhase::Ready) if status.unique_id.is_some() => Poll::Ready(status),
+            _ => Poll::Pending(describe_condition(&status.conditions, conditions::READY)),
+        })
+    })
     .await?;
     assert_eq!(second.unique_id, ready.unique_id);
     scenario
@@ -110,7 +105,7 @@ async fn s3_repository_supports_backup_and_deletion() -> Result<()> {
     assert_eq!(count::scan(&lab, ns, REPOSITORY).await?, 2);
     let snapshots: Api<holdfast_api::Snapshot> = lab.api(ns);
     snapshots.delete("one", &DeleteParams::default()).await?;
-    until("Snapshot one to be gone", Duration::from_secs(180), || async {
+    until("Snapshot one to be gone", TIMEOUT, || async {
         let Some(left) = scenario.snapshot("one").await? else {
             return Ok(Poll::Ready(()));
         };

@@ -4,11 +4,10 @@
 use anyhow::{Context, Result};
 use holdfast_api::{Repository, SnapshotSchedule};
 use holdfast_e2e::scenario::{DATA_PVC, REPOSITORY, Scenario, json};
-use holdfast_e2e::{Lab, Poll, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, until};
 use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
-use std::time::Duration;
 
 #[tokio::test]
 async fn selected_policies_run_with_their_mover_settings() -> Result<()> {
@@ -36,6 +35,7 @@ async fn selected_policies_run_with_their_mover_settings() -> Result<()> {
         }
         lab.create(policy).await?;
     }
+    scenario.policies_observed().await?;
     let mut schedule = objects::schedule(ns, "all", "", true, None);
     schedule["spec"]
         .as_object_mut()
@@ -44,7 +44,7 @@ async fn selected_policies_run_with_their_mover_settings() -> Result<()> {
     schedule["spec"]["policySelector"] =
         json!({ "matchExpressions": [{ "key": "tier", "operator": "In", "values": ["gold", "silver"] }] });
     lab.create(schedule).await?;
-    let created = until("two Snapshots", Duration::from_secs(60), || async {
+    let created = until("two Snapshots", TIMEOUT, || async {
         let created = scenario.snapshots().await?;
         Ok(match created.len() {
             2 => Poll::Ready(created),
@@ -74,7 +74,7 @@ async fn selected_policies_run_with_their_mover_settings() -> Result<()> {
     policies.sort();
     assert_eq!(policies, ["one", "two"]);
     let schedules: Api<SnapshotSchedule> = lab.api(ns);
-    let next = until("the next slot", Duration::from_secs(30), || async {
+    let next = until("the next slot", TIMEOUT, || async {
         let schedule = json(&schedules.get("all").await?)?;
         let next = schedule["status"]["nextSchedule"].clone();
         Ok(if next["timezone"].is_string() {

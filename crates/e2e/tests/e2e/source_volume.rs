@@ -4,16 +4,13 @@ use anyhow::{Context as _, Result};
 use holdfast_api::names;
 use holdfast_e2e::restores::directory;
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, REPOSITORY, Scenario, json};
-use holdfast_e2e::{Lab, Poll, objects, pods, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, pods, until};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::api::{Api, DeleteParams, ListParams};
 use serde_json::json;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
-use std::time::Duration;
-
-const TIMEOUT: Duration = Duration::from_secs(240);
 
 #[tokio::test]
 async fn backup_does_not_apply_fs_group_to_the_source() -> Result<()> {

@@ -7,10 +7,9 @@ use holdfast_api::unsupported::{self, Shape, Unsupported};
 use holdfast_api::{conditions, manifest, names};
 use holdfast_e2e::restores::restore;
 use holdfast_e2e::scenario::{POLICY, Scenario, describe_condition};
-use holdfast_e2e::{Lab, Poll, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, objects, until};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 const NS: &str = "default";
 
@@ -753,18 +752,14 @@ async fn invalid_schedule_is_stalled() -> Result<()> {
         lab.create(with(&good, &format!("spec.schedule.{field}"), json!(value)))
             .await?;
         let api: kube::Api<holdfast_api::SnapshotSchedule> = lab.api(ns);
-        let reported = until(
-            &format!("schedule {name} to be Stalled"),
-            Duration::from_secs(30),
-            || async {
-                let status = api.get(name).await?.status.unwrap_or_default();
-                let condition = conditions::get(&status.conditions, conditions::STALLED).cloned();
-                Ok(match condition.filter(|c| c.status == "True") {
-                    Some(condition) => Poll::Ready(condition),
-                    None => Poll::Pending(describe_condition(&status.conditions, conditions::READY)),
-                })
-            },
-        )
+        let reported = until(&format!("schedule {name} to be Stalled"), TIMEOUT, || async {
+            let status = api.get(name).await?.status.unwrap_or_default();
+            let condition = conditions::get(&status.conditions, conditions::STALLED).cloned();
+            Ok(match condition.filter(|c| c.status == "True") {
+                Some(condition) => Poll::Ready(condition),
+                None => Poll::Pending(describe_condition(&status.conditions, conditions::READY)),
+            })
+        })
         .await?;
         assert_eq!(reported.reason, "InvalidSchedule");
         assert!(

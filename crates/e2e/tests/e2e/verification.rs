@@ -3,10 +3,9 @@
 use anyhow::Result;
 use holdfast_api::{SnapshotPolicy, conditions, names};
 use holdfast_e2e::scenario::{POLICY, Scenario, describe_condition};
-use holdfast_e2e::{Lab, Poll, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
-use std::time::Duration;
 
 #[tokio::test]
 async fn intact_backup_passes_quick_and_deep_verification() -> Result<()> {
@@ -22,20 +21,16 @@ async fn intact_backup_passes_quick_and_deep_verification() -> Result<()> {
     });
     api.patch(POLICY, &PatchParams::default(), &Patch::Merge(patch))
         .await?;
-    let status = until(
-        "both verifications to finish",
-        Duration::from_secs(240),
-        || async {
-            let status = api.get(POLICY).await?.status.unwrap_or_default();
-            Ok(
-                if status.quick_verification.is_some() && status.deep_verification.is_some() {
-                    Poll::Ready(status)
-                } else {
-                    Poll::Pending(describe_condition(&status.conditions, conditions::VERIFIED))
-                },
-            )
-        },
-    )
+    let status = until("both verifications to finish", TIMEOUT, || async {
+        let status = api.get(POLICY).await?.status.unwrap_or_default();
+        Ok(
+            if status.quick_verification.is_some() && status.deep_verification.is_some() {
+                Poll::Ready(status)
+            } else {
+                Poll::Pending(describe_condition(&status.conditions, conditions::VERIFIED))
+            },
+        )
+    })
     .await?;
     assert!(
         conditions::is_true(&status.conditions, conditions::VERIFIED),

@@ -1,6 +1,7 @@
 //! The fixture for admission policy tests: a namespace, sample objects and impersonated users with different
 //! RBAC permissions. The chart must be installed; the operator need not run.
 
+use holdfast_e2e::TIMEOUT;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -12,8 +13,6 @@ use kube::discovery::ApiResource;
 use kube::{Client, Config};
 use serde_json::{Value, json};
 
-/// How long an admission policy or RBAC change may take to apply.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A finalizer that no operator removes.
 pub const FINALIZER: &str = "holdfast.test/hold";
 /// The Repository and the Snapshot of the namespace.
@@ -238,13 +237,36 @@ impl Fixture {
         Ok(())
     }
 
+    /// Sets the status `from` as the operator, and returns the response to `user` patching exactly that version with
+    /// `to`. Starts over after a conflict, because a running operator corrects a made-up status.
+    pub async fn change_status(
+        &self,
+        user: &User,
+        kind: &str,
+        name: &str,
+        from: &Value,
+        to: &Value,
+    ) -> Result<Response> {
+        loop {
+            let prepared = self.operator.patch_status(kind, name, from.clone()).await;
+            let version = allowed("a status update by the operator", prepared)?
+                .metadata
+                .resource_version;
+            let patch = Patch::Merge(json!({ "metadata": { "resourceVersion": version }, "status": to }));
+            match user.api(kind).patch_status(name, &user.params(), &patch).await {
+                Err(kube::Error::Api(status)) if status.code == 409 => {}
+                response => return Ok(response),
+            }
+        }
+    }
+
     /// Waits until `condition` holds.
     pub async fn until(&self, description: &str, condition: impl AsyncFn() -> bool) -> Result<()> {
         let started = Instant::now();
         while !condition().await {
             ensure!(
-                started.elapsed() < PROPAGATION_TIMEOUT,
-                "waited {PROPAGATION_TIMEOUT:?} for {description}"
+                started.elapsed() < TIMEOUT,
+                "waited {TIMEOUT:?} for {description}"
             );
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

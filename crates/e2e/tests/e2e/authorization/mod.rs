@@ -420,17 +420,13 @@ async fn deletion_status_cannot_be_forged() -> Result<()> {
         let record = json!({ "deletionProtection": { "acknowledgement": {
             "value": THEN, "effective": THEN, "seenAt": THEN } } });
         for (kind, name) in [("Repository", NAME), ("ClusterRepository", ns)] {
-            allowed(
-                "a hold set by the operator",
-                operator.patch_status(kind, name, held.clone()).await,
-            )?;
             for forged in [
                 json!({ "deletionProtection": { "heldThrough": null } }),
                 json!({ "deletionProtection": null }),
                 json!({ "uniqueId": "another" }),
                 record.clone(),
             ] {
-                let response = editor.patch_status(kind, name, forged.clone()).await;
+                let response = fixture.change_status(editor, kind, name, &held, &forged).await?;
                 rejected(
                     &format!("{forged}"),
                     response,

@@ -35,6 +35,7 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
     admin.expect("suspend data", 0, "Suspended").await?;
     admin.expect("backup data", 1, "holdfast resume data").await?;
     admin.expect("resume policy/data", 0, "Resumed").await?;
+    scenario.policies_observed().await?;
     tenant
         .expect("backup data --dry-run=server -o yaml", 0, "kind: Snapshot")
         .await?;

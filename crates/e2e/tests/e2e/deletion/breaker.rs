@@ -6,7 +6,7 @@ use holdfast_api::conditions;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{Scenario, release_command, shell};
-use holdfast_e2e::{Lab, Poll, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use k8s_openapi::api::events::v1::Event;
 use kube::api::{Api, ListParams};
 use std::collections::BTreeSet;
@@ -55,18 +55,14 @@ async fn deletions_are_held_until_acknowledged() -> Result<()> {
     scenario.acknowledge("yes").await?;
     let events: Api<Event> = lab.api(&scenario.namespace);
     let invalid = ListParams::default().fields("reason=InvalidMassDeletionAck");
-    until(
-        "the event InvalidMassDeletionAck",
-        Duration::from_secs(30),
-        || async {
-            let seen = events.list(&invalid).await?.items.len();
-            Ok(if seen > 0 {
-                Poll::Ready(())
-            } else {
-                Poll::Pending("none".into())
-            })
-        },
-    )
+    until("the event InvalidMassDeletionAck", TIMEOUT, || async {
+        let seen = events.list(&invalid).await?.items.len();
+        Ok(if seen > 0 {
+            Poll::Ready(())
+        } else {
+            Poll::Pending("none".into())
+        })
+    })
     .await?;
     scenario.held(&members[3..]).await?;
 

@@ -11,7 +11,7 @@ use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::movers::{MoverRun, Movers};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario, suffix};
-use holdfast_e2e::{Poll, objects, pods, until};
+use holdfast_e2e::{Poll, TIMEOUT, objects, pods, until};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -45,7 +45,7 @@ async fn create_snapshot(scenario: &Scenario, name: &str) -> Result<String> {
 async fn pod_of(scenario: &Scenario, uid: &str, what: &str, predicate: impl Fn(&Pod) -> bool) -> Result<()> {
     let api: Api<Pod> = scenario.lab.api(&scenario.namespace);
     let selector = ListParams::default().labels(&format!("{}={uid}", names::OWNER_UID_LABEL));
-    until(what, Duration::from_secs(120), || async {
+    until(what, TIMEOUT, || async {
         let all = api.list(&selector).await?.items;
         let phases: Vec<_> = all
             .iter()
@@ -88,7 +88,7 @@ async fn more_data(scenario: &Scenario, command: &str) -> Result<()> {
         &[DATA_PVC.to_owned()],
         &script,
     );
-    pods::run(&scenario.lab, job, Duration::from_secs(120)).await?;
+    pods::run(&scenario.lab, job, TIMEOUT).await?;
     Ok(())
 }
 

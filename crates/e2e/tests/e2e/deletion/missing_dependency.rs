@@ -5,11 +5,9 @@ use super::with;
 use anyhow::Result;
 use holdfast_api::{Repository, conditions};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, SECRET};
-use holdfast_e2e::{Poll, objects, until};
+use holdfast_e2e::{Poll, TIMEOUT, objects, until};
 use k8s_openapi::api::core::v1::Secret;
-use k8s_openapi::api::events::v1::Event;
-use kube::api::{Api, DeleteParams, ListParams};
-use std::time::Duration;
+use kube::api::{Api, DeleteParams};
 
 #[tokio::test]
 async fn missing_repository_orphans_the_data() -> Result<()> {
@@ -19,7 +17,7 @@ async fn missing_repository_orphans_the_data() -> Result<()> {
         repositories
             .delete(REPOSITORY, &DeleteParams::background())
             .await?;
-        until("the repository to be gone", Duration::from_secs(30), || async {
+        until("the repository to be gone", TIMEOUT, || async {
             Ok(match repositories.get_opt(REPOSITORY).await? {
                 None => Poll::Ready(()),
                 Some(_) => Poll::Pending("still exists".to_owned()),
@@ -66,9 +64,9 @@ async fn missing_secret_blocks_deletion_until_restored() -> Result<()> {
                 c.status == "True" && c.reason == "RepositoryBackingOff"
             })
             .await?;
-        let events: Api<Event> = scenario.lab.api(&scenario.namespace);
-        let reason = ListParams::default().fields(&format!("reason={}", conditions::DELETION_JOBS_FAILING));
-        assert_eq!(events.list(&reason).await?.items.len(), 1);
+        scenario
+            .wait_for_events(conditions::DELETION_JOBS_FAILING, 1)
+            .await?;
         assert!(watch.all().is_empty(), "a delete Job existed");
 
         let secret = objects::secret(&scenario.namespace, SECRET, "correct horse battery staple");

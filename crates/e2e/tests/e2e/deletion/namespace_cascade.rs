@@ -10,11 +10,10 @@ use holdfast_e2e::scenario::{
     remove_namespace, shell, suffix,
 };
 use holdfast_e2e::seed::{self, Location, Member, Set};
-use holdfast_e2e::{Lab, Poll, count, objects, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, count, objects, until};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, Secret};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
-use std::time::Duration;
 
 /// Creates a namespace with scheduled Snapshots in an external repository.
 async fn tenant(
@@ -83,19 +82,15 @@ async fn cascade_to_cluster_repository_is_opt_in() -> Result<()> {
     lab.create(objects::shared(object, allowed)).await?;
     let api: Api<ClusterRepository> = Api::all(lab.client.clone());
     let condition = async |kind: &str, wanted: &dyn Fn(&str, Option<i64>, &str) -> bool| {
-        until(
-            &format!("{kind} of the ClusterRepository"),
-            Duration::from_secs(120),
-            || async {
-                let list = api.get(&repository).await?.status.unwrap_or_default().conditions;
-                Ok(match conditions::get(&list, kind) {
-                    Some(c) if wanted(&c.status, c.observed_generation, &c.message) => {
-                        Poll::Ready(c.message.clone())
-                    }
-                    Some(_) | None => Poll::Pending(describe_condition(&list, kind)),
-                })
-            },
-        )
+        until(&format!("{kind} of the ClusterRepository"), TIMEOUT, || async {
+            let list = api.get(&repository).await?.status.unwrap_or_default().conditions;
+            Ok(match conditions::get(&list, kind) {
+                Some(c) if wanted(&c.status, c.observed_generation, &c.message) => {
+                    Poll::Ready(c.message.clone())
+                }
+                Some(_) | None => Poll::Pending(describe_condition(&list, kind)),
+            })
+        })
         .await
     };
     condition(conditions::READY, &|status, _, _| status == "True").await?;

@@ -6,14 +6,15 @@ use holdfast_api::SnapshotPolicy;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, Scenario};
-use holdfast_e2e::{Lab, Poll, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
-use std::time::Duration;
 
 /// Deletes the policy and waits until it is gone.
 async fn delete_policy(scenario: &Scenario, on_policy_delete: Option<&str>) -> Result<()> {
     let policies: Api<SnapshotPolicy> = scenario.lab.api(&scenario.namespace);
+    // The policy needs its finalizer.
+    scenario.policies_observed().await?;
     if let Some(value) = on_policy_delete {
         let patch = json!({ "spec": { "deletion": { "onPolicyDelete": value } } });
         policies
@@ -22,7 +23,7 @@ async fn delete_policy(scenario: &Scenario, on_policy_delete: Option<&str>) -> R
             .context("onPolicyDelete")?;
     }
     policies.delete(POLICY, &DeleteParams::default()).await?;
-    until("the policy to be gone", Duration::from_secs(60), || async {
+    until("the policy to be gone", TIMEOUT, || async {
         Ok(match policies.get_opt(POLICY).await? {
             None => Poll::Ready(()),
             Some(_) => Poll::Pending("still exists".to_owned()),

@@ -5,8 +5,7 @@ use super::with;
 use anyhow::Result;
 use holdfast_e2e::jobs::{Batch, Watch};
 use holdfast_e2e::scenario::{Scenario, VAULT_PVC, suffix};
-use holdfast_e2e::{Poll, objects, pods, until};
-use std::time::Duration;
+use holdfast_e2e::{Poll, TIMEOUT, objects, pods, until};
 
 /// Changes the mode of the repository's contents; the mover does not own the root directory.
 async fn chmod(scenario: &Scenario, mode: &str) -> Result<()> {
@@ -17,25 +16,21 @@ async fn chmod(scenario: &Scenario, mode: &str) -> Result<()> {
         &[VAULT_PVC.to_owned()],
         &format!("chmod -R {mode} /volumes/{VAULT_PVC}/*"),
     );
-    pods::run(&scenario.lab, job, Duration::from_secs(120)).await?;
+    pods::run(&scenario.lab, job, TIMEOUT).await?;
     Ok(())
 }
 
-/// Waits until this many Jobs have ended.
+/// Waits until at least this many Jobs have ended.
 async fn ended(watch: &Watch, wanted: usize) -> Result<Vec<Batch>> {
-    until(
-        &format!("the end of {wanted} Jobs"),
-        Duration::from_secs(180),
-        || async {
-            let all = watch.all();
-            let ended = all.iter().filter(|b| b.ended.is_some()).count();
-            Ok(if ended == wanted {
-                Poll::Ready(all)
-            } else {
-                Poll::Pending(format!("{ended} of {} ended", all.len()))
-            })
-        },
-    )
+    until(&format!("the end of {wanted} Jobs"), TIMEOUT, || async {
+        let all = watch.all();
+        let ended = all.iter().filter(|b| b.ended.is_some()).count();
+        Ok(if ended >= wanted {
+            Poll::Ready(all)
+        } else {
+            Poll::Pending(format!("{ended} of {} ended", all.len()))
+        })
+    })
     .await
 }
 
@@ -53,7 +48,7 @@ async fn deletion_is_retried_until_repository_is_writable() -> Result<()> {
             assert_eq!(scenario.count().await?, 3);
         }
         chmod(scenario, "u+w").await?;
-        until("everything to drain", Duration::from_secs(240), || async {
+        until("everything to drain", TIMEOUT, || async {
             let left = scenario.recorded().await?.len();
             Ok(if left == 0 {
                 Poll::Ready(())

@@ -9,12 +9,12 @@ use holdfast_api::{Repository, Snapshot, conditions, names};
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, Scenario};
-use holdfast_e2e::{Lab, Poll, count, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, count, until};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// Discovered Snapshots by snapshot id.
 async fn entries(scenario: &Scenario) -> Result<BTreeMap<String, Snapshot>> {
@@ -45,33 +45,31 @@ async fn wait_discovered(
     scenario: &Scenario,
     wanted: &BTreeSet<String>,
 ) -> Result<BTreeMap<String, Snapshot>> {
-    until(
-        "the retained snapshots to be discovered",
-        Duration::from_secs(180),
-        || async {
-            let existing = entries(scenario).await?;
-            let ids: BTreeSet<String> = existing.keys().cloned().collect();
-            Ok(if ids == *wanted {
-                Poll::Ready(existing)
-            } else {
-                Poll::Pending(format!("{} of {}", ids.len(), wanted.len()))
-            })
-        },
-    )
+    until("the retained snapshots to be discovered", TIMEOUT, || async {
+        let existing = entries(scenario).await?;
+        let ids: BTreeSet<String> = existing.keys().cloned().collect();
+        Ok(if ids == *wanted {
+            Poll::Ready(existing)
+        } else {
+            Poll::Pending(format!("{} of {}", ids.len(), wanted.len()))
+        })
+    })
     .await
 }
 
-/// Waits until a scan reports this many discovered Snapshots.
+/// Waits until a scan reports this many discovered Snapshots and no further scan is due.
 async fn ended(scenario: &Scenario, entries: i64) -> Result<CatalogStatus> {
     let api: Api<Repository> = scenario.lab.api(&scenario.namespace);
-    until("the end of the scan", Duration::from_secs(60), || async {
+    until("the end of the scan", TIMEOUT, || async {
         let status = api.get(REPOSITORY).await?.status.context("a status")?;
         let catalog = status.catalog.context("status.catalog")?;
-        Ok(if catalog.discovered_backup_count == Some(entries) {
-            Poll::Ready(catalog)
-        } else {
-            Poll::Pending(format!("{catalog:?}"))
-        })
+        Ok(
+            if catalog.discovered_backup_count == Some(entries) && catalog.scan_due.is_none() {
+                Poll::Ready(catalog)
+            } else {
+                Poll::Pending(format!("{catalog:?}"))
+            },
+        )
     })
     .await
 }

@@ -1,15 +1,14 @@
 //! Tests that neither an exceeded backup quota nor a held mass deletion blocks a restore.
 
 use super::with;
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use holdfast_api::names;
 use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
 use holdfast_e2e::restores::{completed, content, restore};
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, suffix};
 use holdfast_e2e::seed::Member;
-use holdfast_e2e::{Poll, objects, until};
+use holdfast_e2e::{Poll, TIMEOUT, objects, until};
 use serde_json::json;
-use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
 
@@ -41,7 +40,7 @@ async fn restore_ignores_quota_and_held_deletions() -> Result<()> {
             lab: lab.clone(),
             namespace: ns.to_owned(),
         };
-        until("a backup to be rejected", Duration::from_secs(60), || async {
+        until("a backup to be rejected", TIMEOUT, || async {
             let name = format!("over-{}", suffix());
             Ok(match tenant.request(&name, SIZED, "control", MIB).await? {
                 Admission::Rejected(why) if why.contains("exceeded quota") => Poll::Ready(()),
@@ -61,8 +60,7 @@ async fn restore_ignores_quota_and_held_deletions() -> Result<()> {
         completed(lab, ns, "back").await?;
         assert_eq!(content(lab, ns, "back").await?.entries, original.entries);
         scenario.held(&to_delete).await?;
-        let asked = tenant.request("still-over", SIZED, "control", MIB).await?;
-        ensure!(matches!(asked, Admission::Rejected(_)), "{asked:?}");
+        tenant.exceed_quota("still-over", "control", MIB).await?;
         Ok(())
     })
     .await

@@ -5,7 +5,7 @@ use super::with;
 use anyhow::{Context, Result};
 use holdfast_api::names;
 use holdfast_e2e::scenario::{DATA_PVC, POLICY, Scenario, suffix};
-use holdfast_e2e::{Poll, objects, pods, until, until_every};
+use holdfast_e2e::{Poll, TIMEOUT, objects, pods, until, until_every};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams};
@@ -16,7 +16,7 @@ async fn wait_running(scenario: &Scenario, uid: &str) -> Result<Job> {
     let jobs: Api<Job> = scenario.lab.api(&scenario.namespace);
     let pods: Api<Pod> = scenario.lab.api(&scenario.namespace);
     let selector = ListParams::default().labels(&format!("{}={uid}", names::OWNER_UID_LABEL));
-    until("the mover to run", Duration::from_secs(60), || async {
+    until("the mover to run", TIMEOUT, || async {
         let found = jobs.list(&selector).await?.items.into_iter().next();
         let phases: Vec<String> = pods
             .list(&selector)
@@ -43,7 +43,7 @@ async fn in_data(scenario: &Scenario, script: &str) -> Result<()> {
         &[DATA_PVC.to_owned()],
         script,
     );
-    pods::run(&scenario.lab, job, Duration::from_secs(300)).await?;
+    pods::run(&scenario.lab, job, TIMEOUT).await?;
     Ok(())
 }
 
@@ -51,11 +51,14 @@ async fn in_data(scenario: &Scenario, script: &str) -> Result<()> {
 async fn deletion_stops_a_running_backup() -> Result<()> {
     with("stops-a-run", None, async |scenario, watch| {
         let ns = &scenario.namespace;
-        // Random, so that all of it has to be written.
+        // Random data for the mover to write, and then a 1 TiB hole so that the backup cannot finish.
         let large_file = format!("/volumes/{DATA_PVC}/much");
         in_data(
             scenario,
-            &format!("head -c 200000000 /dev/urandom > {large_file}"),
+            &format!(
+                "head -c 50000000 /dev/urandom > {large_file} && \
+                 dd if=/dev/zero of={large_file} bs=1M seek=1048576 count=1"
+            ),
         )
         .await?;
         scenario.lab.create(objects::snapshot(ns, "long", POLICY)).await?;
@@ -98,7 +101,7 @@ async fn deletion_right_after_backup_deletes_the_data() -> Result<()> {
         let api: Api<Pod> = scenario.lab.api(ns);
         let selector = ListParams::default().labels(&format!("{}={uid}", names::OWNER_UID_LABEL));
         let interval = Duration::from_millis(20);
-        until_every(interval, "the mover's end", Duration::from_secs(120), || async {
+        until_every(interval, "the mover's end", TIMEOUT, || async {
             let all = api.list(&selector).await?.items;
             let ended = all.iter().any(|p| !pods::message(p).is_empty());
             Ok(if ended {
@@ -134,18 +137,14 @@ async fn deletion_at_any_time_leaves_no_untracked_snapshot() -> Result<()> {
         scenario.left(&[]).await?;
         // Snapshots committed by a stopped mover must be discovered.
         let stayed = scenario.count().await?;
-        until(
-            "the remaining snapshots to be discovered",
-            Duration::from_secs(120),
-            || async {
-                let entries = scenario.snapshots().await?.len() as u64;
-                Ok(if entries == stayed {
-                    Poll::Ready(())
-                } else {
-                    Poll::Pending(format!("{entries} of {stayed}"))
-                })
-            },
-        )
+        until("the remaining snapshots to be discovered", TIMEOUT, || async {
+            let entries = scenario.snapshots().await?.len() as u64;
+            Ok(if entries == stayed {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(format!("{entries} of {stayed}"))
+            })
+        })
         .await
     })
     .await

@@ -5,11 +5,10 @@ use super::with;
 use anyhow::Result;
 use holdfast_api::{Snapshot, SnapshotSchedule};
 use holdfast_e2e::deletions::uids;
-use holdfast_e2e::{Poll, until};
+use holdfast_e2e::{Poll, TIMEOUT, until};
 use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, Patch, PatchParams, PropagationPolicy};
 use serde_json::json;
-use std::time::Duration;
 
 #[tokio::test]
 async fn orphaned_snapshots_follow_their_deletion_policy() -> Result<()> {
@@ -21,24 +20,20 @@ async fn orphaned_snapshots_follow_their_deletion_policy() -> Result<()> {
             ..DeleteParams::default()
         };
         schedules.delete("nightly", &orphan).await?;
-        until(
-            "the Snapshots to have no owner",
-            Duration::from_secs(60),
-            || async {
-                let owned = scenario
-                    .recorded()
-                    .await?
-                    .iter()
-                    .filter(|s| !s.owner_references().is_empty())
-                    .count();
-                let schedule = schedules.get_opt("nightly").await?;
-                Ok(if owned == 0 && schedule.is_none() {
-                    Poll::Ready(())
-                } else {
-                    Poll::Pending(format!("{owned} have"))
-                })
-            },
-        )
+        until("the Snapshots to have no owner", TIMEOUT, || async {
+            let owned = scenario
+                .recorded()
+                .await?
+                .iter()
+                .filter(|s| !s.owner_references().is_empty())
+                .count();
+            let schedule = schedules.get_opt("nightly").await?;
+            Ok(if owned == 0 && schedule.is_none() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(format!("{owned} have"))
+            })
+        })
         .await?;
         let existing = scenario.recorded().await?;
         assert!(existing.len() == 3 && existing.iter().all(|s| s.metadata.deletion_timestamp.is_none()));

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use holdfast_api::{Snapshot, names};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, Scenario};
-use holdfast_e2e::{Lab, Poll, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use kube::api::{Api, Patch, PatchParams};
 use serde_json::json;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ async fn deletion_runs_one_job_after_the_batch_window() -> Result<()> {
     );
     assert_eq!(scenario.count().await?, 1);
     assert!(scenario.snapshot("stays").await?.is_some());
-    until("the Job to be cleaned up", Duration::from_secs(30), || async {
+    until("the Job to be cleaned up", TIMEOUT, || async {
         let left = watch.all().iter().filter(|b| b.removed.is_none()).count();
         Ok(if left == 0 {
             Poll::Ready(())

@@ -7,7 +7,7 @@ use holdfast_api::{conditions, names};
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::movers::Movers;
 use holdfast_e2e::scenario::POLICY;
-use holdfast_e2e::{Poll, Scenario, objects, until};
+use holdfast_e2e::{Poll, Scenario, TIMEOUT, objects, until};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
@@ -27,24 +27,20 @@ async fn unschedulable_delete_job_is_replaced() -> Result<()> {
         scenario.cpu_of_new_containers(Some(UNSCHEDULABLE_CPU)).await?;
         scenario.delete("doomed").await?;
         let pods: Api<Pod> = scenario.lab.api(ns);
-        until(
-            "the delete Job's pod to be unschedulable",
-            Duration::from_secs(60),
-            || async {
-                let all = pods.list(&ListParams::default()).await?.items;
-                let unschedulable = all.iter().any(|pod| {
-                    let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref());
-                    let mut conditions = conditions.unwrap_or_default().iter();
-                    conditions.any(|c| c.reason.as_deref() == Some("Unschedulable"))
-                });
-                let jobs = watch.all().len();
-                Ok(if unschedulable && jobs == 1 {
-                    Poll::Ready(())
-                } else {
-                    Poll::Pending(format!("{jobs} Jobs, {} pods", all.len()))
-                })
-            },
-        )
+        until("the delete Job's pod to be unschedulable", TIMEOUT, || async {
+            let all = pods.list(&ListParams::default()).await?.items;
+            let unschedulable = all.iter().any(|pod| {
+                let conditions = pod.status.as_ref().and_then(|s| s.conditions.as_deref());
+                let mut conditions = conditions.unwrap_or_default().iter();
+                conditions.any(|c| c.reason.as_deref() == Some("Unschedulable"))
+            });
+            let jobs = watch.all().len();
+            Ok(if unschedulable && jobs == 1 {
+                Poll::Ready(())
+            } else {
+                Poll::Pending(format!("{jobs} Jobs, {} pods", all.len()))
+            })
+        })
         .await?;
         let stuck = watch.all()[0].seen;
         scenario.cpu_of_new_containers(None).await?;
@@ -55,10 +51,9 @@ async fn unschedulable_delete_job_is_replaced() -> Result<()> {
             backup_runs_concurrently(scenario, watch, stuck).await?;
         }
 
-        scenario
-            .gone_within("doomed", timeout + Duration::from_secs(120))
-            .await?;
+        scenario.gone_within("doomed", timeout + TIMEOUT).await?;
         assert!(stuck.elapsed() >= timeout);
+        watch.wait_idle().await?;
         let jobs = watch.all();
         assert_eq!(jobs.len(), 2, "{jobs:?}");
         assert!(!jobs[0].succeeded && jobs[1].succeeded);

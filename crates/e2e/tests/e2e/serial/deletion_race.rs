@@ -12,7 +12,7 @@ use holdfast_e2e::movers::Movers;
 use holdfast_e2e::progress::Wave;
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, VAULT_PVC, describe_condition};
 use holdfast_e2e::seed::Member;
-use holdfast_e2e::{Lab, Poll, Scenario, count, objects, tier, until, until_every};
+use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, count, objects, tier, until, until_every};
 use kube::ResourceExt;
 use kube::api::{Api, ListParams};
 use std::collections::BTreeSet;
@@ -26,8 +26,6 @@ const THRESHOLD: u32 = 100;
 const BEFORE: usize = 16;
 /// Delay between backup requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Tolerated skew between the Job and Snapshot watches.
-const WATCH_SKEW: Duration = Duration::from_secs(1);
 /// How long a round's deletions, and then its backups, may take.
 const LIMIT: Duration = Duration::from_secs(900);
 
@@ -184,26 +182,23 @@ async fn round(
 
 /// Checks that no Snapshot was removed before its delete Job finished.
 async fn after_their_batch(wave: &Wave, watch: &Watch, n: usize) -> Result<()> {
-    let gone = until(
-        "the watch to report every removal",
-        Duration::from_secs(30),
-        || async {
-            let gone = wave.gone();
-            Ok(if gone.len() == DELETIONS {
-                Poll::Ready(gone)
-            } else {
-                Poll::Pending(format!("of {}", gone.len()))
-            })
-        },
-    )
+    let gone = until("the watch to report every removal", TIMEOUT, || async {
+        let gone = wave.gone();
+        Ok(if gone.len() == DELETIONS {
+            Poll::Ready(gone)
+        } else {
+            Poll::Pending(format!("of {}", gone.len()))
+        })
+    })
     .await?;
+    watch.wait_idle().await?;
     for (uid, gone) in gone {
         // Use the last Job, because failed deletions are retried.
         let batch = watch.with_member_of(&BTreeSet::from([uid.clone()])).pop();
-        let ended = batch.as_ref().and_then(|batch| batch.ended);
+        let ended = batch.as_ref().and_then(|batch| batch.ended_revision);
         ensure!(
-            ended.is_some_and(|ended| ended <= gone + WATCH_SKEW),
-            "round {n}: {uid} was removed at {gone:?}, before its Job finished: {batch:?}"
+            ended.is_some_and(|ended| ended < gone),
+            "round {n}: {uid} was removed at revision {gone}, before its Job finished: {batch:?}"
         );
     }
     Ok(())

@@ -7,7 +7,7 @@ use holdfast_api::conditions;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::tier::{SHORT_TIMERS, Timers};
-use holdfast_e2e::{Lab, Poll, Scenario, kill, until};
+use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, kill, until};
 use std::time::{Duration, Instant};
 
 const CAP: &str = "KOPIUR_MAX_CONCURRENT_DELETE_JOBS";
@@ -40,24 +40,20 @@ async fn take_turns(lab: &Lab) -> Result<()> {
     )?;
     let deleted = Instant::now();
     tokio::try_join!(left.delete_each(&left_members), right.delete_each(&right_members))?;
-    until(
-        "a Snapshot to report JobCapReached",
-        Duration::from_secs(60),
-        || async {
-            let waits = |s: &holdfast_api::Snapshot| {
-                let list = s.status.as_ref().map(|s| s.conditions.as_slice());
-                conditions::get(list.unwrap_or_default(), conditions::DELETION_BLOCKED)
-                    .is_some_and(|c| c.status == "True" && c.reason == "JobCapReached")
-            };
-            let all = [left.recorded().await?, right.recorded().await?].concat();
-            let waiting = all.iter().filter(|s| waits(s)).count();
-            Ok(if waiting > 0 {
-                Poll::Ready(())
-            } else {
-                Poll::Pending(format!("none of {} does", all.len()))
-            })
-        },
-    )
+    until("a Snapshot to report JobCapReached", TIMEOUT, || async {
+        let waits = |s: &holdfast_api::Snapshot| {
+            let list = s.status.as_ref().map(|s| s.conditions.as_slice());
+            conditions::get(list.unwrap_or_default(), conditions::DELETION_BLOCKED)
+                .is_some_and(|c| c.status == "True" && c.reason == "JobCapReached")
+        };
+        let all = [left.recorded().await?, right.recorded().await?].concat();
+        let waiting = all.iter().filter(|s| waits(s)).count();
+        Ok(if waiting > 0 {
+            Poll::Ready(())
+        } else {
+            Poll::Pending(format!("none of {} does", all.len()))
+        })
+    })
     .await?;
     tokio::try_join!(left.left(&[]), right.left(&[]))?;
     assert_eq!(watch.peak(), 1, "two delete Jobs ran concurrently");

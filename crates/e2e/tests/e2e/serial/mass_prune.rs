@@ -10,15 +10,16 @@ use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::{Batch, Watch};
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, describe_condition};
 use holdfast_e2e::seed::{Member, PER_JOB};
-use holdfast_e2e::{Lab, Poll, Scenario, kill, tier, until, until_every};
+use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, kill, tier, until, until_every};
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const BATCH_SIZE: usize = 200;
-/// Extra seconds that movers take to connect.
-const DELAY: (&str, &str) = ("HOLDFAST_TEST_CONNECT_DELAY_SECONDS", "2");
+/// Extra seconds that movers take to connect. Longer than the default batch window of the tests, so that two batches
+/// outlast one deletion.
+const DELAY: (&str, &str) = ("HOLDFAST_TEST_CONNECT_DELAY_SECONDS", "6");
 const LIMIT: Duration = Duration::from_secs(1_500);
 
 /// Three batches are the fewest in which another repository's deletion can finish before the last one starts.
@@ -106,6 +107,7 @@ async fn drain(large: &Scenario, small: &Scenario, members: &[Member], single: &
     drained?;
     let (took, meanwhile) = took?;
     let whole = started.elapsed();
+    watch.wait_idle().await?;
     let scans = listings.all().len() - listed_before;
     let ours = uids(members);
     let batches = watch.with_member_of(&ours);
@@ -213,7 +215,7 @@ async fn keep_one_and_prune_the_others(large: &Scenario, prunes: usize) -> Resul
     change(json!({ "spec": { "retention": { "keepLatest": 1 } } })).await?;
 
     let kind = conditions::MASS_PRUNE_HELD;
-    let message = until("the mass prune to be held", Duration::from_secs(120), || async {
+    let message = until("the mass prune to be held", TIMEOUT, || async {
         let list = api.get(POLICY).await?.status.unwrap_or_default().conditions;
         Ok(
             if let Some(held) = conditions::get(&list, kind).filter(|c| c.status == "True") {

@@ -11,7 +11,7 @@ use futures::future::{join_all, try_join_all};
 use holdfast_api::names;
 use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
 use holdfast_e2e::kill::Leaders;
-use holdfast_e2e::{Lab, Poll, tier, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, tier, until};
 use serde_json::json;
 
 const CLIENTS: usize = 50;
@@ -98,21 +98,17 @@ async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
             ensure!(count == 1, "no BackupJob was admitted");
         }
         // The limit also holds after the failover.
-        until(
-            "the leader to enforce the quota",
-            Duration::from_secs(180),
-            || async {
-                Ok(match tenant.request("after", SIZED, "after", 1).await {
-                    Ok(Admission::Rejected(why)) if why.contains("exceeded quota") => Poll::Ready(()),
-                    Ok(Admission::Admitted(_)) if count == 0 => Poll::Ready(()),
-                    Ok(Admission::Admitted(_)) => {
-                        anyhow::bail!("a second BackupJob was admitted in round {round}")
-                    }
-                    Ok(Admission::Rejected(why)) => Poll::Pending(why),
-                    Err(error) => Poll::Pending(error.to_string()),
-                })
-            },
-        )
+        until("the leader to enforce the quota", TIMEOUT, || async {
+            Ok(match tenant.request("after", SIZED, "after", 1).await {
+                Ok(Admission::Rejected(why)) if why.contains("exceeded quota") => Poll::Ready(()),
+                Ok(Admission::Admitted(_)) if count == 0 => Poll::Ready(()),
+                Ok(Admission::Admitted(_)) => {
+                    anyhow::bail!("a second BackupJob was admitted in round {round}")
+                }
+                Ok(Admission::Rejected(why)) => Poll::Pending(why),
+                Err(error) => Poll::Pending(error.to_string()),
+            })
+        })
         .await?;
         let existing = tenant.jobs().await?;
         ensure!(existing.len() == 1, "round {round} ended with {existing:?}");

@@ -8,15 +8,13 @@ use holdfast_e2e::cozystack::{self, Admission, SIZED, Tenant};
 use holdfast_e2e::lab::DEPLOYMENT;
 use holdfast_e2e::scenario::suffix;
 use holdfast_e2e::testkit::{self, Fakes};
-use holdfast_e2e::{Lab, Poll, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, until};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::json;
-use std::time::Duration;
 
 const MIB: u64 = 1 << 20;
-const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Case webhook 8, with the real operator gone.
 #[tokio::test]

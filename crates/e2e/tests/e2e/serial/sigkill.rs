@@ -12,7 +12,7 @@ use holdfast_e2e::kill::{self, KillMethod, Leader, Leaders};
 use holdfast_e2e::progress::{State, Wave};
 use holdfast_e2e::scenario::{Scenario, release_command, shell};
 use holdfast_e2e::seed::CONCURRENCY;
-use holdfast_e2e::{Lab, Poll, tier, until};
+use holdfast_e2e::{Lab, Poll, TIMEOUT, tier, until};
 use kube::api::{Api, DeleteParams};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -94,7 +94,7 @@ struct Run {
 impl Run {
     /// Kills the leader at a random point of `phase` and records the phase actually hit.
     async fn kill_during(&mut self, wave: &Wave, phase: Phase) -> Result<()> {
-        let leader = self.leaders.other_than(self.killed.as_ref()).await?;
+        self.leaders.other_than(self.killed.as_ref()).await?;
         let roll = self.rng.roll();
         let started = Instant::now();
         loop {
@@ -112,6 +112,8 @@ impl Run {
         if phase == Phase::JobRunning {
             tokio::time::sleep(Duration::from_secs_f64(roll * 1.5)).await;
         }
+        // On a busy node, the short Lease can also change hands without a kill.
+        let leader = self.leaders.other_than(self.killed.as_ref()).await?;
         let method = self.kill(&leader).await?;
         self.killed = Some(leader);
         let after = wave.live(&self.jobs).await?;
@@ -133,8 +135,6 @@ impl Run {
     }
 
     async fn kill(&self, leader: &Leader) -> Result<KillMethod> {
-        let now = self.leaders.now().context("no leader")?;
-        ensure!(now == *leader, "{} leads by now, not {}", now.pod, leader.pod);
         let method = leader.kill(&self.lab).await?;
         let (lab, leader) = (self.lab.clone(), leader.clone());
         tokio::spawn(async move { leader.replace(&lab).await });
@@ -164,6 +164,7 @@ impl Run {
                 c.status == "True" && c.message.contains(&all)
             })
             .await?;
+        self.scenario.held(&members).await?;
         // Outlast the batch window, after which a delete Job would exist.
         tokio::time::sleep(self.lab.timers.batch_window + Duration::from_secs(2)).await;
         let state = wave.live(&self.jobs).await?;
@@ -181,7 +182,7 @@ impl Run {
         for phase in [Phase::Assigning, Phase::JobRunning, Phase::RemovingFinalizers] {
             self.kill_during(&wave, phase).await?;
         }
-        until("the wave to drain", Duration::from_secs(180), || async {
+        until("the wave to drain", TIMEOUT, || async {
             let state = wave.seen(&self.jobs);
             let done = state.left == 0 && state.alive + state.ended == 0;
             Ok(if done {

@@ -10,7 +10,7 @@ use holdfast_api::{crd, names};
 use holdfast_e2e::deletions::is_discovered;
 use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::scenario::{POLICY, REPOSITORY, SECRET, VAULT_PVC, remove_namespace};
-use holdfast_e2e::{Lab, Poll, Scenario, count, kill, none_left, objects, until};
+use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, count, kill, none_left, objects, until};
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::ResourceExt;
@@ -18,7 +18,6 @@ use kube::api::{Api, DeleteParams, DynamicObject, ListParams, ObjectMeta, PostPa
 use kube::core::gvk::GroupVersionKind;
 use kube::discovery::ApiResource;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 const KINDS: [&str; 6] = [
     "Repository",
@@ -51,7 +50,7 @@ async fn all_objects(lab: &Lab) -> Result<Vec<String>> {
 }
 
 async fn wait_crds_gone(api: &Api<CustomResourceDefinition>) -> Result<()> {
-    none_left(api, "the CRDs to be gone", Duration::from_secs(120), |name| {
+    none_left(api, "the CRDs to be gone", TIMEOUT, |name| {
         name.ends_with(names::GROUP)
     })
     .await
@@ -70,25 +69,21 @@ async fn reinstall(api: &Api<CustomResourceDefinition>, stored: &CustomResourceD
         spec: stored.spec.clone(),
         status: None,
     };
-    until(
-        &format!("{name} to be served"),
-        Duration::from_secs(120),
-        || async {
-            let Some(found) = api.get_opt(&name).await? else {
-                api.create(&PostParams::default(), &fresh).await?;
-                return Ok(Poll::Pending("made".to_owned()));
-            };
-            let conditions = found.status.and_then(|s| s.conditions).unwrap_or_default();
-            let served = conditions
-                .iter()
-                .any(|c| c.type_ == "Established" && c.status == "True");
-            Ok(if served && found.metadata.deletion_timestamp.is_none() {
-                Poll::Ready(())
-            } else {
-                Poll::Pending("not yet".to_owned())
-            })
-        },
-    )
+    until(&format!("{name} to be served"), TIMEOUT, || async {
+        let Some(found) = api.get_opt(&name).await? else {
+            api.create(&PostParams::default(), &fresh).await?;
+            return Ok(Poll::Pending("made".to_owned()));
+        };
+        let conditions = found.status.and_then(|s| s.conditions).unwrap_or_default();
+        let served = conditions
+            .iter()
+            .any(|c| c.type_ == "Established" && c.status == "True");
+        Ok(if served && found.metadata.deletion_timestamp.is_none() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending("not yet".to_owned())
+        })
+    })
     .await
 }
 
@@ -124,19 +119,15 @@ async fn crd_deletion_keeps_the_data() -> Result<()> {
     lab.create(objects::repository(ns, REPOSITORY, VAULT_PVC, SECRET, None))
         .await?;
     scenario.repository_ready().await?;
-    until(
-        "every snapshot to be discovered",
-        Duration::from_secs(120),
-        || async {
-            let all = scenario.snapshots().await?;
-            let entries = all.iter().filter(|s| is_discovered(s)).count();
-            Ok(if entries == 5 && all.len() == 5 {
-                Poll::Ready(())
-            } else {
-                Poll::Pending(format!("{entries} of {}", all.len()))
-            })
-        },
-    )
+    until("every snapshot to be discovered", TIMEOUT, || async {
+        let all = scenario.snapshots().await?;
+        let entries = all.iter().filter(|s| is_discovered(s)).count();
+        Ok(if entries == 5 && all.len() == 5 {
+            Poll::Ready(())
+        } else {
+            Poll::Pending(format!("{entries} of {}", all.len()))
+        })
+    })
     .await?;
     lab.create(objects::policy(
         ns,
@@ -163,19 +154,15 @@ async fn adopted(scenario: &Scenario) -> Result<BTreeSet<Revision>> {
             && one.spec.policy_ref.as_ref().is_some_and(|p| p.name == POLICY)
     };
     // Adoption waits for a delayed scan.
-    until(
-        "the policy to take over all five",
-        Duration::from_secs(240),
-        || async {
-            let all = scenario.snapshots().await?;
-            let taken = all.iter().filter(|one| is_taken_over(one)).count();
-            Ok(if taken == 5 && all.len() == 5 {
-                Poll::Ready(revisions(&all))
-            } else {
-                Poll::Pending(format!("{taken} of {}", all.len()))
-            })
-        },
-    )
+    until("the policy to take over all five", TIMEOUT, || async {
+        let all = scenario.snapshots().await?;
+        let taken = all.iter().filter(|one| is_taken_over(one)).count();
+        Ok(if taken == 5 && all.len() == 5 {
+            Poll::Ready(revisions(&all))
+        } else {
+            Poll::Pending(format!("{taken} of {}", all.len()))
+        })
+    })
     .await
 }
 
@@ -194,7 +181,11 @@ fn revisions(all: &[Snapshot]) -> BTreeSet<Revision> {
 async fn uninstall(scenario: &Scenario, api: &Api<CustomResourceDefinition>) -> Result<()> {
     let watch = Watch::start(&scenario.lab.client, &scenario.namespace).await?;
     scenario.seeded("nightly", "Delete", 5).await?;
-    for name in crds() {
+    // Schedules go last. Otherwise the garbage collector could delete their Snapshots before the Snapshot CRD is
+    // terminating, which orphans the data with a different event.
+    let mut order = crds();
+    order.sort_by_key(|name| name.starts_with("snapshotschedules."));
+    for name in order {
         api.delete(&name, &DeleteParams::default()).await?;
     }
     wait_crds_gone(api).await?;
