@@ -24,6 +24,8 @@ spec:
     threshold: 10
     # Also holds deletions that arrive a few at a time.
     slidingWindow: { duration: 24h, threshold: 20 }
+    # Neither the team nor a flood of backups can delete a younger snapshot.
+    minimumAge: 72h
 ---
 apiVersion: v1
 kind: ResourceQuota
@@ -34,6 +36,11 @@ spec:
   hard:
     backups.cozystack.io/size: 100Gi
     backups.cozystack.io/count: "50"
+    # The operator caches these objects. Leave room for failed and discovered Snapshots.
+    count/snapshots.kopiur.home-operations.com: "100"
+    count/snapshotpolicies.kopiur.home-operations.com: "10"
+    count/snapshotschedules.kopiur.home-operations.com: "10"
+    count/restores.kopiur.home-operations.com: "20"
 ---
 # The team can back up and restore, but cannot change the Repository or approve a mass deletion.
 apiVersion: rbac.authorization.k8s.io/v1

@@ -1,6 +1,7 @@
 //! Field types shared by several resources: object references, deletion policies, label selectors and
 //! durations.
 
+use holdfast_core::schedule::{ScheduleError, Timetable};
 use jiff::SignedDuration;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use kube::core::{Selector, SelectorExt};
@@ -347,6 +348,20 @@ pub fn duration(text: &str) -> Option<SignedDuration> {
         number.clear();
     }
     (number.is_empty() && !text.is_empty()).then(|| SignedDuration::from_secs(total))
+}
+
+/// Parses the `cron`, `timezone` and `jitter` fields of a schedule. The UID of the object seeds the jitter.
+///
+/// # Errors
+/// If the cron expression or time zone is invalid, or `jitter` is not a [`duration`] of at most 24 hours.
+pub fn timetable(
+    cron: &str,
+    timezone: Option<&str>,
+    jitter: Option<&str>,
+    uid: &str,
+) -> Result<Timetable, ScheduleError> {
+    let jitter = jitter.map_or(Some(SignedDuration::ZERO), duration);
+    Timetable::new(cron, timezone, jitter.ok_or(ScheduleError::Jitter)?, uid)
 }
 
 #[cfg(test)]

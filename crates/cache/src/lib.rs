@@ -18,6 +18,7 @@ pub mod naming;
 pub mod queue;
 pub mod retention;
 mod state;
+mod store;
 pub mod targets;
 #[cfg(test)]
 mod tests;
@@ -30,8 +31,9 @@ use keys::{ObjectKey, QueueKey, RepositoryKey};
 use parking_lot::{RwLock, RwLockReadGuard};
 use state::State;
 pub use state::{Change, Kind, NamespaceView, Observed};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+pub use store::Term;
 use views::{JobView, RepositoryView, SnapshotView};
 
 /// A key that needs to be reconciled.
@@ -95,6 +97,16 @@ impl Cache {
         Kind::ALL.iter().all(|k| self.read().synced.contains(k))
     }
 
+    /// Whether the cache has exactly this version of the Snapshot, and therefore every earlier change to any Snapshot.
+    /// False during a relist, which delivers objects in the order of their names.
+    #[must_use]
+    pub fn has_caught_up_with(&self, written: &SnapshotView) -> bool {
+        let state = self.read();
+        let cached = state.snapshots.get(&written.key());
+        !state.listing.contains_key(&Kind::Snapshot)
+            && cached.is_some_and(|view| view.metadata.resource_version == written.metadata.resource_version)
+    }
+
     /// Returns every key, for a full resync.
     #[must_use]
     pub fn everything(&self) -> BTreeSet<Dirty> {
@@ -125,7 +137,7 @@ impl Cache {
             Dirty::Repository(key) => &state.repositories.get(key)?.metadata,
             Dirty::Policy(key) => &state.policies.get(key)?.metadata,
             Dirty::Schedule(key) => &state.schedules.get(key)?.metadata,
-            Dirty::Snapshot(key) => &state.snapshots.get(key)?.metadata,
+            Dirty::Snapshot(key) => return Some(state.snapshots.get(key)?.metadata.clone()),
             Dirty::Restore(key) => &state.restores.get(key)?.metadata,
             Dirty::Maintenance(key) => &state.maintenances.get(key)?.metadata,
             Dirty::Replication(key) => &state.replications.get(key)?.metadata,
@@ -183,7 +195,7 @@ impl Cache {
     /// A Snapshot.
     #[must_use]
     pub fn snapshot(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
-        self.read().snapshots.get(key).cloned()
+        self.read().snapshots.get(key)
     }
 
     /// A Restore.
@@ -301,15 +313,13 @@ impl Cache {
     /// Snapshots of a policy.
     #[must_use]
     pub fn snapshots_of_policy(&self, policy: &ObjectKey) -> Vec<Arc<SnapshotView>> {
-        let state = self.read();
-        lookup(state.by_policy.get(policy), &state.snapshots)
+        self.snapshots_with([Term::Policy(policy.clone())])
     }
 
     /// Snapshots that a schedule of this UID owns.
     #[must_use]
     pub fn snapshots_of_schedule(&self, uid: &str) -> Vec<Arc<SnapshotView>> {
-        let state = self.read();
-        lookup(state.by_schedule.get(uid), &state.snapshots)
+        self.snapshots_with([Term::Schedule(uid)])
     }
 
     /// A Snapshot other than `except` that still references this snapshot ID (`docs/design.md` 3.3 rule 8).
@@ -332,7 +342,13 @@ impl Cache {
     /// The Snapshots that reference this snapshot ID, excluding terminating and discovered ones.
     #[must_use]
     pub fn references(&self, queue: &QueueKey, snapshot_id: &str) -> Vec<Arc<SnapshotView>> {
-        self.read().references(queue, snapshot_id).cloned().collect()
+        self.read().references(queue, snapshot_id).collect()
+    }
+
+    /// Whether this repository object is known not to allow the namespace.
+    #[must_use]
+    pub fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
+        self.read().excludes(repository, namespace)
     }
 
     /// Whether no object of this physical repository allows the namespace. An outsider's objects must not affect it.
@@ -388,17 +404,39 @@ impl Cache {
         self.read().resolve_through(policy)
     }
 
-    /// All Snapshots. Copies the whole index, so do not call it for every event.
+    /// All Snapshots, decoded one at a time. Do not collect them, and do not call this for every event.
+    pub fn all_snapshots(&self) -> impl Iterator<Item = Arc<SnapshotView>> + use<> {
+        let all: Vec<_> = self
+            .read()
+            .snapshots
+            .iter()
+            .map(|(_, stored)| stored.clone())
+            .collect();
+        all.into_iter().map(|stored| stored.view())
+    }
+
+    /// The Snapshots that have any of these field values, sorted by key.
     #[must_use]
-    pub fn all_snapshots(&self) -> Vec<Arc<SnapshotView>> {
-        self.read().snapshots.values().cloned().collect()
+    pub fn snapshots_with<'a>(&self, terms: impl IntoIterator<Item = Term<'a>>) -> Vec<Arc<SnapshotView>> {
+        let terms: HashSet<_> = terms.into_iter().collect();
+        let candidates: Vec<_> = {
+            let state = self.read();
+            let by_key: BTreeMap<_, _> = terms
+                .iter()
+                .flat_map(|term| state.snapshots.candidates(term))
+                .collect();
+            by_key.into_values().cloned().collect()
+        };
+        let views = candidates.iter().map(store::Stored::view);
+        views
+            .filter(|view| store::has_term(view, |term| terms.contains(term)))
+            .collect()
     }
 
     /// The Snapshots of one namespace.
     #[must_use]
     pub fn snapshots_in(&self, namespace: &str) -> Vec<Arc<SnapshotView>> {
-        let state = self.read();
-        lookup(state.by_namespace.get(namespace), &state.snapshots)
+        self.snapshots_with([Term::Namespace(namespace)])
     }
 
     /// How many Snapshots there are.

@@ -94,9 +94,9 @@ impl UnseenDeletion {
         let undecodable = state
             .undecodable_deletions
             .get(&self.snapshot)
-            .map(|p| &p.snapshot);
+            .map(|p| Arc::clone(&p.snapshot));
         undecodable
-            .or(state.snapshots.get(&self.snapshot))
+            .or_else(|| state.snapshots.get(&self.snapshot))
             .is_some_and(|known| known.is_pending_deletion() && known.uid() == self.uid)
     }
 }
@@ -431,6 +431,12 @@ impl Sources<'_> {
             return Resolution::Gone;
         }
         match self.uncached.resolve(self.cache, view) {
+            // A namespace that was removed from `allowedNamespaces` can neither delete data nor cause a hold.
+            ResolvedTo::Repository(key @ RepositoryKey::ClusterRepository { .. })
+                if self.cache.excludes(&key, &view.key().namespace) =>
+            {
+                Resolution::Gone
+            }
             ResolvedTo::Repository(key) => match facts::elsewhere(view, self.key) {
                 // The object now points to different storage, where a missing ID proves nothing. A key
                 // outside this queue makes the deletion wait (`docs/design.md` 3.3 rule 8).

@@ -50,6 +50,8 @@ pub struct TargetFacts {
     pub target: Target,
     /// Whether the repository object exists.
     pub repository_exists: bool,
+    /// Whether the repository object does not allow the policy's namespace.
+    pub namespace_excluded: bool,
     /// One message for each option that the repository's engine does not support.
     pub unsupported: Vec<&'static str>,
     /// The identity for new snapshots.
@@ -62,6 +64,9 @@ impl TargetFacts {
         Self {
             identity: identity::of(cache, key, &target.reduced()),
             repository_exists: view.is_some(),
+            namespace_excluded: view
+                .as_ref()
+                .is_some_and(|view| cache.excludes(&view.key, &key.namespace)),
             unsupported: view.map_or_else(Vec::new, |view| view.unsupported_options(&target.policy.spec)),
             target,
         }

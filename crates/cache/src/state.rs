@@ -2,6 +2,7 @@
 //! a result.
 
 use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
+use super::store::{Store, Stored, Term};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
 use super::{Dirty, Pending, ResolvedTo, targets};
 use holdfast_api::snapshot::SnapshotPhase;
@@ -107,7 +108,7 @@ pub enum Change {
 
 /// Names one object of any kind, for lists.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum AnyKey {
+pub(super) enum AnyKey {
     Repository(RepositoryKey),
     Policy(ObjectKey),
     Schedule(ObjectKey),
@@ -122,11 +123,11 @@ enum AnyKey {
 #[derive(Default)]
 pub struct State {
     pub(super) synced: HashSet<Kind>,
-    listing: HashMap<Kind, HashSet<AnyKey>>,
+    pub(super) listing: HashMap<Kind, HashSet<AnyKey>>,
     pub(super) repositories: HashMap<RepositoryKey, Arc<RepositoryView>>,
     pub(super) policies: HashMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
-    pub(super) snapshots: HashMap<ObjectKey, Arc<SnapshotView>>,
+    pub(super) snapshots: Store,
     pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
     pub(super) maintenances: HashMap<ObjectKey, Arc<Maintenance>>,
     pub(super) replications: HashMap<ObjectKey, Arc<RepositoryReplication>>,
@@ -134,10 +135,6 @@ pub struct State {
     pub(super) jobs: HashMap<ObjectKey, Arc<JobView>>,
     pub(super) jobs_by_owner: HashMap<String, BTreeSet<ObjectKey>>,
     pub(super) batch_jobs: BTreeSet<ObjectKey>,
-    pub(super) by_policy: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
-    pub(super) by_namespace: HashMap<String, BTreeSet<ObjectKey>>,
-    pub(super) by_schedule: HashMap<String, BTreeSet<ObjectKey>>,
-    by_snapshot_id: HashMap<String, BTreeSet<ObjectKey>>,
     /// Pending and running Snapshots by policy. Changes to the policy or its repository requeue them.
     unfinished: HashMap<ObjectKey, BTreeSet<ObjectKey>>,
     by_unique_id: HashMap<String, BTreeSet<RepositoryKey>>,
@@ -289,7 +286,11 @@ impl State {
             Kind::Policy => self.policies.keys().cloned().map(AnyKey::Policy).collect(),
             Kind::Schedule => self.schedules.keys().cloned().map(AnyKey::Schedule).collect(),
             Kind::Snapshot => {
-                let keys = self.snapshots.keys().chain(self.undecodable_deletions.keys());
+                let keys = self
+                    .snapshots
+                    .iter()
+                    .map(|(key, _)| key)
+                    .chain(self.undecodable_deletions.keys());
                 keys.cloned().map(AnyKey::Snapshot).collect()
             }
             Kind::Restore => self.restores.keys().cloned().map(AnyKey::Restore).collect(),
@@ -590,7 +591,7 @@ impl State {
             .flatten()
         {
             if let Some(view) = self.snapshots.get(snapshot) {
-                dirty.insert(Dirty::DeletionQueue(self.queue_of_snapshot(view)));
+                dirty.insert(Dirty::DeletionQueue(self.queue_of_snapshot(&view)));
             }
         }
     }
@@ -598,7 +599,7 @@ impl State {
     fn namespace_changed(&self, name: &str, dirty: &mut BTreeSet<Dirty>) {
         for snapshot in self.pending_by_namespace.get(name).into_iter().flatten() {
             if let Some(view) = self.snapshots.get(snapshot) {
-                dirty.insert(Dirty::DeletionQueue(self.queue_of_snapshot(view)));
+                dirty.insert(Dirty::DeletionQueue(self.queue_of_snapshot(&view)));
             }
         }
         for key in self
@@ -615,7 +616,11 @@ impl State {
     fn set_snapshot(&mut self, new: Arc<SnapshotView>, now: Timestamp, dirty: &mut BTreeSet<Dirty>) {
         let key = new.key();
         self.undecodable_deletions.remove(&key);
-        if let Some(old) = self.snapshots.insert(key.clone(), Arc::clone(&new)) {
+        // A relist must not put every finished Snapshot of a large cluster into the work queue.
+        if self.listing.contains_key(&Kind::Snapshot) && self.snapshots.has_compressed(&new) {
+            return;
+        }
+        if let Some(old) = self.snapshots.insert(&new) {
             self.unlink_snapshot(&old);
             if old.uid() != new.uid() {
                 self.first_seen.remove(old.uid());
@@ -627,18 +632,8 @@ impl State {
                 self.snapshot_changed(&old, dirty);
             }
         }
-        if let Some(policy) = new.policy() {
-            if !is_finished(&new) {
-                link(&mut self.unfinished, policy.clone(), key.clone());
-            }
-            link(&mut self.by_policy, policy, key.clone());
-        }
-        if let Some((uid, _)) = new.schedule_owner() {
-            link(&mut self.by_schedule, uid.to_owned(), key.clone());
-        }
-        link(&mut self.by_namespace, key.namespace.clone(), key.clone());
-        if let Some(id) = new.snapshot_id() {
-            link(&mut self.by_snapshot_id, id.to_owned(), key.clone());
+        if let Some(policy) = new.policy().filter(|_| !is_finished(&new)) {
+            link(&mut self.unfinished, policy, key.clone());
         }
         if new.is_pending_deletion() {
             self.first_seen.entry(new.uid().to_owned()).or_insert(now);
@@ -654,16 +649,10 @@ impl State {
     fn unlink_snapshot(&mut self, old: &SnapshotView) {
         let key = old.key();
         if let Some(policy) = old.policy() {
-            unlink(&mut self.by_policy, &policy, &key);
             unlink(&mut self.unfinished, &policy, &key);
         }
         if let Some((uid, _)) = old.schedule_owner() {
-            unlink(&mut self.by_schedule, &uid.to_owned(), &key);
             unlink(&mut self.pending_by_schedule, &uid.to_owned(), &key);
-        }
-        unlink(&mut self.by_namespace, &key.namespace, &key);
-        if let Some(id) = old.snapshot_id() {
-            unlink(&mut self.by_snapshot_id, &id.to_owned(), &key);
         }
         unlink(&mut self.pending, &old.recorded_repository(), &key);
         unlink(&mut self.pending_by_namespace, &key.namespace, &key);
@@ -717,7 +706,7 @@ impl State {
             Some(names::OP_BACKUP) => {
                 let snapshot = ObjectKey::new(&key.namespace, named);
                 match self.snapshots.get(&snapshot) {
-                    Some(view) => self.snapshot_changed(view, dirty),
+                    Some(view) => self.snapshot_changed(&view, dirty),
                     None => {
                         dirty.insert(Dirty::Snapshot(snapshot));
                     }
@@ -844,17 +833,13 @@ impl State {
             .filter_map(|key| self.snapshots.get(key))
             .filter(|view| view.metadata.deletion_timestamp.is_none())
             .filter(|view| self.could_belong_to(view, queue))
-            .cloned()
             .collect()
     }
 
     fn pending_deletion(&self, key: &ObjectKey) -> Option<Pending> {
         let snapshot = self.snapshots.get(key)?;
         let first_seen = *self.first_seen.get(snapshot.uid())?;
-        Some(Pending {
-            snapshot: Arc::clone(snapshot),
-            first_seen,
-        })
+        Some(Pending { snapshot, first_seen })
     }
 
     pub(super) fn pending(&self, queue: &QueueKey) -> Vec<Pending> {
@@ -961,11 +946,14 @@ impl State {
     pub(super) fn references<'a>(
         &'a self,
         queue: &'a QueueKey,
-        id: &str,
-    ) -> impl Iterator<Item = &'a Arc<SnapshotView>> {
-        let recorders = self.by_snapshot_id.get(id).into_iter().flatten();
-        recorders.filter_map(|k| self.snapshots.get(k)).filter(move |s| {
-            s.metadata.deletion_timestamp.is_none() && !s.is_discovered() && self.could_belong_to(s, queue)
+        id: &'a str,
+    ) -> impl Iterator<Item = Arc<SnapshotView>> {
+        let candidates = self.snapshots.candidates(&Term::SnapshotId(id));
+        candidates.map(|(_, stored)| stored.view()).filter(move |s| {
+            s.snapshot_id() == Some(id)
+                && s.metadata.deletion_timestamp.is_none()
+                && !s.is_discovered()
+                && self.could_belong_to(s, queue)
         })
     }
 
@@ -994,11 +982,11 @@ impl State {
         dirty.insert(Dirty::DeletionQueue(QueueKey::Unresolved));
         dirty.extend(self.policies.keys().cloned().map(Dirty::Policy));
         dirty.extend(self.schedules.keys().cloned().map(Dirty::Schedule));
-        let live = self
-            .snapshots
-            .values()
-            .filter(|s| s.metadata.deletion_timestamp.is_none() || s.has_hooks_finalizer());
-        dirty.extend(live.map(|s| Dirty::Snapshot(s.key())));
+        let live = self.snapshots.iter().filter(|(_, stored)| match stored {
+            Stored::Decoded(s) => s.metadata.deletion_timestamp.is_none() || s.has_hooks_finalizer(),
+            Stored::Compressed(..) => true,
+        });
+        dirty.extend(live.map(|(key, _)| Dirty::Snapshot(key.clone())));
         dirty.extend(self.restores.keys().cloned().map(Dirty::Restore));
         dirty.extend(self.replications.keys().cloned().map(Dirty::Replication));
         dirty.extend(self.maintenances.keys().cloned().map(Dirty::Maintenance));
@@ -1007,7 +995,7 @@ impl State {
 }
 
 /// Whether the Snapshot is in a terminal phase.
-fn is_finished(view: &SnapshotView) -> bool {
+pub(super) fn is_finished(view: &SnapshotView) -> bool {
     match view.phase() {
         Some(
             SnapshotPhase::Succeeded

@@ -21,7 +21,7 @@ use crate::waves::{self, Wave, WaveList, without_commands};
 pub async fn find_wave(connection: &Connection, object: Option<&str>) -> Result<WaveList> {
     let found = match object {
         Some(object) => find_by_key(connection, &Target::repository(object, &connection.namespace)?).await?,
-        None => waves::find(connection, Some(&connection.namespace)).await?,
+        None => waves::find(connection, Some(&connection.namespace), None).await?,
     };
     at_most_one(found)
 }

@@ -11,10 +11,10 @@ use holdfast_api::repository::RepositoryStatus;
 use holdfast_api::shared::RepositoryKind;
 use holdfast_api::{ClusterRepository, Repository, RepositorySpec, Snapshot, conditions, names};
 use jiff::Timestamp;
-use kube::Api;
+use kube::api::{Api, ListParams};
 use serde::Serialize;
 
-use crate::connect::{Connection, RequestInfo, list, scoped};
+use crate::connect::{Connection, RequestInfo, list, list_matching, scoped};
 use crate::output::Output;
 use crate::style::Style;
 
@@ -24,6 +24,9 @@ pub struct Args {
     /// List held deletions in all namespaces.
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
+    /// Label selector for Repositories and ClusterRepositories, such as tier=offsite.
+    #[arg(short = 'l', long)]
+    selector: Option<String>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -79,15 +82,24 @@ pub struct WaveList {
 /// Runs `waves`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
-    let found = find(connection, namespace).await?;
+    let found = find(connection, namespace, args.selector.as_deref()).await?;
     Ok(match args.output {
         Output::Table | Output::Wide => render::table(&found, namespace, Timestamp::now(), style),
         Output::Json | Output::Yaml => args.output.serialize(&found)?,
     })
 }
 
-/// Every wave in `namespace` (none: everywhere) and of every ClusterRepository.
-pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<WaveList> {
+/// Finds the held deletions of the Repositories in `namespace` (`None`: all) and of ClusterRepositories.
+/// `selector` filters both kinds by label.
+pub async fn find(
+    connection: &Connection,
+    namespace: Option<&str>,
+    selector: Option<&str>,
+) -> Result<WaveList> {
+    let params = ListParams {
+        label_selector: selector.map(str::to_owned),
+        ..ListParams::default()
+    };
     let mut found = WaveList::default();
     let request = RequestInfo {
         verb: "list",
@@ -95,7 +107,7 @@ pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<Wa
         name: None,
         namespace,
     };
-    let repositories: Vec<Repository> = list(&scoped(connection, namespace))
+    let repositories: Vec<Repository> = list_matching(&scoped(connection, namespace), params.clone())
         .await
         .map_err(|error| request.failed(error))?;
     for repository in repositories {
@@ -121,18 +133,19 @@ pub async fn find(connection: &Connection, namespace: Option<&str>) -> Result<Wa
         namespace: None,
         ..request
     };
-    let cluster: Vec<ClusterRepository> = match list(&Api::all(connection.client.clone())).await {
-        Ok(list) => list,
-        // Tenants often cannot list ClusterRepositories, so warn instead of failing.
-        Err(error) if RequestInfo::forbidden(&error) => {
-            found.notes.push(format!(
-                "ClusterRepositories are left out: {:#}",
-                request.failed(error)
-            ));
-            Vec::new()
-        }
-        Err(error) => return Err(request.failed(error)),
-    };
+    let cluster: Vec<ClusterRepository> =
+        match list_matching(&Api::all(connection.client.clone()), params).await {
+            Ok(list) => list,
+            // Tenants often cannot list ClusterRepositories, so warn instead of failing.
+            Err(error) if RequestInfo::forbidden(&error) => {
+                found.notes.push(format!(
+                    "ClusterRepositories are left out: {:#}",
+                    request.failed(error)
+                ));
+                Vec::new()
+            }
+            Err(error) => return Err(request.failed(error)),
+        };
     for repository in cluster {
         let status = repository.status.as_ref();
         found.notes.extend(reappeared(

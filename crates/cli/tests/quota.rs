@@ -73,7 +73,13 @@ async fn accountant_sees_artifacts_and_tenant_sees_published_usage() {
     );
     assert_eq!(report["notes"], json!([]));
 
-    let report = fixture.user(Access::Tenant).await.json(&["quota"]);
+    let tenant = fixture.user(Access::Tenant).await;
+    assert_eq!(tenant.json(&["quota", "-l", "team"])["namespaces"], json!([]));
+    assert_eq!(
+        only(&tenant.json(&["quota", "-l", "!team"]))["namespace"],
+        json!(fixture.namespace)
+    );
+    let report = tenant.json(&["quota"]);
     let namespace = only(&report);
     for (field, value) in [
         ("from", json!("breakdown")),

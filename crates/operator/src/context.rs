@@ -55,6 +55,8 @@ pub struct Context {
     pub queues: Queues,
     /// Prevents conflicting Jobs from starting on the same repository.
     pub locks: Locks,
+    /// The backups that wait for `maxConcurrentJobs`.
+    pub waiting_backups: crate::jobs::limits::WaitList,
     /// Quota accounting, if it is enabled.
     pub quota: OnceLock<Arc<dyn SnapshotQuota>>,
     /// The backup hooks that this process is running.
@@ -83,6 +85,7 @@ impl Context {
             identity: leader::identity(&settings.pod_name),
             queues: Queues::default(),
             locks: Locks::default(),
+            waiting_backups: Default::default(),
             quota: OnceLock::new(),
             hooks: Default::default(),
             client,

@@ -22,6 +22,11 @@ impl Bucket {
             .with_allow_http(true)
             .with_bucket_name(&self.name)
             .with_region("us-east-1")
+            // The default gives up within seconds, but a new Service can take longer to become reachable.
+            .with_retry(object_store::RetryConfig {
+                max_retries: 100,
+                ..Default::default()
+            })
             .build()
             .context("invalid bucket settings")
     }

@@ -1,4 +1,5 @@
-//! An in-process S3 server and TLS proxy for tests.
+//! S3 servers and a TLS proxy for tests.
 
 pub mod s3;
+pub mod seaweed;
 pub mod tls;

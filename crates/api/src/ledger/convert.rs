@@ -220,11 +220,13 @@ pub fn record(artifact: &Artifact) -> Record {
                 (backup.uid, entry)
             })
             .collect(),
-        application: Application::from(&spec.application_ref),
-        job: spec.job.as_ref().map(|job| JobEntry {
-            uid: job.uid.clone(),
-            name: job.name.clone(),
-            created_at: job.created_at,
+        application: Application::from(&spec.application_ref).into(),
+        job: spec.job.as_ref().map(|job| {
+            Box::new(JobEntry {
+                uid: job.uid.clone(),
+                name: job.name.clone(),
+                created_at: job.created_at,
+            })
         }),
         storage: spec.storage.clone(),
         namespace_uid: status.namespace_uid,
@@ -252,11 +254,13 @@ pub fn record(artifact: &Artifact) -> Record {
                 last_seen_in_listing,
             }
         },
-        listing: status.listing.map(|entry| ListingEntry {
-            store: entry.store,
-            judged: entry.judged,
-            missed: entry.missed,
-            found: entry.found,
+        listing: status.listing.map(|entry| {
+            Box::new(ListingEntry {
+                store: entry.store,
+                judged: entry.judged,
+                missed: entry.missed,
+                found: entry.found,
+            })
         }),
         subject,
     }

@@ -3,13 +3,13 @@
 
 use holdfast_api::ledger::convert::{artifact, record};
 use holdfast_api::ledger::{Artifact, ArtifactState, ArtifactStatus, BackupStoreSpec};
+use holdfast_core::quota::References;
 use holdfast_core::quota::capability::{CONSERVATIVE, effective};
 use holdfast_core::quota::record::{
     Application, BackupEntry, JobEntry, ListingEntry, Reason, Record, Size, SizeSource, State, Subject, Times,
 };
 use holdfast_core::quota::{ArtifactId, DeclaredBy, Identity, Location, StrategyKind};
 use jiff::Timestamp;
-use std::collections::BTreeMap;
 
 const GROUP: &str = "strategy.backups.cozystack.io";
 
@@ -50,7 +50,7 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             source: SizeSource::Measured,
         },
         effective: effective(GROUP, GROUP, "Etcd", Some(r#"{"deletion":"confirmed"}"#)).0,
-        backups: BTreeMap::from([(
+        backups: References::from_iter([(
             "uid-a".into(),
             BackupEntry {
                 name: "a".into(),
@@ -62,12 +62,13 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             group: "apps.cozystack.io".into(),
             kind: "Etcd".into(),
             name: "control".into(),
-        },
-        job: Some(JobEntry {
+        }
+        .into(),
+        job: Some(Box::new(JobEntry {
             uid: "job-uid".into(),
             name: "a".into(),
             created_at: Some(t(0)),
-        }),
+        })),
         namespace_uid: Some("ns".into()),
         storage: Some("s3://bucket/repository/".to_owned()),
         shared_across_namespaces: true,
@@ -82,12 +83,12 @@ fn full(subject: Subject, state: State, reason: Reason) -> Record {
             released_at: Some(t(7)),
             last_seen_in_listing: Some(t(8)),
         },
-        listing: Some(ListingEntry {
+        listing: Some(Box::new(ListingEntry {
             store: "s".into(),
             judged: t(9),
             missed: 1,
             found: true,
-        }),
+        })),
     }
 }
 

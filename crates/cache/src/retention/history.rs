@@ -166,11 +166,13 @@ pub(super) fn limit_loss(facts: &Facts, decision: &mut Decision, now: Timestamp)
 fn hold_message(facts: &Facts, hold: &Hold, threshold: u32) -> String {
     format!(
         "Retention would prune {} Snapshots and needs approval. Including the last 24 hours, prunes would \
-         exceed new backups by {} and leave {} past days without a snapshot; the threshold is {threshold}. \
+         exceed new backups by {}, reduce the number of hours with a snapshot by {} and \
+         leave {} past days without a snapshot; the threshold is {threshold}. \
          Backups continue. To prune them: kubectl -n {} annotate snapshotpolicy/{} {}=\"{}\" --overwrite. To \
          keep them, increase spec.retention until it covers all of them.",
         hold.prunes,
         hold.unreplaced,
+        hold.hours,
         hold.days,
         facts.policy.namespace().unwrap_or_default(),
         facts.policy.name_any(),

@@ -46,6 +46,7 @@ fn facts(spec: Value, snapshots: Vec<Arc<SnapshotView>>) -> Facts {
     let policy = Arc::new(policy);
     Facts {
         targets: vec![TargetFacts {
+            namespace_excluded: false,
             target: crate::targets::of(&policy).remove(0),
             repository_exists: true,
             unsupported: Vec::new(),

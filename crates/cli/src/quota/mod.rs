@@ -12,11 +12,15 @@ mod render;
 mod report;
 mod write_off;
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use clap::Subcommand;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ResourceQuota;
 
 use crate::connect::Connection;
+use crate::objects;
 use crate::output::Output;
 use crate::style::Style;
 
@@ -29,6 +33,9 @@ pub struct Args {
     /// Show usage in all namespaces.
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
+    /// Show only namespaces with a ResourceQuota that matches this label selector.
+    #[arg(short = 'l', long)]
+    selector: Option<String>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
@@ -55,7 +62,13 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         None => {
             let namespace = (!args.all_namespaces).then_some(connection.namespace.as_str());
             let cluster = read::read(connection, namespace).await?;
-            let report = report::report(&cluster, namespace);
+            let mut report = report::report(&cluster, namespace);
+            if let Some(selector) = &args.selector {
+                let quotas = objects::list::<ResourceQuota>(connection, namespace, Some(selector)).await?;
+                let selected: BTreeSet<String> =
+                    quotas.into_iter().filter_map(|q| q.metadata.namespace).collect();
+                report.namespaces.retain(|row| selected.contains(&row.namespace));
+            }
             match args.output {
                 Output::Table | Output::Wide => Ok(render::text(&report, namespace, Timestamp::now(), style)),
                 Output::Json | Output::Yaml => args.output.serialize(&report),

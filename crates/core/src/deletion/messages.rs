@@ -215,8 +215,8 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
         }
         OrphanReason::Policy => "deletionPolicy is Orphan",
         OrphanReason::RepositoryUnknown => {
-            "its Repository or ClusterRepository no longer exists or was never recorded; recreate \
-             that object to rediscover the snapshot"
+            "its Repository or ClusterRepository no longer exists, no longer allows this namespace or was \
+             never recorded; recreate that object or allow the namespace to rediscover the snapshot"
         }
     };
     format!("The Snapshot is removed and its data is kept: {cause}.")

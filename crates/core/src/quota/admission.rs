@@ -148,7 +148,7 @@ pub fn in_flight(ledger: &Ledger, reservations: &Reservations, namespace: &str) 
             .as_ref()
             .is_none_or(|job| !ledger.has_backup_for(namespace, &job.name, job.created_at))
     });
-    let recorded = recorded.map(|run| (run.name.as_str(), &run.application));
+    let recorded = recorded.map(|run| (run.name.as_str(), &*run.application));
     let reserved = reservations
         .of_namespace(namespace)
         .map(|reservation| (reservation.uid.as_str(), &reservation.application));

@@ -126,7 +126,7 @@ mod tests {
     use super::super::identity::StrategyKind;
     use super::super::record::{Application, Reason, Size, Subject, Times};
     use super::*;
-    use std::collections::BTreeMap;
+    use crate::quota::References;
 
     const EPOCH: Timestamp = Timestamp::UNIX_EPOCH;
 
@@ -144,8 +144,8 @@ mod tests {
                 capabilities: CONSERVATIVE,
                 from: DeclaredBy::Unknown,
             },
-            backups: BTreeMap::new(),
-            application: Application::default(),
+            backups: References::default(),
+            application: Application::default().into(),
             job: None,
             namespace_uid: None,
             storage: None,

@@ -22,7 +22,7 @@ pub fn is_due(
     let records = || {
         ledger
             .of_namespace(&request.namespace)
-            .filter(|record| record.application == request.application)
+            .filter(|record| *record.application == request.application)
     };
     let needs_run = records().any(|record| {
         record.state.is_charged()

@@ -5,6 +5,7 @@
 //! ledger must hold every record and have a single writer.
 
 use super::identity::{Location, StrategyKind};
+use super::index::{Entry, Index, update_set};
 use super::record::{Application, BackupEntry, Record, RemoveReason, SizeSource, State};
 use super::string_enum;
 use super::usage::Usage;
@@ -37,8 +38,7 @@ impl Change {
     }
 }
 
-type Name = Arc<str>;
-type NameSet = BTreeSet<Name>;
+type Entries = BTreeSet<Entry>;
 
 string_enum! {
     /// The state of the ledger when a replica becomes leader.
@@ -86,35 +86,42 @@ impl Estimate {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Namespace {
-    records: NameSet,
+    records: Entries,
     usage: Usage,
-    in_flight: NameSet,
+    in_flight: Entries,
     /// Charged prefix records.
-    prefixes: NameSet,
-    /// Attributed records by the directory names of their application.
-    attributed: HashMap<String, NameSet>,
+    prefixes: Entries,
+    /// The number of attributed records for each directory name of an application.
+    attributed: HashMap<String, usize>,
     /// Known sizes, sorted to find the largest.
-    sizes: BTreeSet<(i64, Name)>,
-    /// Known sizes of each application, by when they were attributed.
-    by_application: BTreeMap<Application, BTreeMap<(Option<Timestamp>, Name), i64>>,
+    sizes: BTreeSet<(i64, Entry)>,
+    /// The records of an application share the key.
+    applications: BTreeMap<Arc<Application>, ApplicationRecords>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+struct ApplicationRecords {
+    count: usize,
+    /// The records of known size, by when they were attributed.
+    sized: BTreeSet<(Option<Timestamp>, Entry)>,
 }
 
 /// All quota records, with indexes and per-namespace usage.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ledger {
-    records: BTreeMap<Name, Arc<Record>>,
+    records: Entries,
     namespaces: BTreeMap<String, Namespace>,
-    by_backup: HashMap<String, NameSet>,
-    by_backup_name: HashMap<(String, String), NameSet>,
-    runs_by_job_name: HashMap<(String, String), NameSet>,
-    by_location: HashMap<(StrategyKind, Location), NameSet>,
+    by_backup: Index,
+    by_backup_name: Index,
+    runs_by_job_name: Index,
+    by_location: Index,
     /// Records in a state that can time out.
-    timed: NameSet,
+    timed: Entries,
     recent_backups: RecentBackups,
 }
 
-/// Creation time of the newest recorded Backup of each name. Prevents charging a run again after its Backup
-/// is deleted. Kept in memory only; after a restart the BackupJob's age is used instead.
+/// Creation time of the newest deleted Backup of each name, which prevents charging its run again.
+/// Kept in memory only; after a restart the BackupJob's age is used instead.
 #[derive(Debug, Clone, Default)]
 struct RecentBackups {
     newest: HashMap<(String, String), Option<Timestamp>>,
@@ -162,75 +169,69 @@ impl Ledger {
         ledger
     }
 
-    /// Applies a change that has been persisted.
+    /// Applies a change to the records, indexes and usage totals.
     pub fn apply(&mut self, change: &Change) {
-        let name = change.name();
-        if let Some((name, old)) = self.records.remove_entry(name) {
-            self.index(&name, &old, false);
-        }
-        match change {
-            Change::Write(record) => {
-                let name: Name = Arc::from(name);
-                let record = Arc::new((**record).clone());
-                for backup in record.backups.values().filter(|_| !record.is_snapshot()) {
-                    self.recent_backups.remember(record.namespace(), backup);
+        let new = match change {
+            Change::Write(record) => Some(&**record),
+            Change::Remove { .. } => None,
+        };
+        if let Some(old) = self.records.take(change.name()) {
+            self.index(&old, false);
+            for (uid, backup) in old.0.backups.iter().filter(|_| !old.0.is_snapshot()) {
+                if new.is_none_or(|new| !new.backups.contains_key(uid)) {
+                    self.recent_backups.remember(old.0.namespace(), backup);
                 }
-                self.index(&name, &record, true);
-                self.records.insert(name, record);
             }
-            Change::Remove { .. } => {}
+        }
+        if let Some(mut record) = new.cloned() {
+            if let Some(known) = self.namespaces.get(record.namespace())
+                && let Some((shared, _)) = known.applications.get_key_value(&record.application)
+            {
+                record.application = Arc::clone(shared);
+            }
+            let entry = Entry(Arc::new(record));
+            self.index(&entry, true);
+            self.records.insert(entry);
         }
     }
 
-    fn index(&mut self, name: &Name, record: &Record, add: bool) {
-        let namespace = record.namespace().to_owned();
-        // A Snapshot must not pass as the Backup of a BackupJob with the same name.
-        for (uid, backup) in record.backups.iter().filter(|_| !record.is_snapshot()) {
-            update_index(&mut self.by_backup, uid.clone(), name, add);
-            update_index(
-                &mut self.by_backup_name,
-                (namespace.clone(), backup.name.clone()),
-                name,
-                add,
-            );
+    fn index(&mut self, entry: &Entry, add: bool) {
+        let (record, namespace) = (&*entry.0, entry.0.namespace());
+        for (uid, backup) in record.backups.iter() {
+            self.by_backup_name.update((namespace, &backup.name), entry, add);
+            if !record.is_snapshot() {
+                self.by_backup.update(uid, entry, add);
+            }
         }
-        if let Some(identity) = record.subject.identity()
-            && let Some(location) = identity.location()
-        {
-            let key = (identity.strategy.clone(), location.clone());
-            update_index(&mut self.by_location, key, name, add);
+        if let Some(location) = record.location() {
+            self.by_location.update(location, entry, add);
         }
         if let (State::InFlight, Some(job)) = (record.state, &record.job) {
-            update_index(
-                &mut self.runs_by_job_name,
-                (namespace.clone(), job.name.clone()),
-                name,
-                add,
-            );
+            self.runs_by_job_name.update((namespace, &job.name), entry, add);
         }
         let timed = match record.state {
             State::InFlight | State::PendingPurge | State::Released => true,
             State::Attributed | State::Retained | State::WrittenOff | State::Unknown => false,
         };
         if timed {
-            update_set(&mut self.timed, name, add);
+            update_set(&mut self.timed, entry.clone(), add);
         }
-        let known = self.namespaces.entry(namespace.clone()).or_default();
-        known.change(name, record, add);
+        let known = self.namespaces.entry(namespace.to_owned()).or_default();
+        known.change(entry, add);
         if known.records.is_empty() {
-            self.namespaces.remove(&namespace);
+            self.namespaces.remove(namespace);
         }
     }
 
     /// A record by its name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Record> {
-        self.records.get(name).map(AsRef::as_ref)
+        self.records.get(name).map(|entry| &*entry.0)
     }
 
     /// All records, sorted by name.
     pub fn records(&self) -> impl Iterator<Item = &Record> {
-        self.records.values().map(AsRef::as_ref)
+        resolve(Some(&self.records))
     }
 
     /// Number of records.
@@ -259,7 +260,7 @@ impl Ledger {
 
     /// The records of a namespace, sorted by name.
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
-        self.resolve(self.namespaces.get(namespace).map(|known| &known.records))
+        resolve(self.namespaces.get(namespace).map(|known| &known.records))
     }
 
     /// The usage of a namespace.
@@ -275,7 +276,7 @@ impl Ledger {
         let Some(known) = self.namespaces.get(namespace) else {
             return usage;
         };
-        for prefix in self.resolve(Some(&known.prefixes)) {
+        for prefix in resolve(Some(&known.prefixes)) {
             let name = &prefix.application.name;
             if known.attributed.contains_key(name) || (name.is_empty() && !known.attributed.is_empty()) {
                 usage.attribute(prefix);
@@ -295,22 +296,38 @@ impl Ledger {
 
     /// The runs in progress in a namespace.
     pub fn in_flight<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
-        self.resolve(self.namespaces.get(namespace).map(|known| &known.in_flight))
+        resolve(self.namespaces.get(namespace).map(|known| &known.in_flight))
     }
 
     /// The records that a Backup references: exactly one, unless the operator crashed between two writes.
     pub fn of_backup<'a>(&'a self, uid: &str) -> impl Iterator<Item = &'a Record> {
-        self.resolve(self.by_backup.get(uid))
+        self.by_backup
+            .candidates(uid)
+            .filter(move |record| record.backups.contains_key(uid))
     }
 
-    /// UIDs of all Backups that records refer to.
+    /// UIDs of all Backups that records refer to, once per record.
     pub fn backup_uids(&self) -> impl Iterator<Item = &str> {
-        self.by_backup.keys().map(String::as_str)
+        let records = self.records().filter(|record| !record.is_snapshot());
+        records.flat_map(|record| record.backups.keys().map(String::as_str))
+    }
+
+    /// The records that a Backup or Snapshot with this name references.
+    pub fn referenced_by<'a>(&'a self, namespace: &str, name: &str) -> impl Iterator<Item = &'a Record> {
+        self.by_backup_name
+            .candidates((namespace, name))
+            .filter(move |record| {
+                record.namespace() == namespace && record.backups.values().any(|backup| backup.name == name)
+            })
     }
 
     /// The runs in progress whose BackupJob has this name.
     pub fn runs_named<'a>(&'a self, namespace: &str, job: &str) -> impl Iterator<Item = &'a Record> {
-        self.resolve(self.runs_by_job_name.get(&(namespace.to_owned(), job.to_owned())))
+        self.runs_by_job_name
+            .candidates((namespace, job))
+            .filter(move |run| {
+                run.namespace() == namespace && run.job.as_ref().is_some_and(|entry| entry.name == job)
+            })
     }
 
     /// Whether this run's Backup is or was recorded: a Backup with the job's name that is not older than the
@@ -321,7 +338,10 @@ impl Ledger {
         let not_older =
             |backup: Option<Timestamp>| backup.zip(created_at).is_none_or(|(backup, job)| backup >= job);
         let key = (namespace.to_owned(), job.to_owned());
-        let records = self.resolve(self.by_backup_name.get(&key));
+        // A Snapshot must not pass as the Backup of a BackupJob with the same name.
+        let records = self
+            .referenced_by(namespace, job)
+            .filter(|record| !record.is_snapshot());
         let recorded = records
             .flat_map(|record| record.backups.values())
             .any(|backup| backup.name == job && not_older(backup.created_at));
@@ -340,12 +360,14 @@ impl Ledger {
         strategy: &StrategyKind,
         location: &Location,
     ) -> impl Iterator<Item = &'a Record> {
-        self.resolve(self.by_location.get(&(strategy.clone(), location.clone())))
+        self.by_location.candidates(location).filter(move |record| {
+            record.subject.strategy() == Some(strategy) && record.location() == Some(location)
+        })
     }
 
     /// Records in a state that can time out.
     pub fn timed(&self) -> impl Iterator<Item = &Record> {
-        self.resolve(Some(&self.timed))
+        resolve(Some(&self.timed))
     }
 
     /// Estimates the size of an application's next backup.
@@ -355,44 +377,45 @@ impl Ledger {
             return Estimate::None;
         };
         let own = known
-            .by_application
+            .applications
             .get(application)
-            .and_then(|sizes| sizes.last_key_value());
+            .and_then(|records| records.sized.last())
+            .and_then(|(_, entry)| entry.0.size.bytes);
         match (own, known.sizes.last()) {
-            (Some((_, bytes)), _) => Estimate::OfApplication(*bytes),
+            (Some(bytes), _) => Estimate::OfApplication(bytes),
             (None, Some((bytes, _))) => Estimate::OfNamespace(*bytes),
             (None, None) => Estimate::None,
         }
     }
+}
 
-    fn resolve<'a>(&'a self, names: Option<&'a NameSet>) -> impl Iterator<Item = &'a Record> {
-        names
-            .into_iter()
-            .flatten()
-            .filter_map(|name| self.records.get(name).map(AsRef::as_ref))
-    }
+fn resolve(entries: Option<&Entries>) -> impl Iterator<Item = &Record> {
+    entries.into_iter().flatten().map(|entry| &*entry.0)
 }
 
 impl Namespace {
-    fn change(&mut self, name: &Name, record: &Record, add: bool) {
-        update_set(&mut self.records, name, add);
+    fn change(&mut self, entry: &Entry, add: bool) {
+        let record = &*entry.0;
+        update_set(&mut self.records, entry.clone(), add);
         if add {
             self.usage.add(record);
         } else {
             self.usage.remove(record);
         }
         if record.state == State::InFlight {
-            update_set(&mut self.in_flight, name, add);
+            update_set(&mut self.in_flight, entry.clone(), add);
         }
         if record.is_prefix() {
             if record.state == State::Retained {
-                update_set(&mut self.prefixes, name, add);
+                update_set(&mut self.prefixes, entry.clone(), add);
             }
             return;
         }
         if record.state == State::Attributed && !record.is_snapshot() {
             for directory in record.application.directory_names() {
-                update_index(&mut self.attributed, directory, name, add);
+                if update_count(self.attributed.entry(directory.clone()).or_default(), add) == 0 {
+                    self.attributed.remove(&directory);
+                }
             }
         }
         // A listing measures only the metadata of a Velero backup, which says nothing about the next one's size.
@@ -400,43 +423,25 @@ impl Namespace {
             && record
                 .location()
                 .is_some_and(|at| at.place.starts_with("velero://"));
-        let Some(bytes) = record.size.bytes.filter(|_| !is_partial) else {
-            return;
-        };
-        let at = (record.times.attributed_at, name.clone());
-        if add {
-            self.sizes.insert((bytes, name.clone()));
-            self.by_application
-                .entry(record.application.clone())
-                .or_default()
-                .insert(at, bytes);
-        } else {
-            self.sizes.remove(&(bytes, name.clone()));
-            if let Some(sizes) = self.by_application.get_mut(&record.application) {
-                sizes.remove(&at);
-                if sizes.is_empty() {
-                    self.by_application.remove(&record.application);
-                }
-            }
+        let application = self
+            .applications
+            .entry(Arc::clone(&record.application))
+            .or_default();
+        if let Some(bytes) = record.size.bytes.filter(|_| !is_partial) {
+            update_set(&mut self.sizes, (bytes, entry.clone()), add);
+            update_set(
+                &mut application.sized,
+                (record.times.attributed_at, entry.clone()),
+                add,
+            );
+        }
+        if update_count(&mut application.count, add) == 0 {
+            self.applications.remove(&record.application);
         }
     }
 }
 
-fn update_set(names: &mut NameSet, name: &Name, add: bool) {
-    if add {
-        names.insert(name.clone());
-    } else {
-        names.remove(name);
-    }
-}
-
-fn update_index<K: std::hash::Hash + Eq>(index: &mut HashMap<K, NameSet>, key: K, name: &Name, add: bool) {
-    if add {
-        index.entry(key).or_default().insert(name.clone());
-    } else if let Some(names) = index.get_mut(&key) {
-        names.remove(name);
-        if names.is_empty() {
-            index.remove(&key);
-        }
-    }
+fn update_count(count: &mut usize, add: bool) -> usize {
+    *count = if add { *count + 1 } else { *count - 1 };
+    *count
 }

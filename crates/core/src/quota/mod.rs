@@ -17,11 +17,13 @@ pub mod capability;
 pub mod driver;
 pub mod floor;
 pub mod identity;
+mod index;
 pub mod inventory;
 pub mod ledger;
 pub mod listing_schedule;
 pub mod publish;
 pub mod record;
+mod references;
 pub mod reservations;
 pub mod runs;
 pub mod snapshots;
@@ -38,6 +40,7 @@ pub use record::{
     Application, BackupEntry, JobEntry, ListingEntry, Reason, Record, RemoveReason, Size, SizeSource, State,
     Subject, Times,
 };
+pub use references::References;
 pub use usage::Usage;
 
 /// The ResourceQuota keys of the two backup limits.

@@ -7,9 +7,10 @@
 use super::amount::MAX_QUANTITY;
 use super::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
 use super::identity::{ArtifactId, Identity, Location, StrategyKind};
+use super::references::References;
 use super::string_enum;
 use jiff::Timestamp;
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The strategy group and kind that mark a prefix record.
 const PREFIX_STRATEGY: (&str, &str) = ("ledger.backups.cozystack.io", "Prefix");
@@ -396,7 +397,7 @@ pub struct ListingEntry {
     pub found: bool,
 }
 
-/// A record of the ledger.
+/// A record of the ledger. The operator holds one per Backup, so optional parts are boxed and the application is shared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// Name of the Artifact object.
@@ -412,11 +413,11 @@ pub struct Record {
     /// The driver's capabilities when the record was created.
     pub effective: EffectiveCapabilities,
     /// The Backups that reference the artifact, by UID.
-    pub backups: BTreeMap<String, BackupEntry>,
+    pub backups: References,
     /// The application that was backed up.
-    pub application: Application,
+    pub application: Arc<Application>,
     /// The BackupJob, for records that originate from a run.
-    pub job: Option<JobEntry>,
+    pub job: Option<Box<JobEntry>>,
     /// UID of the namespace when it was last seen.
     pub namespace_uid: Option<String>,
     /// For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`.
@@ -428,7 +429,7 @@ pub struct Record {
     /// Lifecycle timestamps.
     pub times: Times,
     /// The listing history.
-    pub listing: Option<ListingEntry>,
+    pub listing: Option<Box<ListingEntry>>,
 }
 
 impl Record {
@@ -453,12 +454,12 @@ impl Record {
                 capabilities: CONSERVATIVE,
                 from: DeclaredBy::Unknown,
             },
-            backups: BTreeMap::new(),
-            application: Application {
+            backups: References::default(),
+            application: Arc::new(Application {
                 group,
                 kind,
                 name: application.to_owned(),
-            },
+            }),
             job: None,
             namespace_uid: None,
             storage: None,

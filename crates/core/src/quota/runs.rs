@@ -13,9 +13,9 @@ use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
 use super::identity::{ArtifactId, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
+use super::references::References;
 use super::transitions::{RELEASED_TTL, released};
 use jiff::{SignedDuration, Timestamp};
-use std::collections::BTreeMap;
 
 /// The deadline of a run whose driver has none.
 pub const DEFAULT_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
@@ -165,9 +165,9 @@ fn seen(recorded: Option<&Record>, fact: &RunFact, now: Timestamp) -> Record {
         reason: Reason::Admitted,
         size: Size::UNKNOWN,
         effective: fact.effective,
-        backups: BTreeMap::new(),
-        application: fact.application.clone(),
-        job: Some(fact.job.clone()),
+        backups: References::default(),
+        application: fact.application.clone().into(),
+        job: Some(Box::new(fact.job.clone())),
         namespace_uid: fact.namespace_uid.clone(),
         storage: None,
         shared_across_namespaces: false,

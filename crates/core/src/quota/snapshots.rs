@@ -7,6 +7,7 @@
 
 use super::admission::{self, Decision, InFlight, LedgerState, NameExists, Operation, Quota, Request};
 use super::capability::{Enumerable, IdentityKind, Pruning, SizeReport};
+use super::references::References;
 use super::reservations::Reservations;
 use super::transitions::released;
 use super::{
@@ -107,7 +108,7 @@ pub struct SnapshotFact {
     pub stage: Stage,
 }
 
-/// A namespace and all of its Snapshot objects.
+/// A namespace and its Snapshot objects.
 #[derive(Debug, Clone, Copy)]
 pub struct Tenant<'a> {
     /// Name of the namespace.
@@ -116,6 +117,33 @@ pub struct Tenant<'a> {
     pub limited: bool,
     /// Every Snapshot object, including terminating ones.
     pub snapshots: &'a [SnapshotFact],
+    /// If set, `snapshots` holds only the objects with these names. All others must be recorded and not running.
+    pub only: Option<&'a BTreeSet<String>>,
+}
+
+impl Tenant<'_> {
+    /// The records that the given Snapshots can change, possibly repeated.
+    fn records(self, ledger: &Ledger) -> Vec<&Record> {
+        let Some(names) = self.only else {
+            return ledger.of_namespace(self.namespace).collect();
+        };
+        let mut records: Vec<&Record> = names
+            .iter()
+            .flat_map(|name| ledger.referenced_by(self.namespace, name))
+            .collect();
+        for fact in self.snapshots {
+            if let Stage::Owns(stored) | Stage::Discovered(stored) = &fact.stage {
+                records.extend(record_at(ledger, self.namespace, &stored.at));
+            }
+        }
+        records
+    }
+}
+
+fn record_at<'a>(ledger: &'a Ledger, namespace: &str, at: &Location) -> Option<&'a Record> {
+    ledger
+        .at(&strategy(), at)
+        .find(|record| record.namespace() == namespace && record.state != State::Unknown)
 }
 
 fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) -> Record {
@@ -131,8 +159,8 @@ fn new_record(namespace: &str, policy: &str, stored: &Stored, now: Timestamp) ->
         reason: Reason::SnapshotRetained,
         size: Size::UNKNOWN,
         effective: CAPABILITIES,
-        backups: BTreeMap::new(),
-        application: application(policy),
+        backups: References::default(),
+        application: application(policy).into(),
         job: None,
         namespace_uid: None,
         storage: stored.storage.clone(),
@@ -183,18 +211,15 @@ pub fn sync(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> Vec<Change> 
 
 fn desired_records(ledger: &Ledger, tenant: Tenant<'_>, now: Timestamp) -> BTreeMap<Location, Record> {
     let (mut records, mut by_uid, strategy) = (BTreeMap::new(), BTreeMap::new(), strategy());
-    for record in ledger.of_namespace(tenant.namespace) {
+    for record in tenant.records(ledger) {
         if let Some(at) = record
             .location()
             .filter(|_| record.is_snapshot() && record.state != State::Unknown)
         {
-            records.insert(
-                at.clone(),
-                Record {
-                    backups: BTreeMap::new(),
-                    ..record.clone()
-                },
-            );
+            let mut next = record.clone();
+            next.backups
+                .retain(|_, entry| tenant.only.is_some_and(|names| !names.contains(&entry.name)));
+            records.insert(at.clone(), next);
             for uid in record.backups.keys() {
                 by_uid.entry(uid).or_insert_with(Vec::new).push(record);
             }
@@ -393,6 +418,11 @@ impl Runs {
         }
     }
 
+    /// The names of the runs' Snapshots.
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.0.values().map(|run| &run.snapshot.name)
+    }
+
     /// The runs as admission input.
     #[must_use]
     pub fn in_flight(&self, ledger: &Ledger, namespace: &str) -> Vec<InFlight> {
@@ -417,7 +447,7 @@ impl Runs {
         self.0.remove(&run.snapshot.uid);
         let mut others = admission::in_flight(ledger, &Reservations::default(), tenant.namespace);
         if let LedgerState::Current(usage) = &mut state {
-            let mut records = desired_records(ledger, tenant, now);
+            let records = desired_records(ledger, tenant, now);
             for record in records.values() {
                 if let Some(before) = ledger.get(&record.name) {
                     usage.remove(before);
@@ -425,15 +455,17 @@ impl Runs {
                 usage.add(record);
             }
             // A snapshot makes room for only one run, and stays in the repository if a second object owns it.
+            let mut taken = BTreeSet::new();
             let mut take = |at: &Location| {
-                records
-                    .remove(at)
-                    .filter(|r| r.state.is_charged() && r.backups.len() == 1)
+                let record = records
+                    .get(at)
+                    .or_else(|| record_at(ledger, tenant.namespace, at));
+                record.filter(|r| r.state.is_charged() && r.backups.len() == 1 && taken.insert(at.clone()))
             };
             run.replaces
                 .iter()
                 .filter_map(&mut take)
-                .for_each(|record| usage.remove(&record));
+                .for_each(|record| usage.remove(record));
             // Another run that replaces a snapshot is expected to leave usage unchanged.
             let growing = self
                 .0

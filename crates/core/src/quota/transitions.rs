@@ -11,6 +11,7 @@ use super::ledger::{Change, Ledger};
 use super::record::{
     Application, BackupEntry, Reason, Record, RemoveReason, Size, SizeSource, State, Subject, Times,
 };
+use super::references::References;
 use super::runs::StrategyGroup;
 use jiff::{SignedDuration, Timestamp};
 use std::collections::BTreeMap;
@@ -207,8 +208,8 @@ fn new_record(fact: &BackupFact, identity: Identity, name: &str, now: Timestamp)
         reason: Reason::BackupSeen,
         size: with_reported(Size::UNKNOWN, None, fact),
         effective: fact.effective,
-        backups: BTreeMap::from([(fact.uid.clone(), entry(None, fact))]),
-        application: fact.application.clone(),
+        backups: References::from_iter([(fact.uid.clone(), entry(None, fact))]),
+        application: fact.application.clone().into(),
         job: None,
         namespace_uid: fact.namespace_uid.clone(),
         storage: None,
@@ -313,7 +314,7 @@ pub fn backup_deleted(ledger: &Ledger, uid: &str, removal: BackupRemoval, now: T
 
 fn without_backup(record: &Record, uid: &str, removal: BackupRemoval, now: Timestamp) -> Record {
     let mut rest = record.clone();
-    rest.backups.remove(uid);
+    rest.backups.retain(|other, _| other != uid);
     if !rest.backups.is_empty() {
         return rest;
     }
@@ -360,6 +361,7 @@ pub fn missing_backups(ledger: &Ledger, exists: impl Fn(&str) -> bool) -> Vec<St
         .map(str::to_owned)
         .collect();
     gone.sort_unstable();
+    gone.dedup();
     gone
 }
 

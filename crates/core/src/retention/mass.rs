@@ -1,8 +1,9 @@
 //! Holds retention for user approval when it would delete too much of one source's backup history within 24 hours,
 //! whatever the cause: a policy edit, many small edits, an adoption or a flood of backups (`docs/design.md` 3.7).
 //!
-//! Two losses are compared with the repository's threshold: prunes that no new backup replaces, and past days that lose
-//! their last snapshot. A backup replaces a simultaneous or earlier prune, but not a later one.
+//! Three losses are compared with the repository's threshold: prunes that no new backup replaces, past hours that lose
+//! their last snapshot and that no backup in a new hour replaces, and past days that lose their last snapshot. A backup
+//! replaces a simultaneous or earlier loss, but not a later one.
 
 use crate::hash::fnv1a;
 use jiff::{SignedDuration, Timestamp};
@@ -12,6 +13,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a loss counts.
 pub const WINDOW: SignedDuration = SignedDuration::from_hours(24);
+const HOUR_SECONDS: i64 = 3_600;
+const DAY_SECONDS: i64 = 86_400;
+/// Hourly backups that end near the full hour can skip an hour, so the next backup must make up for two.
+const MAX_HOURS_PER_BACKUP: usize = 2;
 
 /// What retention would do with a snapshot's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,7 +53,28 @@ impl Evaluated<'_> {
 struct Loss {
     at: Timestamp,
     snapshots: usize,
+    #[serde(default)]
+    hours: usize,
     days: usize,
+}
+
+impl Loss {
+    /// The history that `prunes` remove, before new backups are subtracted.
+    fn of(snapshots: &[Evaluated<'_>], prunes: &BTreeSet<u64>, now: Timestamp) -> Self {
+        let emptied = |seconds| emptied_periods(snapshots, prunes, seconds);
+        // The previous hour may have ended only seconds ago.
+        let past_hours = ..period(now, HOUR_SECONDS) - 1;
+        Self {
+            at: now,
+            snapshots: prunes.len(),
+            hours: emptied(HOUR_SECONDS).range(past_hours).count(),
+            days: emptied(DAY_SECONDS).range(..period(now, DAY_SECONDS)).count(),
+        }
+    }
+
+    fn reaches(&self, threshold: u32) -> bool {
+        self.snapshots.max(self.hours).max(self.days) >= threshold as usize
+    }
 }
 
 /// The stored state for one source in one repository.
@@ -64,6 +90,10 @@ pub struct PruneBudget {
     held: BTreeSet<u64>,
     /// New backups that have not replaced a prune. Carried over only during a hold.
     credit: usize,
+    /// Like `credit`, for lost hours. Only the first backup of an hour adds to it, so a burst cannot.
+    hour_credit: usize,
+    /// The hour of the newest counted backup, since the Unix epoch.
+    newest_hour: i64,
     /// Approval values that have ended a hold. The annotation stays on the policy, and must not end another.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     used: BTreeSet<String>,
@@ -76,6 +106,8 @@ pub struct Hold {
     pub prunes: usize,
     /// Recent and waiting prunes that no new backup replaces.
     pub unreplaced: usize,
+    /// Past hours that recent and waiting prunes leave without a snapshot, minus the hours that new backups add.
+    pub hours: usize,
     /// Past days that recent and waiting prunes leave without a snapshot.
     pub days: usize,
     /// The value of the `allow-mass-prune` annotation that ends the hold.
@@ -97,11 +129,8 @@ impl PruneBudget {
         let deleted: BTreeSet<u64> = with_fate(Fate::Deleted).map(Evaluated::key).collect();
         self.allowed.retain(|key| deleted.contains(key));
         let mut due = &deleted - &self.allowed;
-        let reaches = |count: usize| count >= threshold as usize;
-        let unreplaced = self.losses.iter().map(|loss| loss.snapshots).sum::<usize>() + due.len();
-        let unreplaced = unreplaced.saturating_sub(self.credit);
-        let days = self.losses.iter().map(|loss| loss.days).sum::<usize>() + lost_days(snapshots, &due, now);
-        let exceeded = !due.is_empty() && (reaches(unreplaced) || reaches(days));
+        let total = self.net(Loss::of(snapshots, &due, now), &self.losses);
+        let exceeded = !due.is_empty() && total.reaches(threshold);
         // A restored policy still prunes the held snapshots that backups have displaced meanwhile.
         let restored =
             due.len() <= self.credit && with_fate(Fate::Kept).any(|s| self.held.contains(&s.key()));
@@ -112,19 +141,17 @@ impl PruneBudget {
             self.held.clear();
         } else if exceeded || latched {
             // The approval value stays valid while backups continue, but never covers another large loss.
-            let added = &due - &self.held;
-            if !latched
-                || reaches(added.len().saturating_sub(self.credit))
-                || reaches(lost_days(snapshots, &added, now))
-            {
+            let added = Loss::of(snapshots, &(&due - &self.held), now);
+            if !latched || self.net(added, &[]).reaches(threshold) {
                 self.held.clone_from(&due);
             }
             let value = self.approval_value();
             if approval != Some(value.as_str()) {
                 return Some(Hold {
                     prunes: due.len(),
-                    unreplaced,
-                    days,
+                    unreplaced: total.snapshots,
+                    hours: total.hours,
+                    days: total.days,
                     approval: value,
                 });
             }
@@ -138,9 +165,21 @@ impl PruneBudget {
                 self.held.clear();
             }
         }
-        self.record(due.len(), lost_days(snapshots, &due, now), now);
+        self.record(Loss::of(snapshots, &due, now));
         self.allowed = deleted;
         None
+    }
+
+    /// Adds the `earlier` losses and subtracts the new backups.
+    fn net(&self, mut loss: Loss, earlier: &[Loss]) -> Loss {
+        for other in earlier {
+            loss.snapshots += other.snapshots;
+            loss.hours += other.hours;
+            loss.days += other.days;
+        }
+        loss.snapshots = loss.snapshots.saturating_sub(self.credit);
+        loss.hours = loss.hours.saturating_sub(self.hour_credit);
+        loss
     }
 
     /// An unused value that identifies the held set. A tenant chooses that set, so the hash must resist collisions.
@@ -169,34 +208,50 @@ impl PruneBudget {
             loss.at = loss.at.min(now);
             is_recent(loss.at)
         });
+        let mut hours = BTreeSet::new();
         for backup in snapshots.iter().filter(|s| !s.adopted && is_recent(s.ended_at)) {
             self.seen.entry(backup.key()).or_insert_with(|| {
                 self.credit += 1;
+                hours.insert(period(backup.ended_at.min(now), HOUR_SECONDS));
                 now.max(backup.ended_at)
             });
         }
+        self.newest_hour = self.newest_hour.min(period(now, HOUR_SECONDS));
+        for hour in hours {
+            if let Ok(elapsed) = usize::try_from(hour - self.newest_hour) {
+                self.hour_credit += elapsed.min(MAX_HOURS_PER_BACKUP);
+                self.newest_hour = hour;
+            }
+        }
     }
 
-    fn record(&mut self, snapshots: usize, days: usize, at: Timestamp) {
-        self.losses.push(Loss { at, snapshots, days });
-        let mut credit = std::mem::take(&mut self.credit);
+    fn record(&mut self, loss: Loss) {
+        self.losses.push(loss);
         // Newest first, or routine prunes would keep renewing an old loss.
         for loss in self.losses.iter_mut().rev() {
-            let replaced = credit.min(loss.snapshots);
-            loss.snapshots -= replaced;
-            credit -= replaced;
+            offset(&mut loss.snapshots, &mut self.credit);
+            offset(&mut loss.hours, &mut self.hour_credit);
         }
-        self.losses.retain(|loss| loss.snapshots + loss.days > 0);
+        (self.credit, self.hour_credit) = (0, 0);
+        self.losses.retain(|loss| loss.reaches(1));
     }
 }
 
-/// The number of UTC days before today that have a snapshot in `prunes` and none that is kept.
-fn lost_days(snapshots: &[Evaluated<'_>], prunes: &BTreeSet<u64>, now: Timestamp) -> usize {
-    let day = |at: Timestamp| at.as_second().div_euclid(86_400);
+fn offset(loss: &mut usize, credit: &mut usize) {
+    (*loss, *credit) = (loss.saturating_sub(*credit), credit.saturating_sub(*loss));
+}
+
+/// The number of the UTC hour or day that contains `at`.
+fn period(at: Timestamp, seconds: i64) -> i64 {
+    at.as_second().div_euclid(seconds)
+}
+
+/// The periods of this length that have a snapshot in `prunes` and none that is kept.
+fn emptied_periods(snapshots: &[Evaluated<'_>], prunes: &BTreeSet<u64>, seconds: i64) -> BTreeSet<i64> {
     let pruned = snapshots.iter().filter(|s| prunes.contains(&s.key()));
-    let mut days: BTreeSet<i64> = pruned.map(|s| day(s.ended_at)).collect();
+    let mut periods: BTreeSet<i64> = pruned.map(|s| period(s.ended_at, seconds)).collect();
     for kept in snapshots.iter().filter(|s| s.fate == Fate::Kept) {
-        days.remove(&day(kept.ended_at));
+        periods.remove(&period(kept.ended_at, seconds));
     }
-    days.range(..day(now)).count()
+    periods
 }

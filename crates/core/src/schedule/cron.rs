@@ -44,8 +44,8 @@ pub enum ScheduleError {
     /// The time zone is not known.
     #[error("spec.schedule.timezone {0:?} is not a known IANA time zone")]
     TimeZone(String),
-    /// The jitter is out of range.
-    #[error("spec.schedule.jitter must be between 0 and 24 hours")]
+    /// The jitter is malformed or out of range.
+    #[error("spec.schedule.jitter must be a duration of at most 24h, such as 90s or 1h30m")]
     Jitter,
 }
 

@@ -127,6 +127,35 @@ fn flood_cannot_displace_past_days_and_the_hold_does_not_expire() {
 }
 
 #[test]
+fn flood_cannot_displace_a_week_of_hourly_snapshots() {
+    let mut source = Source::with(168, HOUR);
+    source.threshold = 10;
+    let hold = (0..168).find_map(|_| source.backup(1, 1000)).unwrap();
+    assert_eq!((hold.unreplaced, hold.hours, hold.days), (0, 10, 0));
+    for _ in 0..30 {
+        assert_eq!(source.backup(HOUR, 1000).unwrap().approval, hold.approval);
+    }
+    assert_eq!(source.snapshots[0].0.id, "s9");
+    source.approval = Some(hold.approval);
+    assert_eq!((source.reconcile(), source.snapshots.len()), (None, 168));
+}
+
+#[test]
+fn hourly_backups_that_start_to_straddle_the_full_hour_are_not_held() {
+    let mut source = Source::with(30, HOUR);
+    for minutes in [HOUR - 1, HOUR + 1].repeat(30) {
+        assert_eq!(source.backup(minutes, 1000), None);
+    }
+}
+
+#[test]
+fn frequent_backups_cross_the_full_hour_at_any_threshold() {
+    let mut source = Source::with(5, 1);
+    source.threshold = 1;
+    assert_eq!((0..3 * HOUR).find_map(|_| source.backup(1, 1000)), None);
+}
+
+#[test]
 fn adopted_snapshots_are_not_new_backups() {
     for adopted in [false, true] {
         let mut source = Source::with(5, 1);
@@ -204,7 +233,7 @@ fn only_the_largest_and_the_most_recent_stay_exempt() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(48) })]
 
     /// Recounts the loss from the surviving snapshots, independently of the stored budget.
     #[test]
@@ -228,12 +257,31 @@ proptest! {
         }
     }
 
-    /// Each period of regular backups, at least a day long, follows an outage or a clock step.
+    /// However often backups run, the number of hours with a snapshot falls by less than the threshold.
+    #[test]
+    fn no_flood_displaces_history_faster_than_time_passes(
+        interval in prop::sample::select(vec![20, HOUR, 3 * HOUR]),
+        steps in prop::collection::vec((0..8_i64, 1..4_usize), 1..60),
+    ) {
+        let mut source = Source::with(40, interval);
+        let hours = |source: &Source| {
+            std::collections::BTreeSet::from_iter(source.snapshots.iter().map(|(b, _)| b.ended_at.as_second() / 3_600)).len()
+        };
+        let before = hours(&source);
+        for (minutes, backups) in steps {
+            (0..backups).for_each(|_| source.add(minutes, 1000, false));
+            source.reconcile();
+            prop_assert!(before < hours(&source) + 3);
+        }
+    }
+
+    /// Each period of regular backups, at least a day long, follows an outage or a clock step. Run times vary.
     #[test]
     fn routine_retention_is_never_held(
         counts in (0..30_u32, 0..49_u32, 0..31_u32, 0..9_u32, 0..13_u32, 0..4_u32),
-        interval in prop::sample::select(vec![30, HOUR, 6 * HOUR, DAY, 7 * DAY]),
-        periods in prop::collection::vec((prop_oneof![-HOUR..HOUR, 0..3 * DAY, 0..400 * DAY], 48..80), 1..5),
+        interval in prop::sample::select(vec![30, 45, HOUR, 6 * HOUR, DAY, 7 * DAY]),
+        delays in prop::collection::vec(0..10_i64, 80),
+        periods in prop::collection::vec((prop_oneof![-HOUR..HOUR, 0..3 * DAY, 0..400 * DAY], 48..80_usize), 1..5),
     ) {
         let (latest, hourly, daily, weekly, monthly, annual) = counts;
         let [latest, hourly, daily, weekly, monthly, annual] =
@@ -249,8 +297,8 @@ proptest! {
         for (jump, backups) in periods {
             source.now += SignedDuration::from_mins(jump);
             prop_assert_eq!(source.reconcile(), None);
-            for _ in 0..backups {
-                prop_assert_eq!(source.backup(interval, 1000), None);
+            for delay in delays.windows(2).take(backups) {
+                prop_assert_eq!(source.backup(interval + delay[1] - delay[0], 1000), None);
             }
         }
     }

@@ -202,7 +202,7 @@ fn correct_rules_pass_bug_scenarios() {
 fn injected_controller_bugs_are_detected() {
     for (bug, invariant) in [
         (Bug::NoPreflight, '1'),
-        (Bug::CountFromTheWatch, '1'),
+        (Bug::NoBarrier, '1'),
         (Bug::BlindAssignment, '1'),
         (Bug::LatchNotRecorded, '0'),
         (Bug::NoReadBack, '4'),
@@ -211,6 +211,18 @@ fn injected_controller_bugs_are_detected() {
         let trace = trace.unwrap_or_else(|| panic!("not found: {bug:?}"));
         println!("model check: wrong order: {bug:?}: breaks invariant {invariant}: {trace}");
     }
+}
+
+/// After a crash, the new leader repeats the assignment.
+#[test]
+fn barrier_needs_a_write_that_changes_the_snapshot() {
+    let model = || {
+        with(Model::new(0b0010, 0b0001, budget(0, 1, 0, 1)), |m| {
+            m.clock_max = 3
+        })
+    };
+    assert_eq!(counterexample(model(), '1'), None);
+    assert!(counterexample(with(model(), |m| m.bug = Bug::UnchangedWriteAsBarrier), '1').is_some());
 }
 
 /// Removing any assumption of the invariants yields a counterexample.

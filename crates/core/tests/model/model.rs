@@ -25,8 +25,10 @@ pub enum Bug {
     Not,
     /// The batch is submitted without uncached reads.
     NoPreflight,
-    /// The preflight check counts only cached deletions.
-    CountFromTheWatch,
+    /// The final decision does not wait for the cache to show an assignment.
+    NoBarrier,
+    /// An assignment that changed nothing, which the cache therefore already shows, counts as the barrier.
+    UnchangedWriteAsBarrier,
     /// Batch assignments omit the resourceVersion.
     BlindAssignment,
     /// Members are marked without the latch on the repository.

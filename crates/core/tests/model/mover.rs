@@ -72,7 +72,8 @@ impl Model {
             Bug::NoReadBack => job.members,
             Bug::Not
             | Bug::NoPreflight
-            | Bug::CountFromTheWatch
+            | Bug::NoBarrier
+            | Bug::UnchangedWriteAsBarrier
             | Bug::BlindAssignment
             | Bug::LatchNotRecorded => gone,
         };

@@ -11,7 +11,7 @@ use super::state::{
 use holdfast_core::deletion::{AcknowledgementChange, HeldChange, LatchChange, Plan};
 
 /// The steps of a reconcile that applies a plan.
-pub const PLAN_STEPS: [Step; 25] = [
+pub const PLAN_STEPS: [Step; 26] = [
     Step::Finish(0),
     Step::Finish(1),
     Step::Finish(2),
@@ -34,6 +34,7 @@ pub const PLAN_STEPS: [Step; 25] = [
     Step::Assign(1),
     Step::Assign(2),
     Step::Assign(3),
+    Step::Confirm,
     Step::Create,
     Step::After(0),
     Step::After(1),
@@ -132,6 +133,7 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: Step) -> bool {
         Step::Release(member) => has(reconcile.release, member),
         Step::JobAction => reconcile.act != JobAction::Nothing,
         Step::Lock | Step::Create => submitted != 0,
+        Step::Confirm => submitted != 0 && reconcile.assigned != 0,
         Step::Assign(member) => has(submitted, member),
         Step::After(index) => has(reconcile.clear, index),
         Step::SettleRepository => reconcile.settles.is_some_and(|job| {
@@ -143,7 +145,8 @@ pub fn has_work(reconcile: &Reconcile, cache: &Cache, step: Step) -> bool {
             }
         }),
         Step::SettleMember(member) => settles(member).is_some_and(|(job, object)| match job.phase {
-            Phase::Ended(Some(reported)) if has(reported, member) => !object.confirmed,
+            // The outcome is written only if the object will remain. Snapshot 0 models the case without that write.
+            Phase::Ended(Some(reported)) if has(reported, member) => member != 0 && !object.confirmed,
             Phase::Ended(_) | Phase::Waiting | Phase::Running => object.assignment == Some(job.name),
         }),
         Step::SettleRelease(member) => settles(member).is_some_and(|(job, _)| match job.phase {

@@ -101,6 +101,7 @@ impl Model {
                     | Step::JobAction
                     | Step::Lock
                     | Step::Assign(_)
+                    | Step::Confirm
                     | Step::Create
                     | Step::After(_)
                     | Step::Reap
@@ -166,6 +167,10 @@ impl Model {
             },
             Step::Assign(member) => {
                 self.assign(state, &process, &mut reconcile, member);
+                true
+            }
+            Step::Confirm => {
+                self.confirm(state, former, &mut reconcile, refresh);
                 true
             }
             Step::Create => self.create(state, former, &mut reconcile),

@@ -229,6 +229,8 @@ pub enum Step {
     JobAction,
     Lock,
     Assign(usize),
+    /// The cache barrier and the final decision.
+    Confirm,
     Create,
     After(usize),
     SettleRepository,

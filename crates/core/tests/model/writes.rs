@@ -7,7 +7,7 @@ use super::facts::{batch, batch_name, queue, time};
 use super::model::{Bug, Clearing, Model};
 use super::oracle;
 use super::state::{
-    Cache, Job, JobAction, Lifecycle, MEMBERS, Mask, Object, Phase, Process, Reconcile, Recording,
+    Cache, Job, JobAction, JobName, Lifecycle, MEMBERS, Mask, Object, Phase, Process, Reconcile, Recording,
     Repository, State, bit, has, owned, repository_of,
 };
 use std::sync::atomic::Ordering;
@@ -95,44 +95,54 @@ impl Model {
             }
             JobAction::Submit(name) => name,
         };
-        let (objects, clock, live, stored_schedule) =
-            (state.objects, state.clock, state.repositories, state.schedule);
-        let Some(process) = state.process(former) else {
-            return;
-        };
-        if refresh {
-            process.cache.deliver_objects(&objects, clock);
+        let confirmed =
+            cache_of(state, former, refresh).and_then(|cache| self.replan(state, &cache, reconcile, name));
+        self.seen
+            .disproven
+            .fetch_add(confirmed.is_none().into(), Ordering::Relaxed);
+        reconcile.act = confirmed.map_or(JobAction::Nothing, JobAction::Submit);
+    }
+
+    /// Decides again with cached Snapshots and uncached reads of everything else.
+    fn replan(&self, state: &State, cache: &Cache, reconcile: &Reconcile, name: JobName) -> Option<JobName> {
+        if self.bug == Bug::NoPreflight {
+            return Some(name);
         }
-        let cache = process.cache;
         let needs_schedule = (0..MEMBERS).any(|member| has(name.members, member) && owned(member));
         let schedule = if needs_schedule {
-            stored_schedule
+            state.schedule
         } else {
             cache.schedule
         };
-        let unseen = (0..MEMBERS)
-            .any(|member| objects[member].deleting().is_some() && cache.objects[member].deleting().is_none());
-        let confirmed_batch = if self.bug == Bug::NoPreflight {
-            Some(name)
-        } else if unseen && self.bug != Bug::CountFromTheWatch {
-            None
-        } else {
-            let queue = queue(&cache, &live, schedule, &[None; 2]);
-            let plan = (self.decide)(&queue, &self.settings, time(reconcile.now));
-            plan.confirm(&batch(name)).map(|batch| batch_name(&batch))
-        };
-        reconcile.act = JobAction::Nothing;
-        let Some(confirmed_batch) = confirmed_batch else {
-            self.seen.disproven.fetch_add(1, Ordering::Relaxed);
+        let queue = queue(cache, &state.repositories, schedule, &[None; 2]);
+        let plan = (self.decide)(&queue, &self.settings, time(reconcile.now));
+        plan.confirm(&batch(name)).map(|batch| batch_name(&batch))
+    }
+
+    /// Makes the final decision. With `delivered`, the watch passes the barrier. Otherwise Snapshots are listed. The
+    /// assignments of a rejected batch are left for the next reconcile, as if clearing them had failed.
+    pub fn confirm(&self, state: &mut State, former: bool, reconcile: &mut Reconcile, delivered: bool) {
+        let (JobAction::Submit(name), Some(cache)) = (reconcile.act, cache_of(state, former, delivered))
+        else {
             return;
         };
-        reconcile.act = JobAction::Submit(confirmed_batch);
-        reconcile.unjustified = oracle::without(confirmed_batch.members, |member| {
-            oracle::may_delete(state, self.skew, &cache, member)
-        });
-        reconcile.unreleased = oracle::without(confirmed_batch.members, |member| {
-            oracle::may_leave_hold(state, self.skew, &cache, member)
-        });
+        let members = reconcile.assigned;
+        let trusts_cache = delivered
+            || self.bug == Bug::NoBarrier
+            || (self.bug == Bug::UnchangedWriteAsBarrier && cache.current & members != 0);
+        let unseen = !trusts_cache
+            && (0..MEMBERS)
+                .any(|m| state.objects[m].deleting().is_some() && cache.objects[m].deleting().is_none());
+        let assigned = JobName { members, ..name };
+        if unseen || self.replan(state, &cache, reconcile, assigned) != Some(assigned) {
+            self.seen.disproven.fetch_add(1, Ordering::Relaxed);
+            (reconcile.act, reconcile.assigned) = (JobAction::Nothing, 0);
+            return;
+        }
+        reconcile.unjustified |=
+            oracle::without(members, |m| oracle::may_delete(state, self.skew, &cache, m));
+        reconcile.unreleased =
+            oracle::without(members, |m| oracle::may_leave_hold(state, self.skew, &cache, m));
     }
 
     pub fn assign(&self, state: &mut State, process: &Process, reconcile: &mut Reconcile, member: usize) {
@@ -260,6 +270,16 @@ impl Model {
         });
         true
     }
+}
+
+/// Returns a process's cache. With `refresh`, its Snapshot watch catches up first.
+fn cache_of(state: &mut State, former: bool, refresh: bool) -> Option<Cache> {
+    let (objects, clock) = (state.objects, state.clock);
+    let cache = &mut state.process(former)?.cache;
+    if refresh {
+        cache.deliver_objects(&objects, clock);
+    }
+    Some(*cache)
 }
 
 /// Removes the finalizer regardless of resourceVersion.

@@ -79,6 +79,8 @@ pub(super) fn find() -> Result<PathBuf, EngineError> {
 pub(super) enum Access {
     /// Used for all reads: on a writable connection even a listing compacts manifests.
     ReadOnly,
+    /// Read-only and without a local cache.
+    Uncached,
     ReadWrite,
 }
 
@@ -86,6 +88,7 @@ impl Access {
     fn config(self) -> &'static str {
         match self {
             Access::ReadOnly => "reading.config",
+            Access::Uncached => "uncached.config",
             Access::ReadWrite => "writing.config",
         }
     }
@@ -95,7 +98,7 @@ impl Access {
 pub(super) struct Session {
     binary: PathBuf,
     home: TempDir,
-    cache: PathBuf,
+    pub(super) cache: PathBuf,
     /// Secret environment variables for the child.
     secrets: Vec<(&'static str, Password)>,
 }
@@ -262,11 +265,14 @@ impl Session {
                 command.env(name, value);
             }
         }
+        // kopia crashes if a connection without a cache gets a cache directory.
+        if call.access != Access::Uncached {
+            command.env("KOPIA_CACHE_DIRECTORY", &self.cache);
+        }
         command
             .env("HOME", home)
             .envs(self.secrets.iter().map(|(name, value)| (name, value.expose())))
             .env("KOPIA_CONFIG_PATH", home.join(call.access.config()))
-            .env("KOPIA_CACHE_DIRECTORY", &self.cache)
             .env("KOPIA_LOG_DIR", home.join("logs"))
             .env("KOPIA_CHECK_FOR_UPDATES", "false")
             .env("KOPIA_PERSIST_CREDENTIALS_ON_CONNECT", "false")

@@ -166,7 +166,7 @@ impl Engine for Kopia {
             // kopia itself rejects a non-empty prefix.
             Location::Bucket(_) => None,
         };
-        let mut storage = connection.storage("create");
+        let mut storage = connection.storage("create", Access::ReadWrite);
         storage.extend(connection.format.flags());
         let call = Call::new(CONTEXT, Access::ReadWrite, storage);
         let result = connection.session.run(&call)?;
@@ -255,11 +255,15 @@ impl Connection {
     }
 
     /// Arguments of `repository connect` and `repository create`.
-    fn storage(&self, verb: &str) -> Vec<OsString> {
+    fn storage(&self, verb: &str, access: Access) -> Vec<OsString> {
         let mut arguments = self.location_arguments(verb);
         arguments.extend(CONNECTION.map(Into::into));
         arguments.extend(self.throttle_flags.iter().map(OsString::from));
-        arguments.extend(self.cache.iter().flat_map(Cache::arguments));
+        if access == Access::Uncached {
+            arguments.push(cache::DISABLED.into());
+        } else {
+            arguments.extend(self.cache.iter().flat_map(Cache::arguments));
+        }
         arguments
     }
 
@@ -287,8 +291,8 @@ impl Connection {
     }
 
     fn open(&self, context: &str, access: Access, phase: Phase) -> Result<(), EngineError> {
-        let mut arguments = self.storage("connect");
-        if access == Access::ReadOnly {
+        let mut arguments = self.storage("connect", access);
+        if access != Access::ReadWrite {
             arguments.push("--readonly".into());
         }
         let result = self.session.run(&Call::new(context, access, arguments))?;
@@ -510,6 +514,8 @@ fn create_arguments(request: &BackupRequest, read_from: &Path, omitted: Option<S
         "--json",
         "--no-send-snapshot-report",
         "--force-disable-actions",
+        // By default kopia walks the source twice, to estimate a total that Holdfast does not report.
+        "--progress-estimation-type=rough",
     ];
     arguments.extend(fixed.map(Into::into));
     arguments.push(format!("--override-source={}", request.source).into());

@@ -4,7 +4,7 @@
 
 use super::classify::Phase;
 use super::command::{Access, Call, FULL_STDERR_LIMIT};
-use super::{Connection, output};
+use super::{Connection, cache, output};
 use crate::selection::{Selectable, Selection, make_writable, set_access};
 use crate::{
     EngineError, ErrorClass, Existing, Mismatch, ProgressCounter, Repository, RestoreOptions, Restored,
@@ -180,6 +180,15 @@ fn parents<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> HashSet<&'a Path> {
     paths.flat_map(|path| path.ancestors().skip(1)).collect()
 }
 
+/// The data that one `snapshot restore` command reads.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    /// A snapshot id with an optional path.
+    name: &'a str,
+    bytes: u64,
+    access: Access,
+}
+
 impl Connection {
     pub(super) fn restore_to(
         &self,
@@ -206,13 +215,26 @@ impl Connection {
         if !options.sparse {
             check_symlinks(&to, options)?;
         }
+        let mut access = Access::ReadOnly;
+        if snapshot
+            .sizes
+            .is_some_and(|sizes| cache::should_bypass(&self.session.cache, sizes))
+        {
+            access = Access::Uncached;
+            self.open(CONTEXT, access, Phase::Working)?;
+        }
         progress.start_writing();
         if root.is_none() {
             // For a snapshot of a single file, kopia expects the path of the file.
             fs::create_dir_all(&to).map_err(|cause| EngineError::target(&to, cause))?;
             to.extend(Path::new(&snapshot.source.path).file_name());
         }
-        self.restore_entry(id, root, bytes, &to, options, progress)
+        let source = Source {
+            name: id,
+            bytes,
+            access,
+        };
+        self.restore_entry(source, root, &to, options, progress)
     }
 
     /// Whether the snapshot looks like the result of `--stdin-file`: a directory with one root-owned file of mode 0777.
@@ -256,10 +278,15 @@ impl Connection {
             }
         }
         selection.restore(&found, to, options, progress, |path, entry| {
-            let (source, target) = (format!("{id}/{}", path.display()), to.join(path));
+            let (name, target) = (format!("{id}/{}", path.display()), to.join(path));
+            let source = Source {
+                name: &name,
+                bytes: entry.bytes(),
+                access: Access::ReadOnly,
+            };
             let directory = entry.is_directory().then_some(entry.obj.as_str());
             let mut restored = self
-                .restore_entry(&source, directory, entry.bytes(), &target, options, progress)?
+                .restore_entry(source, directory, &target, options, progress)?
                 .under(path);
             if directory.is_none() {
                 restored.mismatches = Some(Vec::new());
@@ -275,12 +302,11 @@ impl Connection {
         })
     }
 
-    /// Restores `source`, a snapshot id with an optional path. `root` is its object id if it is a directory.
+    /// Restores `source`. `root` is its object id if it is a directory.
     fn restore_entry(
         &self,
-        source: &str,
+        source: Source<'_>,
         root: Option<&str>,
-        bytes: u64,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
@@ -288,7 +314,7 @@ impl Connection {
         if root.is_some() && options.existing == Existing::Replace {
             self.unlock_target(root, to, options);
         }
-        let stderr = self.run_restore(source, bytes, to, options, progress)?;
+        let stderr = self.run_restore(source, to, options, progress)?;
         let skipped = skipped_entries(&stderr, to);
         let mismatches = if skipped.is_empty() {
             root.and_then(|_| self.verify_metadata(root, to, options))
@@ -300,7 +326,7 @@ impl Connection {
         };
         Ok(Restored {
             files: restored_files(&stderr).unwrap_or_default(),
-            bytes,
+            bytes: source.bytes,
             mismatches,
             skipped,
         })
@@ -309,14 +335,14 @@ impl Connection {
     /// Runs kopia and returns its stderr.
     fn run_restore(
         &self,
-        source: &str,
-        bytes: u64,
+        source: Source<'_>,
         to: &Path,
         options: &RestoreOptions,
         progress: &ProgressCounter,
     ) -> Result<String, EngineError> {
+        let Source { name, bytes, access } = source;
         // Without `--mode`, a target named `*.tar` or `*.zip` makes kopia write an archive.
-        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", source]
+        let mut arguments: Vec<OsString> = ["snapshot", "restore", "--mode=local", name]
             .map(Into::into)
             .into();
         arguments.push(to.into());
@@ -331,7 +357,7 @@ impl Connection {
             let done = done.min(bytes);
             progress.add(done.saturating_sub(reported.fetch_max(done, Ordering::Relaxed)));
         };
-        let mut call = Call::new(CONTEXT, Access::ReadOnly, arguments).without_timeout();
+        let mut call = Call::new(CONTEXT, access, arguments).without_timeout();
         call.stderr_limit = FULL_STDERR_LIMIT;
         let result = self.run_checked_in(Phase::Restoring, &call.with_progress(&on_progress));
         if result

@@ -16,6 +16,7 @@ mod s3;
 mod source_errors;
 mod storage;
 mod tree;
+mod tree_cache;
 mod verify;
 
 use crate::{

@@ -6,6 +6,7 @@
 
 use super::layout::{self, Contents};
 use super::source_errors::SourceErrors;
+use super::tree_cache::TreeCache;
 use crate::{Bucket, EngineError, ErrorClass, backend::auth};
 use bytes::Bytes;
 use futures::TryStreamExt;
@@ -179,6 +180,7 @@ fn engine_error(context: &str, cause: &Error) -> EngineError {
 pub(super) struct StrictBucket {
     client: Arc<Client>,
     source_errors: Arc<SourceErrors>,
+    trees: TreeCache,
 }
 
 impl StrictBucket {
@@ -186,6 +188,7 @@ impl StrictBucket {
         Self {
             client,
             source_errors,
+            trees: TreeCache::default(),
         }
     }
 
@@ -210,6 +213,10 @@ impl ReadBackend for StrictBucket {
     }
 
     fn list_with_size(&self, tpe: FileType) -> RusticResult<Vec<(Id, u32)>> {
+        if tpe == FileType::Index {
+            // Every operation starts by loading the index. A cached tree must not hide damage from a later check.
+            self.trees.clear();
+        }
         let short = |length| u32::try_from(length).unwrap_or(u32::MAX);
         if tpe == FileType::Config {
             let key = self.client.child("config");
@@ -245,15 +252,20 @@ impl ReadBackend for StrictBucket {
         &self,
         tpe: FileType,
         id: &Id,
-        _cacheable: bool,
+        is_tree: bool,
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
         let key = self.client.key(tpe, id);
         let begin = u64::from(offset);
-        let part = self
-            .get(&key, Some(begin..begin + u64::from(length)))
-            .map_err(|cause| backend_error("The object `{key}` cannot be read.", &key, cause))?;
+        let range = begin..begin + u64::from(length);
+        let fetch = |range| self.get(&key, Some(range));
+        let part = if is_tree {
+            self.trees.read(*id, range, fetch)
+        } else {
+            fetch(range)
+        };
+        let part = part.map_err(|cause| backend_error("The object `{key}` cannot be read.", &key, cause))?;
         if part.len() as u64 == u64::from(length) {
             return Ok(part);
         }

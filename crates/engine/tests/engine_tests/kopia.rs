@@ -2,7 +2,7 @@
 
 use crate::cli::{KopiaCli, binary};
 use crate::conformance::{self, Fixture, back_up, password};
-use holdfast_engine::kopia::{Format, Kopia};
+use holdfast_engine::kopia::{Cache, CacheLimits, Format, Kopia};
 use holdfast_engine::{Effort, Engine, EngineError, ErrorClass, Repository, SnapshotInfo, SourceIdentity};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -494,4 +494,36 @@ fn ambiguous_identity_is_rejected() {
         assert_eq!(result.unwrap_err().class(), ErrorClass::Failed);
     }
     assert!(repository.list().unwrap().snapshots.is_empty());
+}
+
+#[test]
+fn many_small_files_are_restored_without_the_content_cache() {
+    if binary().is_none() {
+        return;
+    }
+    for (count, is_cached) in [(1, true), (1_000, false)] {
+        let fixture = Fixture::new();
+        let [cache, target] = ["cache", "target"].map(|name| fixture.source().with_file_name(name));
+        for number in 0..count {
+            fs::write(fixture.source().join(number.to_string()), "").unwrap();
+        }
+        let limits = CacheLimits { soft: 10, hard: 20 };
+        let kopia = Kopia::default().with_cache(Cache {
+            directory: Some(cache.clone()),
+            contents: limits,
+            metadata: limits,
+        });
+        let mut repository = kopia.create(&fixture.repository(), &password()).unwrap();
+        let id = &back_up(&fixture, repository.as_mut(), &["one"])[0].id;
+        let before = files(&cache.join("contents")).len();
+        let restored = repository
+            .restore(id, &target, &Default::default(), &Default::default())
+            .unwrap();
+        assert_eq!(
+            (restored.files, restored.mismatches),
+            (count + 2, Some(Vec::new()))
+        );
+        assert_eq!(fs::read_to_string(target.join("a")).unwrap(), "a".repeat(1000));
+        assert_eq!(files(&cache.join("contents")).len() > before, is_cached);
+    }
 }

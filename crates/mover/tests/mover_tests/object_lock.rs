@@ -2,8 +2,6 @@
 //! `KOPIA_BIN`, `weed` and `curl`.
 
 mod client;
-#[path = "../../../engine/tests/engine_tests/s3/weed.rs"]
-mod weed;
 
 use crate::restores::restore_item;
 use crate::support::{Fixture, Run};
@@ -11,11 +9,11 @@ use client::{Client, SECRET};
 use holdfast_protocol::outcome::{FailureClass, OperationResult};
 use holdfast_protocol::restore::Existing;
 use holdfast_protocol::work::{BucketAccess, EngineKind, KopiaFormat, Operation};
+use holdfast_testkit::seaweed::Seaweed;
 use jiff::{SignedDuration, Timestamp};
 use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
-use weed::Seaweed;
 
 struct LockedBucket {
     server: Seaweed,
@@ -26,12 +24,12 @@ struct LockedBucket {
 
 impl LockedBucket {
     fn new() -> Option<Self> {
-        let server = crate::kopia::is_available().then(Seaweed::start)??;
+        let server = crate::kopia::is_available().then(|| Seaweed::start(SECRET))??;
         let mut fixture = Fixture::empty();
         fixture.engine = EngineKind::Kopia;
         fs::write(fixture.path("secret/AWS_ACCESS_KEY_ID"), "key-id").unwrap();
         fs::write(fixture.path("secret/AWS_SECRET_ACCESS_KEY"), SECRET).unwrap();
-        let client = Client(server.bucket_at.to_string());
+        let client = Client(server.address.to_string());
         client.create_bucket().unwrap();
         Some(Self {
             server,
@@ -47,7 +45,7 @@ impl LockedBucket {
         spec.repository.bucket = Some(BucketAccess {
             name: "locked".to_owned(),
             prefix: "a/".to_owned(),
-            endpoint: Some(self.server.bucket_at.to_string()),
+            endpoint: Some(self.server.address.to_string()),
             region: None,
             disable_tls: true,
             insecure_skip_verify: false,

@@ -62,11 +62,25 @@ impl Feed {
         let Self { ctx, kind, sink } = self;
         let mut config = watch::config(ctx.settings.streaming_lists);
         if kind == Kind::Job {
-            config = config.labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY));
+            // Admission reserves the operation label, so a tenant's Jobs cannot fill the cache.
+            let managed = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
+            config = config.labels(&format!("{managed},{}", names::OP_LABEL));
         }
-        let apply = |change| sink(&ctx, update_cache(&ctx, change));
-        let mut events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
+        let apply = |change| {
+            sink(&ctx, update_cache(&ctx, change));
+            if kind == Kind::Job {
+                crate::jobs::limits::grant_free_slots(&ctx);
+            }
+        };
+        let events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
+        // Reading past the end of a page of 500 requests the next page while this page is being cached.
+        let read_ahead = if kind == Kind::Snapshot { 512 } else { 1 };
+        let mut events = events
+            .ready_chunks(read_ahead)
+            .flat_map(futures::stream::iter)
+            .boxed();
         while let Some(event) = events.next().await {
+            tokio::task::coop::consume_budget().await;
             match event {
                 Ok(Event::Init) => apply(Change::ListBegins(kind)),
                 Ok(Event::InitDone) => apply(Change::ListEnds(kind)),
@@ -97,13 +111,16 @@ impl Feed {
 /// Applies a change to the cache, then tells quota accounting if Snapshots were affected.
 fn update_cache(ctx: &Context, change: Change) -> BTreeSet<Dirty> {
     let relisted = matches!(change, Change::ListEnds(Kind::Snapshot));
-    let mut namespace = None;
+    let mut key = None;
     if let Change::Set(Observed::Snapshot(view)) | Change::Gone(Observed::Snapshot(view)) = &change {
-        namespace.clone_from(&view.metadata.namespace);
+        key = Some(view.key());
     }
     let dirty = ctx.cache.apply(change, ctx.clock.now());
-    if let Some(quota) = ctx.quota.get().filter(|_| relisted || namespace.is_some()) {
-        quota.changed(namespace.as_deref());
+    if let Some(quota) = ctx.quota.get().filter(|_| relisted || key.is_some()) {
+        quota.changed(
+            key.as_ref()
+                .map(|key| (key.namespace.as_str(), key.name.as_str())),
+        );
     }
     dirty
 }

@@ -5,6 +5,7 @@ use crate::cache::Dirty;
 use crate::cache::foreign_writes;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::context::{Context, Error};
+use crate::jobs::limits;
 use crate::runtime::leader::Role;
 use crate::runtime::metrics::Kind;
 use crate::runtime::queue::Next;
@@ -29,7 +30,11 @@ pub fn start(ctx: &Arc<Context>, end: &CancellationToken) -> JoinSet<()> {
             set.spawn(async move {
                 let ctx = &*ctx;
                 let reconcile = |key| async move {
-                    if is_paused(ctx, $kind, &$dirty(Clone::clone(&key))).await {
+                    let dirty = $dirty(Clone::clone(&key));
+                    if is_paused(ctx, $kind, &dirty).await {
+                        if let Dirty::Snapshot(key) = &dirty {
+                            limits::release(ctx, key);
+                        }
                         return Ok(Next::After(PAUSED_REQUEUE));
                     }
                     $reconcile(ctx, &key).await
@@ -171,6 +176,7 @@ async fn collect_garbage(ctx: Arc<Context>, end: CancellationToken) {
 
 /// Reconciles a Snapshot's hooks and, unless it is being deleted, its backup and then its pin.
 pub async fn reconcile_snapshot(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
+    let _slot = limits::ReleaseOnDrop(ctx, key);
     let view = ctx.cache.snapshot(key).filter(|_| ctx.cache.is_synced());
     let Some(view) = view else {
         ctx.hooks.forget(key);

@@ -10,6 +10,7 @@ use crate::cache::views::JobView;
 use crate::context::{Context, Error};
 use crate::repository::lock;
 use crate::runtime::read::find;
+use crate::runtime::tasks::wait_until;
 use crate::runtime::write::{WriteError, ignore_gone};
 use holdfast_api::names;
 use k8s_openapi::api::batch::v1::Job;
@@ -31,7 +32,7 @@ pub async fn start_if(
     mover: Mover,
     precondition: impl Future<Output = Result<bool, Error>>,
 ) -> Result<Result<String, Blocked>, Error> {
-    let _slot = match StartError::split(super::limits::acquire(ctx, &mover).await)? {
+    let slot = match StartError::split(super::limits::acquire(ctx, &mover).await)? {
         Ok(slot) => slot,
         Err(blocked) => return Ok(Err(blocked)),
     };
@@ -43,7 +44,14 @@ pub async fn start_if(
         Box::pin(create(ctx, &mover)).await
     };
     // Boxed because these futures are large: inlined into every caller, they overflow the stack in debug builds.
-    StartError::split(Box::pin(with_credentials(ctx, &mover, create)).await)
+    let created = Box::pin(with_credentials(ctx, &mover, create)).await;
+    if let Some(guard) = slot.filter(|_| created.is_ok()) {
+        drop(guard);
+        // The grant ends with this reconcile. From then on, only the cached Job marks the slot as occupied.
+        let key = mover.key();
+        wait_until(2, || ctx.cache.job(&key).is_some()).await;
+    }
+    StartError::split(created)
 }
 
 /// Returns the concurrency limit or repository lock that would make [`start`] wait right now. Reserves nothing.

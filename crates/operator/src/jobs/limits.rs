@@ -1,69 +1,252 @@
 //! Delays new backup Jobs while a repository, or the whole cluster, runs `maxConcurrentJobs` backups and restores.
 //! Restores and replications count toward the limit but never wait.
+//!
+//! Backups wait in memory. A free slot is granted to the namespace that occupies the fewest slots, round-robin among
+//! equals, and only that Snapshot is requeued. Grants decide the order only: an uncached count enforces the limit.
 
 use super::{BlockReason, Mover, StartError, blocked};
-use crate::cache::views::JobView;
+use crate::cache::keys::ObjectKey;
+use crate::cache::views::{JobView, RepositoryView};
 use crate::context::Context;
 use crate::repository::access;
 use crate::runtime::read;
 use holdfast_api::names;
 use kube::api::{Api, ListParams};
-use std::sync::Arc;
-use tokio::sync::MutexGuard;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 const COUNTED: [&str; 3] = [names::OP_BACKUP, names::OP_RESTORE, names::OP_REPLICATE];
+
+/// The backups that are waiting for a slot, or have been granted a slot and have no Job yet.
+#[derive(Default)]
+pub struct WaitList(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    waiters: HashMap<ObjectKey, Waiter>,
+    /// The sequence number of each namespace's last grant.
+    last_grant: HashMap<String, u64>,
+    sequence: u64,
+}
+
+struct Waiter {
+    repository: Arc<RepositoryView>,
+    arrival: u64,
+    granted: bool,
+    /// Stays in the list when the current reconcile ends.
+    keep: bool,
+}
+
+/// A slot that a Job or a grant occupies.
+struct Slot {
+    namespace: String,
+    unique_id: Option<String>,
+}
+
+impl Slot {
+    fn of_job(job: &JobView) -> Self {
+        let id = job
+            .annotation(names::WRITES_TO)
+            .or(job.annotation(names::READS_FROM));
+        Self {
+            namespace: job.key().namespace,
+            unique_id: id.map(str::to_owned),
+        }
+    }
+
+    fn of_grant(key: &ObjectKey, waiter: &Waiter) -> Self {
+        Self {
+            namespace: key.namespace.clone(),
+            unique_id: waiter.repository.unique_id().map(str::to_owned),
+        }
+    }
+}
+
+impl State {
+    /// Grants all free slots and requeues their Snapshots. Returns the occupied slots.
+    fn grant(&mut self, ctx: &Context) -> Vec<Slot> {
+        let mut slots: Vec<_> = ctx
+            .cache
+            .jobs(counts)
+            .iter()
+            .map(|job| Slot::of_job(job))
+            .collect();
+        let granted = self.waiters.iter().filter(|(_, waiter)| waiter.granted);
+        slots.extend(granted.map(|(key, waiter)| Slot::of_grant(key, waiter)));
+        while let Some(key) = self.next_in_line(ctx, &slots)
+            && let Some(waiter) = self.waiters.get_mut(&key)
+        {
+            waiter.granted = true;
+            slots.push(Slot::of_grant(&key, waiter));
+            self.sequence += 1;
+            self.last_grant.insert(key.namespace.clone(), self.sequence);
+            ctx.queues.snapshots.add(key);
+        }
+        slots
+    }
+
+    fn next_in_line(&self, ctx: &Context, slots: &[Slot]) -> Option<ObjectKey> {
+        let mut has_room = HashMap::new();
+        let eligible = self.waiters.iter().filter(|&(_, waiter)| {
+            let room = has_room.entry(&waiter.repository.key);
+            !waiter.granted && *room.or_insert_with(|| check(ctx, &waiter.repository, slots).is_ok())
+        });
+        let next = eligible.min_by_key(|(key, waiter)| {
+            let occupied = slots
+                .iter()
+                .filter(|slot| slot.namespace == key.namespace)
+                .count();
+            (
+                occupied,
+                self.last_grant.get(&key.namespace).copied(),
+                waiter.arrival,
+            )
+        });
+        next.map(|(key, _)| key.clone())
+    }
+}
+
+fn state(ctx: &Context) -> MutexGuard<'_, State> {
+    ctx.waiting_backups
+        .0
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Grants free slots to waiting backups. Call after a Job has changed in the cache.
+pub fn grant_free_slots(ctx: &Context) {
+    let mut state = state(ctx);
+    if state.waiters.is_empty() {
+        state.last_grant.clear();
+    } else {
+        state.grant(ctx);
+    }
+}
+
+/// Keeps the Snapshot's place or slot beyond the current reconcile.
+pub fn keep(ctx: &Context, snapshot: &ObjectKey) {
+    if let Some(waiter) = state(ctx).waiters.get_mut(snapshot) {
+        waiter.keep = true;
+    }
+}
+
+/// Spans one reconcile of a Snapshot. On drop, the Snapshot gives up its place or slot unless it is still waiting for the
+/// limit or running its hooks, so that a backup that is blocked for another reason delays no other backup.
+pub struct ReleaseOnDrop<'a>(pub &'a Context, pub &'a ObjectKey);
+
+impl Drop for ReleaseOnDrop<'_> {
+    fn drop(&mut self) {
+        let (ctx, key) = (self.0, self.1);
+        let mut state = state(ctx);
+        let Some(waiter) = state.waiters.get_mut(key) else {
+            return;
+        };
+        let runs_hooks = ctx.cache.snapshot(key).is_some_and(|view| {
+            let hooks = view.status.as_ref().and_then(|status| status.hooks.as_ref());
+            // The finalizer reaches the cache before the status of this attempt does.
+            view.has_hooks_finalizer()
+                && hooks.is_none_or(|hooks| hooks.post_attempts == 0 || hooks.post_completed_at.is_some())
+                && ctx.cache.jobs_of_snapshot(&view).is_empty()
+        });
+        let stays = std::mem::take(&mut waiter.keep) || (waiter.granted && runs_hooks);
+        if !stays {
+            state.waiters.remove(key);
+            state.grant(ctx);
+        }
+    }
+}
+
+/// Gives up the place or slot of a Snapshot that is not being reconciled.
+pub fn release(ctx: &Context, snapshot: &ObjectKey) {
+    let mut state = state(ctx);
+    if state.waiters.remove(snapshot).is_some() {
+        state.grant(ctx);
+    }
+}
 
 /// Blocks if a limit is reached. Hold the guard until the Job is created, so that the next caller counts it.
 pub(super) async fn acquire<'a>(
     ctx: &'a Context,
     mover: &Mover,
-) -> Result<Option<MutexGuard<'a, ()>>, StartError> {
-    if mover.op != names::OP_BACKUP || (repository_limit(mover) == 0 && ctx.settings.max_concurrent_jobs == 0)
+) -> Result<Option<tokio::sync::MutexGuard<'a, ()>>, StartError> {
+    if mover.op != names::OP_BACKUP
+        || (repository_limit(&mover.repository) == 0 && ctx.settings.max_concurrent_jobs == 0)
     {
         return Ok(None);
     }
-    // Waiting backups poll, so the API server is asked only once the cache shows a free slot.
-    check(ctx, mover, &ctx.cache.jobs(|job| counts(job, mover)))?;
+    let key = &mover.owner.key;
+    request_slot(ctx, mover).inspect_err(|_| keep(ctx, key))?;
     let guard = ctx.locks.backup_job_limit.lock().await;
     let api: Api<JobView> = Api::all(ctx.client.clone());
-    let mut running = Vec::new();
-    for op in COUNTED {
-        let params = ListParams::default().labels(&format!("{}={op}", names::OP_LABEL));
-        let jobs = read::list(&api, &params).await?;
-        running.extend(jobs.into_iter().filter(|job| counts(job, mover)).map(Arc::new));
-    }
-    check(ctx, mover, &running)?;
+    let selector = format!("{} in ({})", names::OP_LABEL, COUNTED.join(","));
+    // Succeeded Jobs stay for an hour, and would make each list longer than the last.
+    let params = ListParams::default()
+        .labels(&selector)
+        .fields("status.successful=0");
+    let mut jobs = read::list(&api, &params).await?;
+    jobs.retain(|job| counts(job) && job.key() != mover.key());
+    let slots: Vec<_> = jobs.iter().map(Slot::of_job).collect();
+    check(ctx, &mover.repository, &slots).inspect_err(|_| {
+        // A Job, such as a restore, has taken the slot. No second grant will requeue this Snapshot.
+        keep(ctx, key);
+        ctx.queues
+            .snapshots
+            .add_after(key.clone(), Duration::from_secs(5));
+    })?;
     Ok(Some(guard))
 }
 
-fn repository_limit(mover: &Mover) -> u32 {
-    let concurrency = mover.repository.spec.concurrency.as_ref();
-    concurrency.map_or(0, |c| c.max_concurrent_jobs)
+/// Adds the backup to the wait list, and blocks unless it has been granted a slot.
+fn request_slot(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
+    let (mut state, key) = (state(ctx), &mover.owner.key);
+    state.sequence += 1;
+    let (arrival, granted) = state
+        .waiters
+        .get(key)
+        .map_or((state.sequence, false), |w| (w.arrival, w.granted));
+    let repository = mover.repository.clone().into();
+    state.waiters.insert(
+        key.clone(),
+        Waiter {
+            repository,
+            arrival,
+            granted,
+            keep: false,
+        },
+    );
+    let slots = state.grant(ctx);
+    if state.waiters.get(key).is_some_and(|waiter| waiter.granted) {
+        return Ok(());
+    }
+    check(ctx, &mover.repository, &slots)
 }
 
-fn counts(job: &JobView, mover: &Mover) -> bool {
-    job.label(names::OP_LABEL).is_some_and(|op| COUNTED.contains(&op))
-        && !job.is_terminal()
-        && job.key() != mover.key()
+fn repository_limit(repository: &RepositoryView) -> u32 {
+    repository
+        .spec
+        .concurrency
+        .as_ref()
+        .map_or(0, |c| c.max_concurrent_jobs)
 }
 
-fn check(ctx: &Context, mover: &Mover, running: &[Arc<JobView>]) -> Result<(), StartError> {
-    let repository = &mover.repository;
-    let same_repository = running.iter().filter(|job| {
-        let id = job
-            .annotation(names::WRITES_TO)
-            .or(job.annotation(names::READS_FROM));
-        id == repository.unique_id()
-            && access::check_namespace(&ctx.cache, repository, &job.key().namespace).is_ok()
+fn counts(job: &JobView) -> bool {
+    job.label(names::OP_LABEL).is_some_and(|op| COUNTED.contains(&op)) && !job.is_terminal()
+}
+
+fn check(ctx: &Context, repository: &RepositoryView, slots: &[Slot]) -> Result<(), StartError> {
+    let same_repository = slots.iter().filter(|slot| {
+        slot.unique_id.as_deref() == repository.unique_id()
+            && access::check_namespace(&ctx.cache, repository, &slot.namespace).is_ok()
     });
     for (count, limit, setting) in [
         (
             same_repository.count(),
-            repository_limit(mover),
+            repository_limit(repository),
             "the repository's spec.concurrency.maxConcurrentJobs",
         ),
         (
-            running.len(),
+            slots.len(),
             ctx.settings.max_concurrent_jobs,
             "the Helm value maxConcurrentJobs",
         ),

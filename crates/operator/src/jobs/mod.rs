@@ -19,7 +19,7 @@ mod cache_volume;
 pub mod colocation;
 pub mod exec;
 mod lifecycle;
-mod limits;
+pub mod limits;
 mod mirror;
 mod mover;
 pub mod output;
@@ -44,7 +44,7 @@ pub(crate) use prerequisites::Credentials;
 pub use prerequisites::check_prerequisites;
 pub use source::Source;
 pub use staging::reclaim_staged_volumes;
-pub use stuck::replace_if_outdated;
+pub use stuck::{is_outdated, replace_if_outdated};
 
 use holdfast_api::names;
 use kube::api::ObjectMeta;

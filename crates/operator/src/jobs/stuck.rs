@@ -103,6 +103,18 @@ pub fn settings_hash(image: &str, repository: &RepositoryView, spec: Option<&Mov
     short_hash(&settings.to_string())
 }
 
+/// Whether the image, repository settings or mover settings have changed since the Job was created.
+pub fn is_outdated(
+    ctx: &Context,
+    job: &JobView,
+    repository: &RepositoryView,
+    spec: Option<&MoverSpec>,
+) -> bool {
+    let current = settings_hash(&ctx.settings.mover_image, repository, spec);
+    job.annotation(names::SETTINGS_HASH)
+        .is_some_and(|hash| hash != current)
+}
+
 /// Deletes a Job whose pod has not started if its settings have changed, because a pod template is immutable.
 /// Returns whether it did; the controller then creates the Job again.
 pub async fn replace_if_outdated(
@@ -111,12 +123,7 @@ pub async fn replace_if_outdated(
     repository: &RepositoryView,
     spec: Option<&MoverSpec>,
 ) -> Result<bool, Error> {
-    let current = settings_hash(&ctx.settings.mover_image, repository, spec);
-    let changed = job
-        .job
-        .annotation(names::SETTINGS_HASH)
-        .is_some_and(|hash| hash != current);
-    if !changed
+    if !is_outdated(ctx, &job.job, repository, spec)
         || job.is_finished()
         || startup_obstacle(job).is_none()
         || !job.is_past_startup(ctx.clock.now())

@@ -17,6 +17,7 @@ use serde_json::json;
 const RECORDS: &str = "records";
 /// The key for the record count excluding running backups.
 const ARTIFACTS: &str = "artifacts";
+const UNWRITTEN: &str = "unwritten";
 const REBUILT_AT: &str = "ledgerRebuiltAt";
 
 /// Number of records.
@@ -26,6 +27,8 @@ pub struct RecordCounts {
     pub records: u64,
     /// Records excluding running backups; `None` in markers written by an older version.
     pub artifacts: Option<u64>,
+    /// Records of a first start that exist only in memory. The other counts exclude them.
+    pub unwritten: u64,
 }
 
 impl RecordCounts {
@@ -33,18 +36,21 @@ impl RecordCounts {
     #[must_use]
     pub fn of(ctx: &QuotaContext) -> Self {
         let number = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-        ctx.ledger.read(|ledger| Self {
-            records: number(ledger.len()),
-            artifacts: Some(number(ledger.artifacts())),
+        ctx.ledger.read_with_unwritten(|ledger, unwritten| Self {
+            records: number(ledger.len().saturating_sub(unwritten)),
+            artifacts: Some(number(ledger.artifacts().saturating_sub(unwritten))),
+            unwritten: number(unwritten),
         })
     }
 
-    /// Whether the marker must be updated immediately: the ledger became empty or non-empty, or a legitimate
-    /// removal could later be mistaken for a loss.
+    /// Whether the marker must be updated immediately: the ledger became empty or non-empty, a first start
+    /// began or ended, or a legitimate removal could later be mistaken for a loss.
     #[must_use]
     pub fn is_urgent(self, stored: Option<Self>) -> bool {
         stored.is_none_or(|stored| {
-            (stored.records == 0) != (self.records == 0) || self.artifacts < stored.artifacts
+            (stored.records == 0) != (self.records == 0)
+                || (stored.unwritten == 0) != (self.unwritten == 0)
+                || self.artifacts < stored.artifacts
         })
     }
 }
@@ -54,6 +60,8 @@ impl RecordCounts {
 pub enum Integrity {
     /// No marker exists.
     FirstStart,
+    /// The previous leader stopped during a first start, before it had written every record.
+    Interrupted,
     /// No record is missing.
     Intact,
     /// Some records are missing.
@@ -66,6 +74,14 @@ pub enum Integrity {
         /// The last stored record count.
         records: u64,
     },
+}
+
+impl Integrity {
+    /// Whether the Backups that predate quota accounting still have to be recorded.
+    #[must_use]
+    pub fn is_first_start(self) -> bool {
+        matches!(self, Self::FirstStart | Self::Interrupted)
+    }
 }
 
 fn evaluate(marker: Option<RecordCounts>, now: RecordCounts) -> Integrity {
@@ -83,6 +99,8 @@ fn evaluate(marker: Option<RecordCounts>, now: RecordCounts) -> Integrity {
         .saturating_sub(now.artifacts.unwrap_or(u64::MAX));
     if missing > 0 {
         Integrity::PartlyLost { missing }
+    } else if before.unwritten > 0 && now.unwritten == 0 {
+        Integrity::Interrupted
     } else {
         Integrity::Intact
     }
@@ -100,6 +118,7 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
         RecordCounts {
             records: stored(RECORDS).unwrap_or_default(),
             artifacts: stored(ARTIFACTS),
+            unwritten: stored(UNWRITTEN).unwrap_or_default(),
         }
     });
     let now = RecordCounts::of(ctx);
@@ -107,6 +126,12 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
     let uid = marker.and_then(|marker| marker.metadata.uid);
     match integrity {
         Integrity::FirstStart | Integrity::Intact => {}
+        Integrity::Interrupted => {
+            let note = "Holdfast stopped before it had created an Artifact for every existing Backup, and \
+                        continues now. Backups that had no Artifact and were deleted in the meantime do not \
+                        count against the backup quota. Configure a BackupStore to charge any data they left";
+            report_loss(ctx, uid, "FirstStartInterrupted", note).await;
+        }
         Integrity::PartlyLost { missing } => {
             let note = format!(
                 "{missing} Artifact objects were deleted while Holdfast had no leader, so backup \
@@ -154,7 +179,7 @@ pub async fn store_counts(ctx: &QuotaContext, counts: RecordCounts) -> Result<()
     let artifacts = counts.artifacts.unwrap_or_default().to_string();
     write(
         ctx,
-        json!({ RECORDS: counts.records.to_string(), ARTIFACTS: artifacts }),
+        json!({ RECORDS: counts.records.to_string(), ARTIFACTS: artifacts, UNWRITTEN: counts.unwritten.to_string() }),
     )
     .await
 }
@@ -189,6 +214,7 @@ mod tests {
         RecordCounts {
             records,
             artifacts: Some(artifacts),
+            unwritten: 0,
         }
     }
 
@@ -222,6 +248,7 @@ mod tests {
         let older = RecordCounts {
             records: 7,
             artifacts: None,
+            unwritten: 0,
         };
         assert_eq!(
             evaluate(Some(older), counts(3, 3)),

@@ -141,6 +141,8 @@ impl QuotaContext {
 
     fn dispatch(&self, dirty: Dirty) {
         match dirty {
+            // The resync compares every Backup, so queueing the initial list would only cost memory and CPU.
+            Dirty::Backup(_) if !self.backlog.has_started() => {}
             Dirty::Backup(uid) => self.track(Item::Backup(uid)),
             Dirty::Job(uid) => self.track(Item::Job(uid)),
             Dirty::Namespace(name) => {

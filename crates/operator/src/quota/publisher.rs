@@ -71,6 +71,15 @@ impl QuotaContext {
         }
     }
 
+    /// Queues a namespace that has finished syncing. The first update in a leadership term is not debounced.
+    pub(super) fn queue_publish_after_sync(&self, namespace: String) {
+        if self.publish_state().quotas.contains_key(&namespace) {
+            self.queue_publish(namespace);
+        } else {
+            self.namespaces.add(namespace);
+        }
+    }
+
     /// Clears the publisher's state and metrics after leadership is lost.
     pub fn reset_publisher(&self) {
         *self.publish_state() = PublishState::default();

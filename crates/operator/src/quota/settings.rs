@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+/// The default of [`QuotaSettings::import_threshold`]. Writing fewer Artifacts takes only seconds.
+pub const IMPORT_THRESHOLD: usize = 2_000;
+
 /// Quota flags, each also available as an environment variable.
 #[derive(Debug, Clone, clap::Args)]
 pub struct QuotaArgs {
@@ -55,6 +58,8 @@ pub struct QuotaSettings {
     pub strategy_groups: BTreeSet<String>,
     /// How long usage changes are collected before a ResourceQuota is updated.
     pub debounce: Duration,
+    /// The number of Backups from which a first start publishes usage before their Artifacts are written.
+    pub import_threshold: usize,
     /// The time between backups admitted above the quota; zero disables them.
     pub floor: jiff::SignedDuration,
 }
@@ -76,6 +81,7 @@ impl QuotaSettings {
                 .chain(own)
                 .collect(),
             debounce: Duration::from_secs(1),
+            import_threshold: IMPORT_THRESHOLD,
             floor: jiff::SignedDuration::from_hours(24 * i64::from(settings.quota.floor_days)),
         }
     }

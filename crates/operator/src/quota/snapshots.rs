@@ -1,7 +1,8 @@
 //! Maintains the Artifact objects that charge Holdfast's own Snapshots to a namespace's quota, and tells the backup
 //! controllers whether a new backup fits (`docs/design.md` 4.6).
 //!
-//! A Snapshot event only queues its namespace, so a burst of events costs one comparison.
+//! A Snapshot event only queues its namespace, so a burst of events costs one comparison. A quota check reads
+//! only the Snapshots that are running or have changed since the last comparison.
 
 use super::cache::Kind;
 use super::ledger::{Item, persist};
@@ -20,6 +21,8 @@ use std::time::{Duration, Instant};
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// How often a listing is evaluated again after a write conflict.
 const MAX_ATTEMPTS: usize = 20;
+/// The most changed Snapshots that are remembered per namespace.
+const MAX_CHANGED: usize = 1_000;
 
 /// In-memory state, which is safe to lose.
 #[derive(Default)]
@@ -34,11 +37,64 @@ struct Pending {
     runs: Runs,
     /// Confirmed deletions that are not written yet.
     deleted: BTreeSet<Location>,
+    /// `None` without a backup quota, or after too many changes.
+    unrecorded: Option<Unrecorded>,
+}
+
+/// The names of the Snapshots whose Artifacts may be out of date.
+#[derive(Default, PartialEq)]
+struct Unrecorded {
+    /// Whether a comparison has covered all other Snapshots.
+    is_complete: bool,
+    /// Changed before the current comparison started.
+    comparing: BTreeSet<String>,
+    /// Changed since then.
+    changed: BTreeSet<String>,
+}
+
+impl Pending {
+    fn mark_changed(&mut self, name: &str) {
+        if let Some(unrecorded) = &mut self.unrecorded {
+            unrecorded.changed.insert(name.to_owned());
+        }
+        self.unrecorded
+            .take_if(|names| names.changed.len() + names.comparing.len() > MAX_CHANGED);
+    }
+
+    /// Returns the Snapshots that a quota check must read; `None` means all. Call before refreshing the runs: the cache
+    /// can show that a run has finished before the change is reported, so every run is marked as changed.
+    fn names_to_check(&mut self) -> Option<BTreeSet<String>> {
+        let unrecorded = self.unrecorded.as_mut()?;
+        unrecorded.changed.extend(self.runs.names().cloned());
+        unrecorded
+            .is_complete
+            .then(|| &unrecorded.changed | &unrecorded.comparing)
+    }
+
+    /// Call before reading the namespace's Snapshots.
+    fn start_comparison(&mut self, limited: bool) {
+        if limited {
+            let unrecorded = self.unrecorded.get_or_insert_default();
+            unrecorded.comparing.append(&mut unrecorded.changed);
+        } else {
+            self.unrecorded = None;
+        }
+    }
+
+    /// Call once the Artifacts match `facts`.
+    fn finish_comparison(&mut self, facts: &[SnapshotFact]) {
+        if let Some(unrecorded) = &mut self.unrecorded {
+            unrecorded.is_complete = true;
+            unrecorded.comparing.clear();
+            let running = facts.iter().filter(|fact| fact.stage == Stage::Running);
+            unrecorded.changed.extend(running.map(|fact| fact.name.clone()));
+        }
+    }
 }
 
 impl Snapshots {
-    fn facts(&self, namespace: &str) -> Option<Vec<SnapshotFact>> {
-        self.source.get()?(namespace)
+    fn facts(&self, namespace: &str, only: Option<&BTreeSet<String>>) -> Option<Vec<SnapshotFact>> {
+        self.source.get()?(namespace, only)
     }
 
     fn with<T>(&self, namespace: &str, change: impl FnOnce(&mut Pending) -> T) -> T {
@@ -79,11 +135,14 @@ pub(super) fn queue(ctx: &QuotaContext, namespace: &str) {
 
 /// Updates the Artifacts of a namespace from its Snapshots and its confirmed deletions.
 pub(super) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Next, Error> {
-    let deleted = ctx.snapshots.with(namespace, |pending| pending.deleted.clone());
-    let Some(facts) = ctx.snapshots.facts(namespace) else {
+    let limited = ctx.is_limited(namespace) == Some(true);
+    let deleted = ctx.snapshots.with(namespace, |pending| {
+        pending.start_comparison(limited);
+        pending.deleted.clone()
+    });
+    let Some(facts) = ctx.snapshots.facts(namespace, None) else {
         return Ok(Next::After(Duration::from_secs(1)));
     };
-    let limited = ctx.is_limited(namespace) == Some(true);
     let waiting = facts
         .iter()
         .filter(|fact| limited && fact.stage == Stage::Waiting)
@@ -94,6 +153,7 @@ pub(super) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
             namespace,
             limited,
             snapshots: &facts,
+            only: None,
         },
         ctx.clock.now(),
     );
@@ -110,9 +170,10 @@ pub(super) async fn reconcile(ctx: &QuotaContext, namespace: &str) -> Result<Nex
     .await?;
     ctx.snapshots.with(namespace, |pending| {
         pending.deleted.retain(|at| !deleted.contains(at));
+        pending.finish_comparison(&facts);
         if !limited {
             pending.runs = Runs::default();
-        } else if let Some(latest) = ctx.snapshots.facts(namespace) {
+        } else if let Some(latest) = ctx.snapshots.facts(namespace, pending.names_to_check().as_ref()) {
             // `facts` may predate a run that was admitted during the writes.
             pending.runs.refresh(&latest);
         }
@@ -148,12 +209,14 @@ impl SnapshotQuota for QuotaContext {
         self.snapshots.source.get_or_init(|| source);
     }
 
-    fn changed(&self, namespace: Option<&str>) {
-        let Some(namespace) = namespace else {
+    fn changed(&self, snapshot: Option<(&str, &str)>) {
+        let Some((namespace, name)) = snapshot else {
             return namespaces(self)
                 .iter()
                 .for_each(|namespace| queue(self, namespace));
         };
+        self.snapshots
+            .with(namespace, |pending| pending.mark_changed(name));
         if self.is_limited(namespace) == Some(true)
             || self
                 .ledger
@@ -195,7 +258,8 @@ impl SnapshotQuota for QuotaContext {
             self.ledger_state(namespace, Usage::default()),
         );
         let decision = self.snapshots.with(namespace, |pending| {
-            let facts = self.snapshots.facts(namespace).unwrap_or_else(|| {
+            let only = pending.names_to_check();
+            let facts = self.snapshots.facts(namespace, only.as_ref()).unwrap_or_else(|| {
                 state = LedgerState::NotYetCounted;
                 Vec::new()
             });
@@ -203,6 +267,7 @@ impl SnapshotQuota for QuotaContext {
                 namespace,
                 limited: true,
                 snapshots: &facts,
+                only: only.as_ref(),
             };
             self.ledger.read(|ledger| {
                 if let LedgerState::Current(usage) = &mut state {
@@ -224,5 +289,33 @@ impl SnapshotQuota for QuotaContext {
             .quota
             .record_decision(decision.reason(), started.elapsed());
         decision
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quota_check_reads_only_snapshots_changed_since_the_last_comparison() {
+        let names = |all: &[&str]| Some(all.iter().map(ToString::to_string).collect::<BTreeSet<_>>());
+        let mut pending = Pending::default();
+        pending.mark_changed("unlimited");
+        assert!(pending == Pending::default(), "no state without a quota");
+        pending.start_comparison(true);
+        pending.mark_changed("a");
+        assert_eq!(pending.names_to_check(), None);
+        pending.finish_comparison(&[]);
+        assert_eq!(pending.names_to_check(), names(&["a"]));
+        pending.start_comparison(true);
+        pending.mark_changed("b");
+        assert_eq!(pending.names_to_check(), names(&["a", "b"]));
+        pending.finish_comparison(&[]);
+        assert_eq!(pending.names_to_check(), names(&["b"]));
+
+        pending.start_comparison(true);
+        (0..MAX_CHANGED).for_each(|n| pending.mark_changed(&n.to_string()));
+        pending.finish_comparison(&[]);
+        assert_eq!(pending.names_to_check(), None, "changes were dropped");
     }
 }

@@ -79,6 +79,7 @@ pub fn start(ctx: &Arc<QuotaContext>, end: &CancellationToken) -> JoinSet<()> {
         });
     }
     set.spawn(resync_on_leadership(Arc::clone(ctx), end.clone()));
+    set.spawn(ledger::import::run(Arc::clone(ctx), end.clone()));
     set.spawn(inventory::run(Arc::clone(ctx), end.clone()));
     set.spawn(run_periodic(Arc::clone(ctx), end.clone()));
     set
@@ -104,7 +105,7 @@ async fn resync_on_leadership(ctx: Arc<QuotaContext>, end: CancellationToken) {
                 match marker::compare(&ctx).await {
                     Ok(found) => {
                         let started = Instant::now();
-                        let pending = resync(&ctx);
+                        let pending = resync(&ctx, found.is_first_start());
                         let records = ctx.ledger.read(|ledger| ledger.len());
                         tracing::info!(?found, records, pending, took = ?started.elapsed(), "initial quota sync completed");
                         resynced_in = Some(now);
@@ -149,12 +150,16 @@ async fn run_periodic(ctx: Arc<QuotaContext>, end: CancellationToken) {
             marked = None;
             continue;
         }
-        let records = ctx.ledger.read(|ledger| ledger.len());
+        let (records, unwritten) = ctx
+            .ledger
+            .read_with_unwritten(|ledger, unwritten| (ledger.len() - unwritten, unwritten));
         let resynced = ctx.cache.is_complete() && ctx.backlog.has_resynced();
         let stalled_now = ctx.stalled_kinds();
-        ctx.metrics
-            .quota
-            .ledger(records, ctx.backlog.len(), resynced && stalled_now.is_empty());
+        ctx.metrics.quota.ledger(
+            records,
+            ctx.backlog.len() + unwritten,
+            resynced && stalled_now.is_empty(),
+        );
         if stalled_now != stalled {
             if stalled_now.is_empty() {
                 tracing::info!("quota watches recovered");

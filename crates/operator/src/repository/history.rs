@@ -72,10 +72,12 @@ impl Stored {
 
 /// Deletes the histories that have no Snapshot and have not changed for a day.
 pub async fn expire(ctx: &Context, now: Timestamp) -> Result<(), Error> {
-    let used: BTreeSet<String> = keys(&ctx.cache.all_snapshots())
-        .iter()
-        .map(|key| name(key))
-        .collect();
+    let mut sources = BTreeSet::new();
+    for view in ctx.cache.all_snapshots() {
+        sources.extend(key(&view));
+        tokio::task::coop::consume_budget().await;
+    }
+    let used: BTreeSet<String> = sources.iter().map(|key| name(key)).collect();
     let api = ctx.api::<PartialObjectMeta<ConfigMap>>(&ctx.settings.namespace);
     for map in api
         .list(&ListParams::default().labels(names::HISTORY_LABEL))

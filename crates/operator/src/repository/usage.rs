@@ -2,6 +2,7 @@
 //! Does nothing if quota is disabled.
 
 use crate::cache::Cache;
+use crate::cache::keys::ObjectKey;
 use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::runtime::snapshot_quota::SnapshotQuota;
@@ -18,13 +19,16 @@ use std::sync::Arc;
 /// Makes this operator's Snapshots count against backup quotas. Call before the controllers start.
 pub fn connect(ctx: &Context, quota: Arc<dyn SnapshotQuota>) {
     let cache = Arc::clone(&ctx.cache);
-    quota.connect(Box::new(move |namespace| {
+    quota.connect(Box::new(move |namespace, only| {
         cache.is_synced().then(|| {
-            cache
-                .snapshots_in(namespace)
-                .iter()
-                .map(|view| fact(&cache, view))
-                .collect()
+            let views = match only {
+                None => cache.snapshots_in(namespace),
+                Some(names) => names
+                    .iter()
+                    .filter_map(|name| cache.snapshot(&ObjectKey::new(namespace, name)))
+                    .collect(),
+            };
+            views.iter().map(|view| fact(&cache, view)).collect()
         })
     }));
     ctx.quota.get_or_init(|| quota);

@@ -17,6 +17,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+/// Reads the clock that tokio's timers use, which tests can pause.
+fn monotonic_now() -> Instant {
+    tokio::time::Instant::now().into_std()
+}
+
 /// Leader election flags.
 #[derive(Debug, Clone, clap::Args)]
 pub struct LeaderArgs {
@@ -108,7 +113,7 @@ impl Leadership {
                 Role::Standby => None,
                 Role::Leader { term } => Some(Term {
                     number: term,
-                    since: Instant::now(),
+                    since: monotonic_now(),
                     takeover: Takeover::Quiet,
                 }),
             }),
@@ -126,14 +131,14 @@ impl Leadership {
     /// Leadership without a Lease, for tests.
     #[must_use]
     pub fn always() -> Self {
-        let until = Instant::now() + Duration::from_secs(365 * 86_400);
+        let until = monotonic_now() + Duration::from_secs(365 * 86_400);
         Self::new(Some(until), Role::Leader { term: 1 })
     }
 
     /// Whether this replica is the leader right now.
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.until().is_some_and(|until| Instant::now() < until)
+        self.until().is_some_and(|until| monotonic_now() < until)
     }
 
     /// The current term, if this replica is the leader.
@@ -189,7 +194,7 @@ impl Leadership {
             // Set the term first, so that it is visible as soon as `is_leader` is true.
             *self.0.term.lock().unwrap_or_else(PoisonError::into_inner) = Some(Term {
                 number: *terms + 1,
-                since: Instant::now(),
+                since: monotonic_now(),
                 takeover,
             });
         }
@@ -209,7 +214,7 @@ impl Leadership {
         loop {
             match self.until() {
                 None => std::future::pending::<()>().await,
-                Some(until) if Instant::now() >= until => return,
+                Some(until) if monotonic_now() >= until => return,
                 Some(until) => tokio::time::sleep_until(until.into()).await,
             }
         }
@@ -315,7 +320,7 @@ impl<S: LeaseStore> Candidate<S> {
         if !ours {
             self.read().await?;
         }
-        let now = Instant::now();
+        let now = monotonic_now();
         let step = decide(
             &self.me,
             &self.view,
@@ -341,7 +346,7 @@ impl<S: LeaseStore> Candidate<S> {
         let takeover = self.view.takeover(&self.me, step);
         match self.store.put(&record).await {
             Ok(stored) => {
-                self.view.observe(Some(stored), Instant::now());
+                self.view.observe(Some(stored), monotonic_now());
                 self.won(now, step, takeover);
                 Ok(self.settings.renew_period())
             }
@@ -355,7 +360,7 @@ impl<S: LeaseStore> Candidate<S> {
 
     async fn read(&mut self) -> Result<(), StoreError> {
         let record = self.store.get().await?;
-        self.view.observe(record, Instant::now());
+        self.view.observe(record, monotonic_now());
         let other = self
             .view
             .record()
@@ -369,7 +374,7 @@ impl<S: LeaseStore> Candidate<S> {
 
     fn won(&mut self, sent: Instant, step: Step, takeover: Takeover) {
         let until = sent + self.settings.renew_deadline();
-        if Instant::now() >= until {
+        if monotonic_now() >= until {
             return; // The renewal has already expired.
         }
         let was_leader = self.leadership.is_leader();

@@ -1,5 +1,6 @@
 use super::*;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::time::Instant;
 
 const TICK: Duration = Duration::from_millis(40);
 
@@ -113,7 +114,7 @@ impl Process {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn takeover_is_immediate_after_release_and_delayed_after_crash() {
     let store = Memory::default();
     let first = start(&store, "first");
@@ -147,7 +148,7 @@ async fn takeover_is_immediate_after_release_and_delayed_after_crash() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn failed_renewals_end_the_term_and_recovery_starts_a_new_one() {
     for hang in [true, false] {
         let store = Memory::default();
@@ -167,7 +168,7 @@ async fn failed_renewals_end_the_term_and_recovery_starts_a_new_one() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn one_hung_attempt_does_not_cost_the_lease() {
     let store = Memory::default();
     let process = start(&store, "me");
@@ -180,7 +181,7 @@ async fn one_hung_attempt_does_not_cost_the_lease() {
     assert!(process.leadership.is_leader());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_conflict_with_another_holder_ends_the_leadership_at_once() {
     let store = Memory::default();
     let process = start(&store, "me");
@@ -201,7 +202,7 @@ async fn a_conflict_with_another_holder_ends_the_leadership_at_once() {
     assert_eq!(store.holder().as_deref(), Some("other"), "not overwritten");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn exactly_one_candidate_leads() {
     let store = Memory::default();
     let all: Vec<Process> = (0..8).map(|n| start(&store, &format!("replica-{n}"))).collect();
@@ -222,7 +223,7 @@ async fn exactly_one_candidate_leads() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_recreates_deleted_lease() {
     let store = Memory::default();
     let first = start(&store, "first");
@@ -244,7 +245,7 @@ fn identities_differ() {
 #[tokio::test(start_paused = true)]
 async fn fenced_write_is_cancelled_when_lease_expires() {
     let leadership = Leadership::new(
-        Some(Instant::now() + Duration::from_secs(10)),
+        Some(monotonic_now() + Duration::from_secs(10)),
         Role::Leader { term: 1 },
     );
     assert_eq!(leadership.fence(async { 1 }).await, Ok(1));

@@ -3,7 +3,7 @@
 //!
 //! A controller registers a scan before creating its Job. The leader accepts chunks only from the mover
 //! ServiceAccount of that namespace, authenticates before reading them, and limits their total size. An
-//! incomplete listing is discarded.
+//! incomplete listing is discarded. When a limit is reached, the namespace that uses the most gives way.
 
 use super::leader::Leadership;
 use super::progress::RestoreTracker;
@@ -17,6 +17,7 @@ use axum::{Json, Router};
 use holdfast_api::names::MOVER_SERVICE_ACCOUNT;
 use holdfast_protocol::chunks::{Assembly, CHUNK_LIMIT, InvalidScan, ListedSnapshot};
 use holdfast_protocol::restore::Progress;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -64,7 +65,7 @@ struct Scan {
     registered: Instant,
     assembly: Assembly,
     sizes: BTreeMap<u32, usize>,
-    /// One upload at a time, so that a tenant with a mover token cannot occupy all of [`MAX_BODIES`].
+    /// One upload at a time per namespace, so that a tenant with a mover token cannot occupy all of [`MAX_BODIES`].
     uploads: Arc<Semaphore>,
 }
 
@@ -79,6 +80,24 @@ impl Scans {
         let gone = self.known.remove(scan)?;
         self.bytes -= gone.bytes();
         Some(gone)
+    }
+
+    /// Drops a scan of the namespace with the highest total `cost`, if that exceeds the total of `namespace` plus `wanted`.
+    /// A tenant can abandon any number of scans by deleting their Jobs, and must not starve other namespaces.
+    fn make_room(&mut self, namespace: &str, wanted: usize, cost: fn(&Scan) -> usize) -> Option<Scan> {
+        let mut totals: HashMap<&str, usize> = HashMap::new();
+        for scan in self.known.values() {
+            *totals.entry(&scan.namespace).or_default() += cost(scan);
+        }
+        let total = |namespace: &str| totals.get(namespace).copied().unwrap_or_default();
+        let larger = self
+            .known
+            .iter()
+            .filter(|(_, scan)| total(&scan.namespace) > total(namespace) + wanted);
+        let (id, _) =
+            larger.max_by_key(|(_, scan)| (total(&scan.namespace), cost(scan), Reverse(scan.registered)))?;
+        let id = id.clone();
+        self.remove(&id)
     }
 
     fn expire(&mut self, now: Instant) {
@@ -118,15 +137,16 @@ impl Results {
             return Ok(());
         }
         scans.remove(scan);
-        if scans.known.len() >= MAX_SCANS {
+        if scans.known.len() >= MAX_SCANS && scans.make_room(namespace, 1, |_| 1).is_none() {
             return Err(TooManyScans);
         }
+        let sibling = scans.known.values().find(|known| known.namespace == namespace);
         let fresh = Scan {
             namespace: namespace.to_owned(),
             registered: now,
             assembly: Assembly::default(),
             sizes: BTreeMap::new(),
-            uploads: Arc::new(Semaphore::new(1)),
+            uploads: sibling.map_or_else(|| Arc::new(Semaphore::new(1)), |known| Arc::clone(&known.uploads)),
         };
         scans.known.insert(scan.to_owned(), fresh);
         Ok(())
@@ -205,6 +225,9 @@ impl Results {
 
     fn push(&self, scan: &str, namespace: &str, number: u32, body: Vec<u8>) -> Result<(), Rejection> {
         let mut scans = self.scans();
+        if scans.bytes + body.len() > TOTAL_LIMIT {
+            scans.make_room(namespace, body.len(), Scan::bytes);
+        }
         let total = scans.bytes;
         let known = scans
             .known

@@ -90,6 +90,20 @@ fn the_number_of_scans_is_bounded() {
 }
 
 #[test]
+fn one_namespace_cannot_occupy_all_scans_or_uploads() {
+    let results = results();
+    let register = |namespace: &str| {
+        (0..MAX_SCANS)
+            .filter(|n| results.expect(&format!("{namespace}{n}"), namespace).is_ok())
+            .count()
+    };
+    assert_eq!([register("a"), register("b")], [MAX_SCANS, MAX_SCANS / 2]);
+    assert_eq!(results.expect("one more", "a"), Err(TooManyScans));
+    let uploads = |scan| results.check(scan, "b", Instant::now()).expect("registered");
+    assert!(Arc::ptr_eq(&uploads("b0"), &uploads("b1")));
+}
+
+#[test]
 fn the_bytes_of_all_scans_together_are_bounded() {
     let results = results();
     let body = vec![b' '; 16 * 1024 * 1024];
@@ -106,6 +120,11 @@ fn the_bytes_of_all_scans_together_are_bounded() {
     }
     assert_eq!(taken, TOTAL_LIMIT);
     assert_eq!(results.scans().bytes, TOTAL_LIMIT);
+    results.expect("other", "b").expect("registered");
+    results
+        .push("other", "b", 0, body)
+        .expect("namespace a gives way");
+    assert!(results.scans().bytes < TOTAL_LIMIT);
 }
 
 #[test]

@@ -7,17 +7,21 @@ use futures::future::BoxFuture;
 use holdfast_core::quota::Location;
 use holdfast_core::quota::admission::Decision;
 use holdfast_core::quota::snapshots::{Listing, Run, SnapshotFact};
+use std::collections::BTreeSet;
 
-/// Returns the cached Snapshots of a namespace, or `None` until the cache has synced.
-pub type SnapshotSource = Box<dyn Fn(&str) -> Option<Vec<SnapshotFact>> + Send + Sync>;
+/// Returns the cached Snapshots of a namespace, only those with the given names if any are given.
+/// Returns `None` until the cache has synced.
+pub type SnapshotSource =
+    Box<dyn Fn(&str, Option<&BTreeSet<String>>) -> Option<Vec<SnapshotFact>> + Send + Sync>;
 
 /// Quota accounting as the backup controllers see it.
 pub trait SnapshotQuota: Send + Sync {
     /// Starts charging the Snapshots of `source`. Call once, before the controllers start.
     fn connect(&self, source: SnapshotSource);
 
-    /// Reports that Snapshots changed in a namespace, or in any namespace if `None`. Does not block.
-    fn changed(&self, namespace: Option<&str>);
+    /// Reports the namespace and name of a Snapshot after each change in the cache, or `None` after a relist.
+    /// Does not block.
+    fn changed(&self, snapshot: Option<(&str, &str)>);
 
     /// Reports that a delete Job confirmed the absence of a snapshot. Does not block. If a restart loses the report, the
     /// scan that follows every delete Job frees the quota.

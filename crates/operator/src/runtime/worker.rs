@@ -44,6 +44,8 @@ pub(crate) async fn work<K, F, Fut>(
         let (next, failure) = classify(kind, &key, catch_panic(reconcile(key.clone())).await);
         metrics.reconciled(kind, begin.elapsed(), failure);
         queue.done(key, next);
+        // Most reconciles of a resync never wait, and would otherwise starve the renewal of the leader Lease.
+        tokio::task::coop::consume_budget().await;
     }
 }
 

@@ -106,6 +106,7 @@ impl TestOperator {
                     streaming_lists: false,
                     strategy_groups: BTreeSet::from([names::STRATEGY_GROUP.to_owned()]),
                     debounce: Duration::from_secs(1),
+                    import_threshold: quota::settings::IMPORT_THRESHOLD,
                     floor: jiff::SignedDuration::ZERO,
                 };
                 let config = client_config().await;

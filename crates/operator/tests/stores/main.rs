@@ -5,6 +5,7 @@ mod scripted;
 
 use holdfast_api::ledger::scope::{place, scope};
 use holdfast_api::ledger::{BackupStore, BackupStoreSpec};
+use holdfast_core::quota::References;
 use holdfast_core::quota::capability::{CONSERVATIVE, DeclaredBy, EffectiveCapabilities};
 use holdfast_core::quota::inventory::{HeldReason, Outcome, evaluate, pending_release};
 use holdfast_core::quota::record::{Application, BackupEntry, Reason, Record, Size, Subject, Times};
@@ -123,7 +124,7 @@ fn record(name: &str, key: &str) -> Record {
             capabilities: CONSERVATIVE,
             from: DeclaredBy::Unknown,
         },
-        backups: BTreeMap::from([(
+        backups: References::from_iter([(
             format!("uid-{name}"),
             BackupEntry {
                 name: name.to_owned(),
@@ -131,7 +132,7 @@ fn record(name: &str, key: &str) -> Record {
                 reported: None,
             },
         )]),
-        application: Application::default(),
+        application: Application::default().into(),
         job: None,
         namespace_uid: None,
         storage: None,

@@ -181,9 +181,15 @@ async fn finished_job_is_recorded_before_large_wave_is_marked() {
     assert_eq!(marked(), 700);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn preflight_finds_uncached_snapshot_with_same_id() {
+    use holdfast_operator::cache::{Change, Kind};
     let fixture = Fixture::new(10);
+    // During a relist, the cache can show the assignment and still lack an older Snapshot.
+    fixture
+        .ctx
+        .cache
+        .apply(Change::ListBegins(Kind::Snapshot), jiff::Timestamp::now());
     fixture.snapshot("a", json!({}));
     let mut twin = fixture.server.get(&snapshot_path("a")).unwrap();
     twin["metadata"]["name"] = json!("twin");

@@ -231,6 +231,8 @@ async fn case_70_new_deletion_waits_for_active_job() {
 async fn case_72_design_job_is_kept_until_all_outcomes_are_recorded() {
     let trouble = StatusCode::INTERNAL_SERVER_ERROR;
     for (rejected, with, kept) in [
+        ("snapshots/a", trouble, true),
+        // A webhook keeps the finalizer, and the outcome cannot be recorded.
         ("snapshots/a/status", trouble, true),
         // A webhook keeps the finalizer.
         ("snapshots/a", StatusCode::FORBIDDEN, false),
@@ -242,9 +244,13 @@ async fn case_72_design_job_is_kept_until_all_outcomes_are_recorded() {
         fixture.reconcile().await;
         let (path, _) = fixture.job().unwrap();
         fixture.finish(&path, Some("DD"), None);
-        fixture
-            .server
-            .on_write(move |write, _| write.path.ends_with(rejected).then_some(with));
+        fixture.server.on_write(move |write, _| {
+            let webhook = write
+                .path
+                .ends_with("snapshots/a")
+                .then_some(StatusCode::FORBIDDEN);
+            write.path.ends_with(rejected).then_some(with).or(webhook)
+        });
         let _ = fixture.try_reconcile().await;
         let _ = fixture.try_reconcile().await;
         assert_eq!(fixture.job().is_some(), kept, "{rejected}");

@@ -158,6 +158,23 @@ async fn cluster_repository_hold_ends_only_with_valid_acknowledgement() {
 }
 
 #[tokio::test]
+async fn removed_namespace_neither_deletes_data_nor_causes_a_hold() {
+    let fixture = shared(3);
+    fixture.tenants(&[("removed", 5), ("two", 1)]);
+    fixture.server.edit(SHARED, |r| {
+        r["spec"]["allowedNamespaces"] = json!({ "list": ["two"] })
+    });
+    fixture.reconcile().await;
+    let jobs = fixture.server.under(OPERATOR_JOBS);
+    let members = jobs
+        .iter()
+        .map(|(_, job)| &job["metadata"]["annotations"][holdfast_api::names::DELETE_MEMBERS]);
+    assert_eq!(Vec::from_iter(members), ["u-two-s0"]);
+    assert!(fixture.server.get(&path_in("removed", "s0")).is_none());
+    assert!(fixture.shared()["status"]["deletionProtection"]["heldThrough"].is_null());
+}
+
+#[tokio::test]
 async fn threshold_zero_ends_cluster_repository_hold() {
     let fixture = shared(2);
     fixture.tenants(&[("one", 2)]);

@@ -322,12 +322,13 @@ impl Fixture {
         snapshot["metadata"]["deletionTimestamp"] = json!(deleted.strftime("%Y-%m-%dT%H:%M:%SZ").to_string());
         snapshot["status"]["snapshot"]["kopiaSnapshotID"] = json!(format!("id-{name}"));
         change(&mut snapshot);
-        self.server.objects().put(&snapshot_path(name), snapshot);
+        self.server.stall_snapshot_watch();
+        self.server.put(&snapshot_path(name), snapshot);
     }
 }
 
 /// The cache holds 9 of 700 deletions, which is just below the threshold of 10.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stalled_watch_during_mass_deletion_submits_nothing() {
     let fixture = Fixture::new(10);
     for n in 0..9 {
@@ -349,7 +350,7 @@ async fn stalled_watch_during_mass_deletion_submits_nothing() {
     assert!(message.contains("backup/s"), "{message}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn uncached_deletion_in_other_repository_does_not_block() {
     let fixture = Fixture::new(10);
     fixture.snapshot("s0", json!({}));
@@ -363,19 +364,38 @@ async fn uncached_deletion_in_other_repository_does_not_block() {
     assert!(fixture.job().is_some());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn late_watch_event_counts_toward_threshold() {
     let fixture = Fixture::new(2);
     fixture.snapshot("s0", json!({}));
     fixture.deleted_uncached("s1", 1, |_| {});
-    let late = fixture.server.get(&snapshot_path("s1")).unwrap();
     let (result, ()) = tokio::join!(fixture.try_reconcile(), async {
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-        fixture.server.put(&snapshot_path("s1"), late);
+        fixture.server.resume_snapshot_watch();
     });
     result.unwrap();
     assert!(fixture.job().is_none());
     fixture.reconcile().await;
     let s0 = fixture.server.get(&snapshot_path("s0")).unwrap();
     assert_eq!(fixture.condition(&s0, "DeletionHeld").0, "True");
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_assignment_does_not_prove_that_the_cache_is_current() {
+    let fixture = Fixture::new(2);
+    fixture.snapshot("s0", json!({}));
+    fixture.reconcile().await;
+    fixture.server.remove(&fixture.job().unwrap().0);
+    fixture.deleted_uncached("s1", 1, |_| {});
+    fixture.reconcile().await;
+    assert!(fixture.job().is_none());
+
+    // The assignment now conflicts, and the stall is still reported once it has lasted.
+    fixture.deleted_uncached("s1", 3, |_| {});
+    fixture.reconcile().await;
+    let repository = fixture.server.get(&repository_path()).unwrap();
+    assert_eq!(
+        fixture.condition(&repository, "DeletionJobsFailing").1,
+        "PendingUnknown"
+    );
 }

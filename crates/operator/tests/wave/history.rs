@@ -126,6 +126,28 @@ async fn flood_of_backups_is_held_before_it_displaces_past_days() {
 }
 
 #[tokio::test]
+async fn flood_of_backups_is_held_before_it_displaces_past_hours() {
+    let mut fixture = Fixture::new(3);
+    let now: Timestamp = "2026-01-01T20:30:00Z".parse().unwrap();
+    fixture.ctx.clock = Clock::new(move || now);
+    let backup = |name: String, hours_old: i64| {
+        fixture.kept(&name);
+        let ended = now - SignedDuration::from_hours(hours_old);
+        fixture.server.edit(&snapshot_path(&name), |s| {
+            s["status"]["timing"] = json!({ "endTime": ended })
+        });
+    };
+    (0..12).for_each(|n| backup(format!("s{n}"), n));
+    keep_latest(&fixture, 12).await;
+    for n in 0..12 {
+        backup(format!("flood{n}"), 0);
+        fixture.retention().await;
+    }
+    assert_eq!(fixture.pruned_count(), 2);
+    assert!(is_true(&fixture, &policy_path(), "MassPruneHeld"));
+}
+
+#[tokio::test]
 async fn retained_prunes_are_not_counted_and_cannot_be_turned_into_deletions() {
     let fixture = with_backups(6, 1).await;
     edit_all(&fixture, 6, |s| s["spec"]["deletionPolicy"] = json!("Retain"));

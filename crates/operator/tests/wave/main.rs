@@ -4,10 +4,12 @@
 
 mod adoption;
 mod batches;
+mod cache_barrier;
 mod cases;
 mod catalog;
 mod cluster_repository;
 mod colocation;
+mod concurrency;
 mod conformance;
 mod connection;
 mod csi;
@@ -36,6 +38,7 @@ mod projection;
 mod projection_faults;
 mod prunes;
 mod quota;
+mod quota_first_start;
 mod reappeared;
 mod regressions;
 mod replication;
@@ -85,16 +88,13 @@ async fn deletion_runs_job_removes_finalizer_and_cleans_up() {
     fixture.reconcile().await;
     assert_eq!(fixture.server.writes(&Method::POST, "/jobs").len(), 1);
 
+    let writes = || fixture.server.writes(&Method::PATCH, "snapshots/a").len();
+    let before = writes();
     fixture.finish(&path, Some("D"), None);
     fixture.reconcile().await;
     assert!(fixture.server.get(&snapshot_path("a")).is_none(), "released");
     assert!(fixture.job().is_none(), "the Job should be deleted");
-    let outcome = fixture
-        .server
-        .writes(&Method::PATCH, "snapshots/a/status")
-        .pop()
-        .unwrap();
-    assert_eq!(outcome.body["status"]["deletion"]["outcome"], "Deleted");
+    assert_eq!(writes() - before, 1, "only the finalizer is patched");
     assert!(
         fixture.lease().unwrap()["metadata"]["annotations"]["kopiur.home-operations.com/lane-job"].is_null()
     );
@@ -251,6 +251,16 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
     fixture.server.edit(&repository_path(), |r| {
         r["metadata"]["annotations"]["kopiur.home-operations.com/allow-mass-deletion"] = json!(value);
     });
+    let all_writes = || {
+        let writes =
+            [Method::POST, Method::PUT, Method::PATCH, Method::DELETE].map(|m| fixture.server.writes(&m, ""));
+        writes
+            .iter()
+            .flatten()
+            .filter(|w| !w.path.contains("/events"))
+            .count()
+    };
+    let before = all_writes();
     fixture.reconcile().await;
     assert!(
         fixture.job().is_none(),
@@ -274,10 +284,40 @@ async fn an_acknowledged_wave_drains_in_batches_one_job_at_a_time() {
     assert!(fixture.server.get(&snapshot_path("s000")).is_none());
     assert!(fixture.server.get(&snapshot_path("s249")).is_none());
     let writes = fixture.server.writes(&Method::PATCH, "/snapshots/s249");
-    assert!(writes.len() <= 4, "{writes:?}");
+    assert!(writes.len() <= 3, "{writes:?}");
+    let total = all_writes() - before;
+    assert!(total <= 2 * 250 + 30, "{total} writes after the acknowledgement");
     fixture.reconcile().await;
     let repository = fixture.server.get(&repository_path()).unwrap();
     assert!(repository["status"]["deletionProtection"]["heldThrough"].is_null());
+}
+
+#[tokio::test]
+async fn outcome_is_recorded_if_the_snapshot_remains() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.snapshot("b", json!({}));
+    fixture.server.edit(&snapshot_path("a"), |a| {
+        a["metadata"]["finalizers"]
+            .as_array_mut()
+            .unwrap()
+            .push(json!("example.com/other"))
+    });
+    fixture.server.on_write(|write, _| {
+        write
+            .path
+            .ends_with("snapshots/b")
+            .then_some(StatusCode::FORBIDDEN)
+    });
+    fixture.reconcile().await;
+    fixture.finish(&fixture.job().unwrap().0, Some("DD"), None);
+    fixture.reconcile().await;
+    for name in ["a", "b"] {
+        assert_eq!(
+            fixture.server.get(&snapshot_path(name)).unwrap()["status"]["deletion"]["outcome"],
+            "Deleted"
+        );
+    }
 }
 
 #[tokio::test]

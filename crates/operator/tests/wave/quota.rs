@@ -32,22 +32,27 @@ fn ago(minutes: i64) -> Timestamp {
     Timestamp::now() - SignedDuration::from_mins(minutes)
 }
 
+pub fn install_crd(fixture: &Fixture, group: &str, kind: &str) {
+    let plural = format!("{}s", kind.to_lowercase());
+    let name = format!("{plural}.{group}");
+    fixture.server.put(
+        &format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}"),
+        json!({
+            "metadata": { "name": name },
+            "spec": {
+                "group": group, "names": { "kind": kind, "plural": plural },
+                "versions": [{ "name": "v1alpha1", "served": true }],
+            },
+            "status": { "conditions": [{ "type": "Established", "status": "True" }] },
+        }),
+    );
+}
+
 impl Cluster {
     /// Threshold 3, and a policy that keeps exactly its `count` backups `s0`, `s1`, ... of 100 bytes each.
     async fn new(count: u32, hard: Value) -> Self {
         let fixture = Fixture::new(3);
-        let name = format!("artifacts.{}", names::LEDGER_GROUP);
-        fixture.server.put(
-            &format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}"),
-            json!({
-                "metadata": { "name": name },
-                "spec": {
-                    "group": names::LEDGER_GROUP, "names": { "kind": "Artifact", "plural": "artifacts" },
-                    "versions": [{ "name": "v1alpha1", "served": true }],
-                },
-                "status": { "conditions": [{ "type": "Established", "status": "True" }] },
-            }),
-        );
+        install_crd(&fixture, names::LEDGER_GROUP, "Artifact");
         for n in 0..count {
             fixture.kept(&format!("s{n}"));
             fixture.server.edit(&snapshot_path(&format!("s{n}")), |s| {
@@ -101,7 +106,7 @@ impl Cluster {
 
     /// Bytes and count once the quota controllers are idle. The tokio clock is paused, so this takes no time.
     async fn used(&self) -> (i64, i64) {
-        self.quota.changed(Some("backup"));
+        self.quota.changed(None);
         tokio::time::sleep(Duration::from_secs(3)).await;
         assert!(
             self.quota.backlog.is_synced("backup"),
@@ -450,4 +455,14 @@ async fn each_advised_action_frees_quota_for_a_waiting_backup() {
         assert!(cluster.used().await.1 < 3, "{action}");
         assert_eq!(cluster.reconcile("a").await, "Running", "{action}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn finished_backup_counts_before_its_artifact_is_written() {
+    let mut cluster = Cluster::new(1, json!({ QUOTA_COUNT: "2" })).await;
+    cluster.keep = 9;
+    assert_eq!(cluster.request("a").await, "Running");
+    cluster.succeed("a").await;
+    assert_eq!(cluster.request("b").await, "QuotaExceeded");
+    assert_eq!(cluster.quota.usage("backup").used_count(), 1);
 }

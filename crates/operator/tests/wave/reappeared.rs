@@ -127,6 +127,18 @@ async fn batch_journals_deletions_and_schedules_verification() {
 }
 
 #[tokio::test]
+async fn snapshot_in_another_tenants_repository_cannot_hide_a_reappeared_id() {
+    let (fixture, names) = deleted(10, 1).await;
+    fixture.kept("template");
+    crate::tenant_faults::copy_to_outsider(&fixture, &snapshot_path("template"), "forged", |s| {
+        s["status"]["snapshot"]["kopiaSnapshotID"] = json!("id-s00");
+        s["status"]["resolved"] = json!({ "repository": { "name": "own" }, "uniqueId": "own" });
+    });
+    verify(&fixture, &names).await;
+    assert_eq!(reappeared(&fixture)["count"], 1);
+}
+
+#[tokio::test]
 async fn reappeared_snapshots_below_threshold_are_deleted_again() {
     let (fixture, names) = deleted(10, 3).await;
     verify(&fixture, &names[..2]).await;

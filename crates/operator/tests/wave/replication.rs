@@ -83,6 +83,27 @@ fn destination_volume(fixture: &Fixture) -> Value {
 }
 
 #[tokio::test]
+async fn rejected_job_is_replaced_when_the_source_settings_change() {
+    let fixture = kopia_fixture();
+    create(
+        &fixture,
+        json!({ "mover": { "resources": { "requests": { "cpu": "1" } } } }),
+    );
+    reconcile(&fixture).await;
+    let (path, first) = fixture.only_job();
+    crate::stuck_jobs::reject_pods(&fixture, &path, 30);
+    for replaced in [false, true] {
+        reconcile(&fixture).await;
+        reconcile(&fixture).await;
+        assert_eq!(
+            fixture.only_job().1["metadata"]["uid"] != first["metadata"]["uid"],
+            replaced
+        );
+        crate::stuck_jobs::set_limits(&fixture);
+    }
+}
+
+#[tokio::test]
 async fn due_run_copies_once_and_schedules_the_next() {
     let fixture = kopia_fixture();
     let schedule = json!({ "cron": "0 3 1 1 *", "timezone": "Asia/Kolkata", "jitter": "6h" });

@@ -54,7 +54,7 @@ fn ago(seconds: i64) -> Timestamp {
     Timestamp::now() - SignedDuration::from_secs(seconds)
 }
 
-fn reject_pods(fixture: &Fixture, job: &str, seconds: i64) {
+pub fn reject_pods(fixture: &Fixture, job: &str, seconds: i64) {
     fixture.server.set_created(job, ago(seconds));
     let event = json!({
         "metadata": { "name": "e" }, "involvedObject": { "uid": uid(fixture, job) },
@@ -63,7 +63,7 @@ fn reject_pods(fixture: &Fixture, job: &str, seconds: i64) {
     fixture.server.put("/api/v1/namespaces/backup/events/e", event);
 }
 
-fn set_limits(fixture: &Fixture) {
+pub fn set_limits(fixture: &Fixture) {
     fixture.server.edit(&repository_path(), |r| {
         r["spec"]["moverDefaults"]["resources"]["limits"]["cpu"] = json!("1");
     });
@@ -112,6 +112,28 @@ async fn rejected_job_is_replaced_only_when_its_settings_change() {
         }
         let pod = fixture.server.get(&job).unwrap()["spec"]["template"]["spec"].take();
         assert_eq!(pod["containers"][0]["resources"]["limits"]["cpu"], "1", "{kind}");
+    }
+}
+
+#[tokio::test]
+async fn delete_job_is_replaced_only_if_it_is_outdated_and_has_not_started() {
+    for (changed, started) in [(true, false), (false, false), (true, true)] {
+        let fixture = Fixture::new(10);
+        fixture.snapshot("a", Value::Null);
+        fixture.reconcile().await;
+        let (job, first) = fixture.job().unwrap();
+        reject_pods(&fixture, &job, 30);
+        if started {
+            with_sidecar(&fixture, &job, running(), running());
+        }
+        if changed {
+            set_limits(&fixture);
+        }
+        for _ in 0..3 {
+            fixture.reconcile().await;
+        }
+        let replaced = uid(&fixture, &job) != first["metadata"]["uid"];
+        assert_eq!(replaced, changed && !started, "{changed} {started}");
     }
 }
 

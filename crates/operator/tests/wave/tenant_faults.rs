@@ -5,6 +5,7 @@ use crate::server::Server;
 use axum::http::Method;
 use holdfast_api::names;
 use holdfast_operator::cache::keys::{ObjectKey, QueueKey};
+use holdfast_operator::controllers::policy;
 use holdfast_operator::runtime::clock::Clock;
 use holdfast_operator::runtime::foreign::{self, Foreign};
 use holdfast_operator::runtime::write::WriteError;
@@ -113,6 +114,20 @@ async fn malformed_objects_break_neither_the_initial_list_nor_the_watch() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn jobs_without_the_reserved_label_are_not_cached() {
+    let server = Server::watched(Clock::system(), 0);
+    for (name, label) in [("mover", names::OP_LABEL), ("forged", "other")] {
+        let labels = json!({ names::MANAGED_BY_LABEL: names::MANAGED_BY, label: names::OP_BACKUP });
+        let job = json!({ "metadata": { "name": name, "namespace": "backup", "labels": labels } });
+        server.put(&format!("{}/{name}", crate::fixture::JOBS), job);
+    }
+    let (ctx, _watches) = watching(server.client());
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let cached = ["mover", "forged"].map(|name| ctx.cache.job(&ObjectKey::new("backup", name)).is_some());
+    assert_eq!(cached, [true, false]);
+}
+
 #[tokio::test]
 async fn writer_sends_nothing_after_leadership_is_lost() {
     let fixture = Fixture::new(10);
@@ -161,7 +176,7 @@ async fn undecodable_deletion_counts_where_it_could_belong_and_blocks_nothing_el
 }
 
 /// Copies an object from namespace `backup` to namespace `outsider`, which may not use the repository.
-fn copy_to_outsider(fixture: &Fixture, path: &str, name: &str, edit: impl FnOnce(&mut Value)) {
+pub fn copy_to_outsider(fixture: &Fixture, path: &str, name: &str, edit: impl FnOnce(&mut Value)) {
     let mut object = fixture.server.get(path).unwrap();
     for (field, value) in [("namespace", "outsider"), ("name", name), ("uid", name)] {
         object["metadata"][field] = json!(value);
@@ -208,6 +223,29 @@ async fn outsider_policy_cannot_take_an_identity() {
     });
     let (cache, key) = (&fixture.ctx.cache, ObjectKey::new("backup", "p"));
     holdfast_operator::cache::identity::of(cache, &key, &cache.policy(&key).unwrap()).unwrap();
+}
+
+#[tokio::test]
+async fn outsider_policy_does_not_reveal_the_unique_id() {
+    let fixture = Fixture::new(3);
+    fixture.run("pending");
+    copy_to_outsider(&fixture, &policy_path(), "p", |p| {
+        p["spec"]["repository"]["namespace"] = json!("backup")
+    });
+    for (namespace, expected) in [("backup", json!("id")), ("outsider", Value::Null)] {
+        for _ in 0..4 {
+            policy::reconcile(&fixture.ctx, &ObjectKey::new(namespace, "p"))
+                .await
+                .unwrap();
+        }
+        let status = fixture
+            .server
+            .get(&policy_path().replace("backup", namespace))
+            .unwrap()["status"]
+            .take();
+        assert!(status["conditions"].is_array(), "{status}");
+        assert_eq!(status["resolved"]["uniqueId"], expected, "{status}");
+    }
 }
 
 #[tokio::test]

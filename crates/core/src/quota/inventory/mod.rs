@@ -220,14 +220,14 @@ fn found(record: &Record, measured: Size, complete: &CompletedListing) -> Option
             last_seen_in_listing: Some(complete.completed_at),
             ..next.times
         },
-        listing: Some(entry),
+        listing: Some(Box::new(entry)),
         ..next
     })
 }
 
 /// The updated record when the listing lacks its data; `None` if the miss does not count.
 fn missed(record: &Record, complete: &CompletedListing) -> Option<Record> {
-    let entry = record.listing.as_ref()?;
+    let entry = record.listing.as_deref()?;
     let started = complete.started_at;
     let predates_listing = record.times.recorded_at.is_some_and(|at| at < started)
         && record.times.last_backup_at.is_none_or(|at| at < started);
@@ -241,11 +241,11 @@ fn missed(record: &Record, complete: &CompletedListing) -> Option<Record> {
         && entry.store == complete.scope.store
         && entry.judged < started)
         .then(|| Record {
-            listing: Some(ListingEntry {
+            listing: Some(Box::new(ListingEntry {
                 judged: started,
                 missed: entry.missed.saturating_add(1),
                 ..entry.clone()
-            }),
+            })),
             ..record.clone()
         })
 }

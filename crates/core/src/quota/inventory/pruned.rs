@@ -43,7 +43,7 @@ pub(super) fn before_first_listing<'a>(
         .filter_map(|record| {
             let record = Record {
                 size: Size::IN_PREFIX,
-                listing: Some(presumed_listed.clone()),
+                listing: Some(Box::new(presumed_listed.clone())),
                 ..record.clone()
             };
             missed(&record, complete)
@@ -59,5 +59,5 @@ fn series(record: &Record) -> Option<(&Application, &str, &str)> {
         record.effective.capabilities.pruning,
         Pruning::Driver | Pruning::DriverOnNextRun | Pruning::Ttl
     );
-    prunes.then_some((&record.application, at.place.as_str(), directory))
+    prunes.then_some((&*record.application, at.place.as_str(), directory))
 }

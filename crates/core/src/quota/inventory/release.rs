@@ -65,7 +65,7 @@ pub(super) fn release_missing(
 ) -> Option<HeldReason> {
     let mut newest: BTreeMap<Application, Option<Timestamp>> = BTreeMap::new();
     for record in records.iter().filter(|record| misses(record, scope) == Some(0)) {
-        let time = newest.entry(record.application.clone()).or_default();
+        let time = newest.entry((*record.application).clone()).or_default();
         *time = (*time).max(record.backup_time());
     }
     // More misses mean that the record is already held, which a later backup must not undo.
@@ -74,7 +74,7 @@ pub(super) fn release_missing(
             && !record.is_prefix()
             && misses(record, scope) == Some(REQUIRED_MISSES)
             && newest
-                .get(&record.application)
+                .get(&*record.application)
                 .is_some_and(|newest| *newest > record.backup_time())
     };
     let unexpected: Vec<&Record> = records

@@ -425,5 +425,5 @@ fn application_change_updates_run_record() {
     seen(&mut ledger, &fact, 0);
     fact.application = app("other");
     seen(&mut ledger, &fact, 1);
-    assert_eq!(ledger.get("job-r").unwrap().application, app("other"));
+    assert_eq!(*ledger.get("job-r").unwrap().application, app("other"));
 }

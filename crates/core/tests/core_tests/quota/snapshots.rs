@@ -26,6 +26,8 @@ struct World {
     ledger: Ledger,
     runs: Runs,
     objects: Vec<SnapshotFact>,
+    /// The objects at the last sync, unless the operator has restarted since.
+    synced: Option<Vec<SnapshotFact>>,
     /// True sizes of the stored snapshots.
     repository: BTreeMap<Location, i64>,
     /// Admitted runs by UID, with the snapshot that each replaces.
@@ -50,6 +52,7 @@ fn tenant(snapshots: &[SnapshotFact]) -> Tenant<'_> {
         namespace: NS,
         limited: true,
         snapshots,
+        only: None,
     }
 }
 
@@ -118,6 +121,7 @@ impl World {
             snapshot,
             replaces: replaces.iter().cloned().collect(),
         };
+        let incremental = self.admit_from_changes(&quotas, run.clone());
         let decision = self.runs.admit(
             &self.ledger,
             tenant(&self.objects),
@@ -126,6 +130,9 @@ impl World {
             run,
             t(self.now),
         );
+        if let Some(incremental) = incremental {
+            assert_eq!(incremental, decision);
+        }
         let admitted = matches!(decision, Decision::Admit(_));
         if admitted {
             self.running.push((uid, replaces));
@@ -134,6 +141,35 @@ impl World {
             self.objects.pop();
         }
         admitted
+    }
+
+    /// Decides from only the Snapshots that are running or have changed since the last sync.
+    fn admit_from_changes(&self, quotas: &[Quota], run: Run) -> Option<Decision> {
+        let synced = self.synced.as_ref()?;
+        let changed = synced
+            .iter()
+            .chain(&self.objects)
+            .filter(|o| synced.contains(o) != self.objects.contains(o));
+        let names: BTreeSet<String> = changed
+            .map(|o| &o.name)
+            .chain(self.runs.names())
+            .cloned()
+            .collect();
+        let mut objects = self.objects.clone();
+        objects.retain(|o| names.contains(&o.name));
+        let tenant = Tenant {
+            only: Some(&names),
+            ..tenant(&objects)
+        };
+        let state = LedgerState::Current(self.ledger.usage(NS));
+        Some(self.runs.clone().admit(
+            &self.ledger,
+            tenant,
+            (DIMENSIONS, quotas),
+            state,
+            run,
+            t(self.now),
+        ))
     }
 
     /// If every run succeeds and prunes, the data that the operator knows about fits the limit.
@@ -169,7 +205,7 @@ impl World {
     fn restart(&mut self) {
         let rebuilt = Ledger::of(self.ledger.records().cloned());
         assert_eq!(rebuilt, self.ledger);
-        (self.runs, self.confirmed, self.crash_after) = Default::default();
+        (self.runs, self.synced, self.confirmed, self.crash_after) = Default::default();
         for (uid, _) in self.running.clone() {
             self.set_stage(&uid, Stage::Running);
         }
@@ -195,6 +231,7 @@ impl World {
 
     fn sync(&mut self) {
         let before = self.charges();
+        self.synced = Some(self.objects.clone());
         self.persist(snapshots::sync(&self.ledger, tenant(&self.objects), t(self.now)));
         let confirmed = std::mem::take(&mut self.confirmed);
         self.persist(snapshots::deleted(&self.ledger, &confirmed, t(self.now)));

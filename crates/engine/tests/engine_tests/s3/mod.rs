@@ -3,7 +3,6 @@
 //! The test server stores a bucket as a directory, so tests can tamper with objects through the filesystem.
 
 mod seaweed;
-mod weed;
 
 use crate::conformance::{self, Fixture, PASSWORD, back_up, password};
 use holdfast_engine::kopia::{Kopia, Replica};

@@ -1,56 +1,54 @@
 //! Runs the conformance suite against SeaweedFS, a production S3 server. Requires `weed` in `PATH`.
 
-use super::weed::{BUCKET, Seaweed};
-use super::{InBuckets, bucket, conformance, kopia};
+use super::{InBuckets, SECRET, bucket, conformance, kopia};
 use holdfast_engine::Engine;
 use holdfast_engine::restic::Restic;
+use holdfast_testkit::seaweed::{BUCKET, Seaweed};
+use std::net::SocketAddr;
 
-impl Seaweed {
-    /// Runs the cases that need no direct access to the storage.
-    fn conforms(&self, engine: &dyn Engine) {
-        let server = self.bucket_at;
-        let engine = InBuckets {
-            engine,
-            location: Box::new(move |directory| {
-                let prefix = format!("{}/", directory.display());
-                bucket(server, BUCKET, prefix.trim_start_matches('/'))
-            }),
-        };
-        for (name, case) in [
-            (
-                "one stable id",
-                conformance::unique_id_is_stable as fn(&dyn Engine),
-            ),
-            ("a wrong password", conformance::wrong_password_is_classified),
-            ("listed as reported", conformance::listing_matches_backup_result),
-            ("a change is stored once", conformance::changes_are_deduplicated),
-            ("deleting", conformance::delete_accepts_absent_and_duplicate_ids),
-            ("pins", conformance::pin_round_trips_and_does_not_block_delete),
-            ("a listing is fresh", conformance::listing_is_not_cached),
-            ("restoring", conformance::restore_matches_source),
-            (
-                "reclaiming",
-                conformance::maintenance_marks_only_unreferenced_data,
-            ),
-        ] {
-            println!("in a bucket of SeaweedFS: {name}");
-            case(&engine);
-        }
+/// Runs the cases that need no direct access to the storage.
+fn conforms(server: SocketAddr, engine: &dyn Engine) {
+    let engine = InBuckets {
+        engine,
+        location: Box::new(move |directory| {
+            let prefix = format!("{}/", directory.display());
+            bucket(server, BUCKET, prefix.trim_start_matches('/'))
+        }),
+    };
+    for (name, case) in [
+        (
+            "one stable id",
+            conformance::unique_id_is_stable as fn(&dyn Engine),
+        ),
+        ("a wrong password", conformance::wrong_password_is_classified),
+        ("listed as reported", conformance::listing_matches_backup_result),
+        ("a change is stored once", conformance::changes_are_deduplicated),
+        ("deleting", conformance::delete_accepts_absent_and_duplicate_ids),
+        ("pins", conformance::pin_round_trips_and_does_not_block_delete),
+        ("a listing is fresh", conformance::listing_is_not_cached),
+        ("restoring", conformance::restore_matches_source),
+        (
+            "reclaiming",
+            conformance::maintenance_marks_only_unreferenced_data,
+        ),
+    ] {
+        println!("in a bucket of SeaweedFS: {name}");
+        case(&engine);
     }
 }
 
 #[test]
 fn restic_keeps_a_repository_in_seaweedfs() {
-    if let Some(server) = Seaweed::start() {
-        server.conforms(&Restic);
+    if let Some(server) = Seaweed::start(SECRET) {
+        conforms(server.address, &Restic);
     }
 }
 
 #[test]
 fn kopia_keeps_a_repository_in_seaweedfs() {
     if let Some(kopia) = kopia()
-        && let Some(server) = Seaweed::start()
+        && let Some(server) = Seaweed::start(SECRET)
     {
-        server.conforms(&kopia);
+        conforms(server.address, &kopia);
     }
 }

@@ -136,6 +136,8 @@ impl Reconciler<'_> {
         } else if let Some(batch) = &plan.submit {
             self.submit_batch(&batch.repository, Candidate::Pending(batch))
                 .await?;
+        } else if self.job_is_slow() {
+            self.cancel_outdated_jobs().await?;
         }
         let idle = exclusive::resume_writers(!self.observed.jobs.is_empty(), plan.submit.is_some());
         if let Some(backups) = Backups::of(self.ctx, self.key) {

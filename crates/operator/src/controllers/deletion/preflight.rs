@@ -1,14 +1,14 @@
 //! Re-reads from the API server everything that a deletion depends on, just before the delete Job is created, so that a
 //! stale cache cannot cause data loss (`docs/design.md` 3.5).
 //!
-//! This covers the repository objects, the Snapshots' schedules, policies and namespaces, and one list of all Snapshots.
-//! Any read error ends the reconcile. The Snapshots to delete are checked by resourceVersion when they are assigned to
-//! the Job.
+//! This covers the repository objects and the Snapshots' schedules, policies and namespaces. Snapshots are too many to
+//! list for every Job, so the controller instead waits until the cache shows a write that it has just made (ADR 22).
+//! Any read error ends the reconcile.
 
-use crate::cache::CachedNamespace;
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::queue::{Observed, Uncached, UnseenDeletion};
 use crate::cache::views::SnapshotView;
+use crate::cache::{CachedNamespace, Term};
 use crate::context::{Context, Error};
 use crate::repository::status;
 use crate::runtime::decode::Decoded;
@@ -23,6 +23,9 @@ use kube::core::PartialObjectMeta;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
+/// How long to wait for the watch to deliver a write before listing all Snapshots instead.
+const BARRIER_SECONDS: u32 = 5;
+
 /// Reads the queue's repository objects.
 pub async fn read_repositories(
     ctx: &Context,
@@ -36,10 +39,9 @@ pub async fn read_repositories(
     Ok(())
 }
 
-/// Reads the objects related to the batch's Snapshots.
+/// Reads the objects related to the batch's Snapshots. Each namespace is read only once per batch.
 pub async fn read_related(
     ctx: &Context,
-    key: &QueueKey,
     observed: &Observed,
     batch: &Batch,
     uncached: &mut Uncached,
@@ -49,7 +51,6 @@ pub async fn read_related(
         .iter()
         .filter_map(|uid| observed.views.get(uid))
         .collect();
-    read_snapshots(ctx, key, &members, uncached).await?;
     let job_namespace = batch.repository.namespace().unwrap_or(&ctx.settings.namespace);
     let mut namespaces = BTreeSet::from([job_namespace.to_owned()]);
     let (mut schedules, mut policies) = (BTreeSet::new(), BTreeSet::new());
@@ -68,6 +69,7 @@ pub async fn read_related(
         uncached.policies.insert(key, policy);
     }
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
+    namespaces.retain(|name| !uncached.namespaces.contains_key(name));
     for name in namespaces {
         let state = match find(&api, &name).await? {
             None => CachedNamespace::Absent,
@@ -79,9 +81,42 @@ pub async fn read_related(
     Ok(())
 }
 
+/// Makes the next decision see every Snapshot change that preceded the writes that returned `written`. These writes must
+/// have changed the resourceVersion. Lists all Snapshots if there is no such write or the watch delivers none in time.
+pub async fn synchronize_snapshots(
+    ctx: &Context,
+    key: &QueueKey,
+    members: &[&Arc<SnapshotView>],
+    written: &[Arc<SnapshotView>],
+    uncached: &mut Uncached,
+) -> Result<(), Error> {
+    let caught_up = || written.iter().any(|view| ctx.cache.has_caught_up_with(view));
+    if written.is_empty() || !wait_until(BARRIER_SECONDS, caught_up).await {
+        tracing::info!(queue = %key, "cannot prove that the cache is current; listing all Snapshots");
+        return read_snapshots(ctx, key, members, uncached).await;
+    }
+    let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
+    for second in starts.iter().map(|(_, second)| *second).collect::<BTreeSet<_>>() {
+        for view in ctx.cache.snapshots_with([Term::StartSecond(second)]) {
+            if ctx.cache.could_belong_to(&view, key)
+                && source_and_start(&view).is_some_and(|start| starts.contains(&start))
+            {
+                uncached.others.extend(protected_id(&view).map(str::to_owned));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The snapshot ID that this object protects from deletion through another object.
+fn protected_id(view: &SnapshotView) -> Option<&str> {
+    view.snapshot_id()
+        .filter(|_| view.metadata.deletion_timestamp.is_none() && !view.is_discovered())
+}
+
 /// Lists all Snapshots to find those that share data with the batch, those that the Job could confuse with a snapshot
 /// in the batch, and deletions that the cache has missed.
-async fn read_snapshots(
+pub async fn read_snapshots(
     ctx: &Context,
     key: &QueueKey,
     members: &[&Arc<SnapshotView>],
@@ -97,8 +132,7 @@ async fn read_snapshots(
         let in_queue = could_belong_to(ctx, key, &item);
         terminating.extend(UnseenDeletion::of(item.meta()).filter(|_| in_queue));
         let Ok(view) = item.0 else { return };
-        let protects_data = view.metadata.deletion_timestamp.is_none() && !view.is_discovered();
-        let Some(id) = view.snapshot_id().filter(|_| protects_data) else {
+        let Some(id) = protected_id(&view) else {
             return;
         };
         if ids.contains(id) {

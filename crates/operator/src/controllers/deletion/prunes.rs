@@ -5,7 +5,7 @@
 //! is cancelled: the Snapshot object is removed but its data is retained. If a kept Snapshot was deleted through
 //! Kubernetes, the prune is re-evaluated against the snapshots that are kept now.
 
-use crate::cache::keys::QueueKey;
+use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::retention;
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
@@ -42,6 +42,7 @@ pub enum Admission {
 pub struct Justifications {
     pub groups: Vec<Vec<String>>,
     bytes: usize,
+    last_policy: LastPolicy,
 }
 
 impl Justifications {
@@ -58,11 +59,12 @@ impl Justifications {
         if reason == DeleteReason::OwnPrune
             && PrunedBy::parse(view.annotation(names::PRUNED_BY)) == PrunedBy::Retention
         {
-            let ids: Vec<String> = match evaluate(ctx, queue, view) {
-                Justified::By(ids) => ids.iter().map(|id| short_id(id).to_owned()).collect(),
-                Justified::Later(_) => return Admission::Postponed,
-                Justified::Void(missing) => return Admission::Cancelled(cancellation_message(&missing)),
-            };
+            let ids: Vec<String> =
+                match evaluate(ctx, queue, view, self.last_policy.currently_kept(ctx, view)) {
+                    Justified::By(ids) => ids.iter().map(|id| short_id(id).to_owned()).collect(),
+                    Justified::Later(_) => return Admission::Postponed,
+                    Justified::Void(missing) => return Admission::Cancelled(cancellation_message(&missing)),
+                };
             let existing = self.groups.iter().position(|group| *group == ids);
             index = Some(u32::try_from(existing.unwrap_or(self.groups.len())).unwrap_or(u32::MAX));
             new_group = existing.is_none().then_some(ids);
@@ -84,13 +86,27 @@ fn kept_when_pruned(view: &SnapshotView) -> Vec<&str> {
     ids.split(',').filter(|id| !id.is_empty()).collect()
 }
 
-fn currently_kept(ctx: &Context, view: &SnapshotView) -> Vec<String> {
-    view.policy().map_or_else(Vec::new, |policy| {
-        retention::remaining_ids(view, &ctx.cache.snapshots_of_policy(&policy), ctx.clock.now())
-    })
+/// The Snapshots of the policy that was read last. A batch often prunes one policy, and reading may mean decoding.
+#[derive(Default)]
+struct LastPolicy {
+    key: Option<ObjectKey>,
+    snapshots: Vec<Arc<SnapshotView>>,
 }
 
-fn evaluate(ctx: &Context, queue: &QueueKey, view: &SnapshotView) -> Justified {
+impl LastPolicy {
+    fn currently_kept(&mut self, ctx: &Context, view: &SnapshotView) -> Vec<String> {
+        let Some(policy) = view.policy() else {
+            return Vec::new();
+        };
+        if self.key.as_ref() != Some(&policy) {
+            self.snapshots = ctx.cache.snapshots_of_policy(&policy);
+            self.key = Some(policy);
+        }
+        retention::remaining_ids(view, &self.snapshots, ctx.clock.now())
+    }
+}
+
+fn evaluate(ctx: &Context, queue: &QueueKey, view: &SnapshotView, currently_kept: Vec<String>) -> Justified {
     // After a pin Job's result is lost, only a scan that started later can resolve the snapshot's ID.
     let repositories = ctx.cache.repositories_of(queue);
     let last_scan = repositories
@@ -112,7 +128,7 @@ fn evaluate(ctx: &Context, queue: &QueueKey, view: &SnapshotView) -> Justified {
             KeptState::Kept
         }
     };
-    justify(&kept_when_pruned(view), state, currently_kept(ctx, view))
+    justify(&kept_when_pruned(view), state, currently_kept)
 }
 
 fn cancellation_message(missing: &[String]) -> String {
@@ -135,8 +151,9 @@ pub async fn mark_missing(
     let queue = QueueKey::Physical(unique_id.to_owned());
     let missing: BTreeSet<&str> = missing.iter().map(String::as_str).collect();
     let (mut cancelled, mut vanished) = (BTreeMap::new(), BTreeMap::new());
+    let mut last_policy = LastPolicy::default();
     for view in skipped {
-        let mut ids = BTreeSet::from_iter(currently_kept(ctx, view));
+        let mut ids = BTreeSet::from_iter(last_policy.currently_kept(ctx, view));
         ids.extend(kept_when_pruned(view).into_iter().map(str::to_owned));
         let mut lost = Vec::new();
         for id in ids.into_iter().filter(|id| missing.contains(short_id(id))) {

@@ -157,8 +157,7 @@ impl Reconciler<'_> {
         let (code, error) = (result.code, &result.explanation);
         let update = StatusUpdate::new(view, self.now);
         if code.confirms() {
-            update.deleted(code.reason()).write(ctx).await?.or_retry()?;
-            finalizers::remove(ctx, view).await?.or_retry()?;
+            remove_deleted(ctx, update.deleted(code.reason())).await?;
             ctx.metrics.deletion(&namespace, DeletionOutcome::Deleted);
             ctx.metrics.batch_members(MemberOutcome::Deleted, 1);
             return Ok(());
@@ -236,6 +235,20 @@ impl Reconciler<'_> {
         results.into_iter().try_for_each(|written| written?.or_retry())
     }
 
+    /// Deletes the Jobs that have not started and whose settings have changed. No failure is counted, so the next Job
+    /// follows without a backoff.
+    pub(super) async fn cancel_outdated_jobs(&self) -> Result<(), Error> {
+        for batch in self.observed.jobs.iter().filter(|batch| !batch.started) {
+            if let Some(view) = self.repository(&batch.repository)
+                && jobs::is_outdated(self.ctx, &batch.job, &view, None)
+            {
+                tracing::info!(job = %batch.job.key(), "replacing a delete Job that has not started because its settings changed");
+                jobs::delete(self.ctx, &batch.job, PropagationPolicy::Foreground).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Deletes the Jobs that have not started. Foreground deletion keeps a Job, and so the lock, until its pods are gone.
     pub(super) async fn cancel_jobs(&mut self, cause: Withdraw) -> Result<(), Error> {
         self.requeue_after(BLOCKED_DELAY);
@@ -256,6 +269,20 @@ impl Reconciler<'_> {
             jobs::delete(self.ctx, &batch.job, PropagationPolicy::Foreground).await?;
         }
         Ok(())
+    }
+}
+
+/// Removes the finalizer of a Snapshot whose data is deleted. Writes the `outcome` only if the object outlives the Job,
+/// because it has other finalizers or the removal is rejected.
+async fn remove_deleted(ctx: &Context, outcome: StatusUpdate) -> Result<(), Error> {
+    let view = &outcome.view;
+    if view.metadata.finalizers.as_ref().is_some_and(|all| all.len() > 1) {
+        outcome.write(ctx).await?.or_retry()?;
+        return finalizers::remove(ctx, view).await?.or_retry();
+    }
+    match finalizers::remove(ctx, view).await? {
+        Written::Rejected => outcome.write(ctx).await?.or_retry(),
+        written @ (Written::Yes | Written::Conflict) => written.or_retry(),
     }
 }
 

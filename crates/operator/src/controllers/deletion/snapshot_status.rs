@@ -175,9 +175,17 @@ impl StatusUpdate {
     }
 
     /// Writes even an unchanged status, because the resourceVersion check proves that the decision still applies.
-    pub async fn write_assignment(&self, ctx: &Context) -> Result<Written, Error> {
+    /// Also returns the stored Snapshot if the write succeeded.
+    pub async fn write_assignment(&self, ctx: &Context) -> Result<(Written, Option<SnapshotView>), Error> {
         let unchanged = json!({ "deletion": { "job": assigned_job(&self.view) } });
-        self.send(ctx, self.patch().unwrap_or(unchanged)).await
+        match ctx
+            .writer
+            .update_status(&*self.view, self.patch().unwrap_or(unchanged))
+            .await
+        {
+            Ok(stored) => Ok((Written::Yes, Some(stored))),
+            failed => Ok((Written::classify(&self.view, failed)?, None)),
+        }
     }
 
     async fn send(&self, ctx: &Context, patch: Value) -> Result<Written, Error> {

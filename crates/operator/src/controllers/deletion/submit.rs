@@ -4,6 +4,8 @@
 //! Under the repository lock, the decision is repeated on uncached reads. The intent is then written ahead, in this
 //! order: the Lease names the Job, each Snapshot's status names the Job, a ConfigMap logs the batch, and the Job is
 //! created. A crash in between leaves references to a Job that does not exist, which the next reconcile clears.
+//!
+//! The status writes also prove that the cache is current, so the final decision is made once the cache shows them.
 
 use super::prunes::{Admission, Justifications};
 use super::snapshot_status::{StatusUpdate, Written};
@@ -13,7 +15,7 @@ use super::{
 use crate::cache::facts;
 use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::queue::{Observed, Uncached, UnseenDeletion, queue};
-use crate::cache::views::RepositoryView;
+use crate::cache::views::{RepositoryView, SnapshotView};
 use crate::context::{Context, Error};
 use crate::jobs::{self, BlockReason, Mover, Owner};
 use crate::repository::access::slowness;
@@ -89,7 +91,7 @@ impl Reconciler<'_> {
             return Ok(());
         };
         if self.prepare(&submission.repository, &uncached).await? {
-            Box::pin(self.create_job(submission, uncached.others)).await?;
+            Box::pin(self.create_job(submission, uncached)).await?;
         }
         Ok(())
     }
@@ -113,17 +115,9 @@ impl Reconciler<'_> {
         batch: &Batch,
         uncached: &mut Uncached,
     ) -> Result<Option<Submission>, Error> {
-        let (ctx, key) = (self.ctx, self.key);
-        preflight::read_related(ctx, key, &self.observed, batch, uncached).await?;
-        if let Some(deletion) = &uncached.unseen_deletion {
-            self.report_stale_cache(deletion).await?;
-            return Ok(None);
-        }
-        let (namespace, jobs) = (&ctx.settings.namespace, &self.observed.jobs);
-        let observed = queue(&ctx.cache, namespace, key, jobs, &self.proven, uncached);
-        let plan = wave(&observed.queue, &settings(ctx), self.now);
+        let (observed, plan) = self.replan(batch, uncached).await?;
         let Some(batch) = plan.confirm(batch) else {
-            tracing::info!(queue = %key, "uncached reads did not confirm the planned deletions; requeueing");
+            tracing::info!(queue = %self.key, "uncached reads did not confirm the planned deletions; requeueing");
             self.requeue_after(BLOCKED_DELAY);
             return Ok(None);
         };
@@ -138,6 +132,88 @@ impl Reconciler<'_> {
         let progressed = any_cancelled && !rejected;
         self.requeue_after(if progressed { CACHE_DELAY } else { RETRY_DELAY });
         Ok(None)
+    }
+
+    /// Reads the objects related to the batch and plans again.
+    async fn replan(&self, batch: &Batch, uncached: &mut Uncached) -> Result<(Observed, Plan), Error> {
+        let ctx = self.ctx;
+        preflight::read_related(ctx, &self.observed, batch, uncached).await?;
+        let (namespace, jobs) = (&ctx.settings.namespace, &self.observed.jobs);
+        let observed = queue(&ctx.cache, namespace, self.key, jobs, &self.proven, uncached);
+        let plan = wave(&observed.queue, &settings(ctx), self.now);
+        Ok((observed, plan))
+    }
+
+    /// Assigns the Snapshots to the Job and makes the final decision. Returns whether the Job may be created.
+    async fn assign_and_confirm(
+        &mut self,
+        submission: &mut Submission,
+        uncached: &mut Uncached,
+    ) -> Result<bool, Error> {
+        let (ctx, key) = (self.ctx, self.key);
+        let first = submission.items.iter().find_map(|item| item.assignment.as_ref());
+        let Some(first) = first.map(|update| Arc::clone(&update.view)) else {
+            // Reappeared snapshots have no objects.
+            return Ok(true);
+        };
+        let assigned = match assign(ctx, std::mem::take(&mut submission.items)).await {
+            Err(Error::Conflict) => return self.diagnose_conflict(&first, uncached).await.map(|()| false),
+            result => result?,
+        };
+        submission.items = assigned.items;
+        if submission.items.is_empty() {
+            self.requeue_after(RETRY_DELAY);
+            return Ok(false);
+        }
+        let members: Vec<_> = assigned.stored.iter().collect();
+        preflight::synchronize_snapshots(ctx, key, &members, &assigned.changed, uncached).await?;
+        if let Some(deletion) = &uncached.unseen_deletion {
+            self.report_stale_cache(deletion).await?;
+        } else if self.is_still_deletable(submission, uncached).await? {
+            return Ok(true);
+        }
+        tracing::info!(queue = %key, "the final check did not confirm the planned deletions; requeueing");
+        let unassign = |view| StatusUpdate::new(view, self.now).unassigned();
+        let updates = assigned.stored.iter().map(unassign).collect();
+        self.write_statuses(updates).await?;
+        self.requeue_after(BLOCKED_DELAY);
+        Ok(false)
+    }
+
+    async fn is_still_deletable(
+        &self,
+        submission: &Submission,
+        uncached: &mut Uncached,
+    ) -> Result<bool, Error> {
+        let batch = Batch {
+            repository: submission.repository.key.clone(),
+            members: submission
+                .items
+                .iter()
+                .map(|item| item.spec.uid.clone())
+                .collect(),
+            job_name: submission.job_name.clone(),
+        };
+        preflight::read_repositories(self.ctx, &self.observed, uncached).await?;
+        let (_, plan) = self.replan(&batch, uncached).await?;
+        Ok(plan
+            .confirm(&batch)
+            .is_some_and(|confirmed| confirmed.members == batch.members))
+    }
+
+    /// A stalled watch makes every assignment conflict. Reports the deletions that it hides, or else returns the conflict.
+    async fn diagnose_conflict(
+        &mut self,
+        outdated: &SnapshotView,
+        uncached: &mut Uncached,
+    ) -> Result<(), Error> {
+        let ctx = self.ctx;
+        let version = || ctx.cache.snapshot(&outdated.key())?.resource_version();
+        if !wait_until(2, || version() != outdated.metadata.resource_version).await {
+            preflight::read_snapshots(ctx, self.key, &[], uncached).await?;
+        }
+        self.report_stale_cache(uncached.unseen_deletion.as_ref().ok_or(Error::Conflict)?)
+            .await
     }
 
     /// Fills the Job up to its size limit. Also returns the updates that cancel unjustified prunes.
@@ -217,8 +293,8 @@ impl Reconciler<'_> {
         Ok(true)
     }
 
-    /// Writes the intent ahead and creates the Job. `others` are similar snapshots that the Job must not delete.
-    async fn create_job(&mut self, mut submission: Submission, others: Vec<String>) -> Result<(), Error> {
+    /// Writes the intent ahead and creates the Job.
+    async fn create_job(&mut self, mut submission: Submission, mut uncached: Uncached) -> Result<(), Error> {
         let (ctx, repository) = (self.ctx, Arc::clone(&submission.repository));
         let job = ObjectKey::new(
             repository.job_namespace(&ctx.settings.namespace),
@@ -226,9 +302,7 @@ impl Reconciler<'_> {
         );
         let lease = self.lease.as_mut().ok_or(Error::Conflict)?;
         lease.set_job(ctx, &job).await?;
-        submission.items = assign(ctx, submission.items).await?;
-        if submission.items.is_empty() {
-            self.requeue_after(RETRY_DELAY);
+        if !Box::pin(self.assign_and_confirm(&mut submission, &mut uncached)).await? {
             return Ok(());
         }
         let entries: Vec<_> = submission.items.iter().map(|item| item.log.clone()).collect();
@@ -239,7 +313,7 @@ impl Reconciler<'_> {
             }
             result => result?,
         }
-        match jobs::start(ctx, mover(ctx, submission, others)).await? {
+        match jobs::start(ctx, mover(ctx, submission, uncached.others)).await? {
             Ok(uid) => {
                 tracing::info!(queue = %self.key, %job, "created a delete Job");
                 wait_until(2, || ctx.cache.job(&job).is_some_and(|j| j.uid() == uid)).await;
@@ -331,20 +405,37 @@ impl Reconciler<'_> {
     }
 }
 
-/// Assigns the Snapshots to the Job and returns the successful items, sorted by UID like the Job's results. Fails with
-/// a conflict if every Snapshot was modified since the decision.
-async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Vec<Item>, Error> {
+/// The successful assignments of a batch.
+#[derive(Default)]
+struct Assigned {
+    /// Sorted by UID, like the Job's results.
+    items: Vec<Item>,
+    /// The Snapshots as the API server returned them.
+    stored: Vec<Arc<SnapshotView>>,
+    /// Those that got a new resourceVersion. Repeating an assignment changes nothing and causes no watch event.
+    changed: Vec<Arc<SnapshotView>>,
+}
+
+/// Assigns the Snapshots to the Job. Fails with a conflict if every Snapshot was modified since the decision.
+async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Assigned, Error> {
     let write = |item: Item| async move {
         let written = match &item.assignment {
             Some(update) => update.write_assignment(ctx).await,
-            None => Ok(Written::Yes),
+            None => Ok((Written::Yes, None)),
         };
         (item, written)
     };
-    let (mut assigned, mut rejected) = (Vec::new(), false);
+    let (mut assigned, mut rejected) = (Assigned::default(), false);
     for (item, written) in run_all(items.into_iter().map(write).collect()).await {
-        match written? {
-            Written::Yes => assigned.push(item),
+        let (written, stored) = written?;
+        if let (Some(stored), Some(update)) = (stored.map(Arc::new), &item.assignment) {
+            if stored.metadata.resource_version != update.view.metadata.resource_version {
+                assigned.changed.push(Arc::clone(&stored));
+            }
+            assigned.stored.push(stored);
+        }
+        match written {
+            Written::Yes => assigned.items.push(item),
             Written::Conflict => {
                 let snapshot = ObjectKey::new(item.log.namespace, item.log.name);
                 tracing::info!(%snapshot, "Snapshot was modified; leaving it out of the delete Job");
@@ -352,13 +443,14 @@ async fn assign(ctx: &Context, items: Vec<Item>) -> Result<Vec<Item>, Error> {
             Written::Rejected => rejected = true,
         }
     }
-    if assigned.is_empty() && !rejected {
+    if assigned.items.is_empty() && !rejected {
         return Err(Error::Conflict);
     }
-    assigned.sort_by(|a, b| a.spec.uid.cmp(&b.spec.uid));
+    assigned.items.sort_by(|a, b| a.spec.uid.cmp(&b.spec.uid));
     Ok(assigned)
 }
 
+/// `others` are similar snapshots that the Job must not delete.
 fn mover(ctx: &Context, submission: Submission, others: Vec<String>) -> Mover {
     let (repository, items, kept) = (&submission.repository, submission.items, submission.kept);
     let members = items.iter().map(|item| item.spec.clone()).collect();

@@ -89,7 +89,7 @@ impl Reconciler<'_> {
         })
     }
 
-    fn job_is_slow(&self) -> bool {
+    pub(super) fn job_is_slow(&self) -> bool {
         let created = self
             .observed
             .jobs

@@ -9,8 +9,8 @@ use holdfast_api::maintenance::{CronSpec, FULL_CRON, Maintenance, QUICK_CRON, Ru
 use holdfast_api::repository::Engine;
 use holdfast_api::{conditions, names, shared, validate};
 use holdfast_core::maintenance::{DeletionQueue, Effort, Facts, Reason, Repository, Request, Track};
-use holdfast_core::schedule::{ScheduleError, Timetable};
-use jiff::{SignedDuration, Timestamp};
+use holdfast_core::schedule::ScheduleError;
+use jiff::Timestamp;
 use std::sync::Arc;
 
 pub struct Observed {
@@ -199,25 +199,17 @@ pub fn run_status(view: &Maintenance, effort: Effort) -> RunStatus {
 
 fn track(view: &Maintenance, effort: Effort, uid: &str) -> Result<Track, String> {
     let (CronSpec { cron, jitter, .. }, timezone) = cron_spec(view, effort);
-    let jitter = match jitter.as_deref() {
-        None => SignedDuration::ZERO,
-        Some(text) => shared::duration(text).ok_or_else(|| {
-            format!(
-                "spec.schedule.{}.jitter {text:?} is not a duration",
-                effort.as_str()
-            )
-        })?,
-    };
-    let timetable = Timetable::new(&cron, timezone.as_deref(), jitter, uid).map_err(|error| {
-        let field = format!("spec.schedule.{}", effort.as_str());
-        // Both modes share the time zone field.
-        let text = error.to_string();
-        if matches!(error, ScheduleError::TimeZone(_)) {
-            text
-        } else {
-            text.replacen("spec.schedule", &field, 1)
-        }
-    })?;
+    let timetable =
+        shared::timetable(&cron, timezone.as_deref(), jitter.as_deref(), uid).map_err(|error| {
+            let field = format!("spec.schedule.{}", effort.as_str());
+            // Both modes share the time zone field.
+            let text = error.to_string();
+            if matches!(error, ScheduleError::TimeZone(_)) {
+                text
+            } else {
+                text.replacen("spec.schedule", &field, 1)
+            }
+        })?;
     let status = run_status(view, effort);
     let with = status.scheduled_with.as_deref();
     Ok(Track {

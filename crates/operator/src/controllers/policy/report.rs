@@ -62,9 +62,14 @@ pub async fn update(
     Ok(())
 }
 
-/// The recorded identity must not change while the repository's unique ID is unknown.
+/// The recorded identity must not change while the repository's unique ID is unknown. The status must not reveal
+/// that ID to a namespace without access, whose own Repository could then claim it.
 fn connected_identity(facts: &TargetFacts) -> Option<&Resolved> {
-    facts.identity.as_ref().ok().filter(|i| i.unique_id.is_some())
+    facts
+        .identity
+        .as_ref()
+        .ok()
+        .filter(|i| i.unique_id.is_some() && !facts.namespace_excluded)
 }
 
 /// One status entry for each repository.

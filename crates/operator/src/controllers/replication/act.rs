@@ -24,6 +24,8 @@ pub async fn apply(
 ) -> Checked<Activity> {
     if let (Step::Replace, Some(job)) = (&step, job) {
         jobs::delete(ctx, &job.job, PropagationPolicy::Foreground).await?;
+    } else if let Some(job) = job {
+        jobs::replace_if_outdated(ctx, job, source, replication.spec.mover.as_ref()).await?;
     }
     match step {
         Step::Suspend => Ok(Activity::Suspended),

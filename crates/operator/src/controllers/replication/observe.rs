@@ -49,20 +49,12 @@ fn timetable(
         replication.spec.schedule.clone(),
         source.spec.schedule_defaults.clone().unwrap_or_default(),
     );
-    let jitter = schedule
-        .jitter
-        .or(defaults.jitter)
-        .and_then(|text| shared::duration(&text));
+    let jitter = schedule.jitter.or(defaults.jitter);
     let (timezone, uid) = (
         schedule.timezone.or(defaults.timezone),
         replication.uid().unwrap_or_default(),
     );
-    Timetable::new(
-        &schedule.cron,
-        timezone.as_deref(),
-        jitter.unwrap_or_default(),
-        &uid,
-    )
+    shared::timetable(&schedule.cron, timezone.as_deref(), jitter.as_deref(), &uid)
 }
 
 pub fn generation(replication: &RepositoryReplication) -> String {

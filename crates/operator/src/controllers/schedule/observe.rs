@@ -140,14 +140,8 @@ fn timetable(schedule: &SnapshotSchedule, effective: &Effective, uid: &str) -> R
             .join("; "));
     }
     let times = &schedule.spec.schedule;
-    let jitter = match effective.jitter.as_deref() {
-        Some(text) => holdfast_api::shared::duration(text).ok_or_else(|| {
-            format!("spec.schedule.jitter {text:?} is not a duration: write it as 90s, 5m or 1h30m")
-        })?,
-        None => SignedDuration::ZERO,
-    };
-    let timezone = effective.timezone.as_deref();
-    Timetable::new(&times.cron, timezone, jitter, uid).map_err(|error| {
+    let (timezone, jitter) = (effective.timezone.as_deref(), effective.jitter.as_deref());
+    holdfast_api::shared::timetable(&times.cron, timezone, jitter, uid).map_err(|error| {
         if effective.inherited {
             format!("{error}. Unset fields are inherited from the repository's spec.scheduleDefaults")
         } else {

@@ -41,6 +41,7 @@ const WATCHED: &[Reason] = &[
     Reason::NamespaceNotAllowed,
     Reason::RepositoryNotReady,
     Reason::BackendUnreachable,
+    Reason::ConcurrencyLimitReached,
 ];
 
 /// Obstacles that also set a more specific condition to False.

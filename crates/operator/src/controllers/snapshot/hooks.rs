@@ -124,6 +124,7 @@ pub async fn before(
     })
     .await?;
     ctx.hooks.spawn(ctx, view.key(), id, run);
+    jobs::limits::keep(ctx, &view.key());
     Ok(Some(Next::Settled))
 }
 

@@ -7,7 +7,6 @@ use holdfast_api::verification::VerificationSchedule;
 use holdfast_api::{SnapshotPolicy, names, shared};
 use holdfast_core::schedule::Timetable;
 use holdfast_core::verification::{Check, describe};
-use jiff::SignedDuration;
 use kube::ResourceExt;
 use std::sync::Arc;
 
@@ -42,13 +41,10 @@ fn timetable(ctx: &Context, target: &Target, schedule: VerificationSchedule) -> 
     let defaults = repository
         .and_then(|r| r.spec.schedule_defaults.clone())
         .unwrap_or_default();
-    let jitter = match schedule.jitter.or(defaults.jitter) {
-        Some(text) => shared::duration(&text).ok_or("jitter must be a duration such as 30m")?,
-        None => SignedDuration::ZERO,
-    };
+    let jitter = schedule.jitter.or(defaults.jitter);
     let (timezone, uid) = (
         schedule.timezone.or(defaults.timezone),
         target.policy.uid().unwrap_or_default(),
     );
-    Timetable::new(&schedule.cron, timezone.as_deref(), jitter, &uid).map_err(describe)
+    shared::timetable(&schedule.cron, timezone.as_deref(), jitter.as_deref(), &uid).map_err(describe)
 }

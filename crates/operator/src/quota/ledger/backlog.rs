@@ -55,6 +55,12 @@ impl Backlog {
         };
     }
 
+    /// Whether the initial resync has started.
+    #[must_use]
+    pub fn has_started(&self) -> bool {
+        self.lock().since.is_some()
+    }
+
     /// Whether an object was created after the initial resync started.
     #[must_use]
     pub fn is_new(&self, created_at: Option<Timestamp>) -> bool {

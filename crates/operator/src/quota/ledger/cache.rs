@@ -5,6 +5,7 @@
 //! - The operator's own writes take effect immediately, and older watch events do not revert them.
 //! - If another client deletes an Artifact, the leader keeps and recreates the record, so usage does not
 //!   drop.
+//! - On a first start, a record can be charged before its Artifact exists. Any write of the record creates it.
 //!
 //! resourceVersions are compared numerically; a non-numeric version is treated as newer.
 
@@ -13,6 +14,7 @@ use holdfast_api::Artifact;
 use holdfast_api::ledger::convert;
 use holdfast_core::quota::{Change, Ledger, Record};
 use std::collections::{BTreeSet, HashMap, HashSet};
+use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The preconditions for writing an Artifact.
@@ -45,7 +47,7 @@ pub struct Step {
     pub change: Change,
     /// The object's version at decision time; `None` if it did not exist.
     pub version: Option<Version>,
-    /// The record before the change.
+    /// The stored record before the change.
     pub before: Option<Record>,
 }
 
@@ -59,6 +61,8 @@ struct Inner {
     removing: HashSet<String>,
     /// Records whose Artifact was deleted by another client.
     lost: BTreeSet<String>,
+    /// Imported records whose Artifact does not exist or has no status yet.
+    unwritten: BTreeSet<String>,
 }
 
 /// The ledger with the version of each Artifact.
@@ -86,15 +90,53 @@ impl LedgerCache {
         read(&self.lock().ledger)
     }
 
+    /// Like [`Self::read`], and also passes the number of unwritten records.
+    pub fn read_with_unwritten<T>(&self, read: impl FnOnce(&Ledger, usize) -> T) -> T {
+        let inner = self.lock();
+        read(&inner.ledger, inner.unwritten.len())
+    }
+
     /// Computes changes and captures the versions they depend on, under one lock.
     pub fn decide(&self, decide: impl FnOnce(&Ledger) -> Vec<Change>) -> Vec<Step> {
         let inner = self.lock();
-        let steps = decide(&inner.ledger).into_iter().map(|change| Step {
-            version: inner.versions.get(change.name()).cloned(),
-            before: inner.ledger.get(change.name()).cloned(),
-            change,
-        });
-        steps.collect()
+        decide(&inner.ledger)
+            .into_iter()
+            .map(|change| inner.step(change))
+            .collect()
+    }
+
+    /// Applies changes in memory only. Returns false and applies nothing if a change affects a stored Artifact.
+    pub fn import(&self, decide: impl FnOnce(&Ledger) -> Vec<Change>) -> bool {
+        let mut inner = self.lock();
+        let changes = decide(&inner.ledger);
+        let is_new = |change: &Change| {
+            matches!(change, Change::Write(_)) && !inner.versions.contains_key(change.name())
+        };
+        if !changes.iter().all(is_new) {
+            return false;
+        }
+        for change in changes {
+            inner.unwritten.insert(change.name().to_owned());
+            inner.ledger.apply(&change);
+        }
+        true
+    }
+
+    /// The number of imported records that are not written yet.
+    pub fn unwritten(&self) -> usize {
+        self.lock().unwritten.len()
+    }
+
+    /// The writes for up to `limit` unwritten records, in name order and starting after the name `after`.
+    pub fn unwritten_steps(&self, after: &str, limit: usize) -> Vec<Step> {
+        let inner = self.lock();
+        let names = inner
+            .unwritten
+            .range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
+        let records = names.filter_map(|name| inner.ledger.get(name)).take(limit);
+        records
+            .map(|record| inner.step(Change::Write(Box::new(record.clone()))))
+            .collect()
     }
 
     /// Marks the start of an Artifact relist.
@@ -117,12 +159,13 @@ impl LedgerCache {
             inner.gone(&name, keep, &mut affected);
         }
         // Delete events from before the relist will never arrive.
-        let existing: HashSet<String> = inner
-            .versions
+        let Inner {
+            versions, removing, ..
+        } = &mut *inner;
+        *removing = versions
             .values()
-            .map(|version| version.uid.clone())
+            .filter_map(|version| removing.take(&version.uid))
             .collect();
-        inner.removing.retain(|uid| existing.contains(uid));
         affected
     }
 
@@ -135,12 +178,21 @@ impl LedgerCache {
             listing.insert(name.clone());
         }
         let version = Version::of(artifact);
+        if !version.has_status && inner.lost.contains(&name) {
+            // The Artifact is being recreated. Until its status is written, only the cached record has the size.
+            return affected;
+        }
         let known = inner.versions.get(&name);
         let stale = known.is_some_and(|known| {
             known.resource_version == version.resource_version
                 || is_older(&version.resource_version, &known.resource_version)
         });
         if stale || inner.removing.contains(&version.uid) {
+            return affected;
+        }
+        if !version.has_status && inner.unwritten.contains(&name) {
+            // Until the status is written, only the record in memory has the size.
+            inner.versions.insert(name, version);
             return affected;
         }
         let record = convert::record(artifact);
@@ -210,9 +262,23 @@ impl LedgerCache {
 }
 
 impl Inner {
+    fn step(&self, change: Change) -> Step {
+        let name = change.name();
+        Step {
+            version: self.versions.get(name).cloned(),
+            before: self
+                .ledger
+                .get(name)
+                .filter(|_| !self.unwritten.contains(name))
+                .cloned(),
+            change,
+        }
+    }
+
     fn set(&mut self, record: Record, version: Version, affected: &mut Affected) {
         self.versions.insert(record.name.clone(), version);
         self.lost.remove(&record.name);
+        self.unwritten.remove(&record.name);
         if self.ledger.get(&record.name) == Some(&record) {
             return;
         }
@@ -230,6 +296,7 @@ impl Inner {
             });
         }
         self.lost.remove(name);
+        self.unwritten.remove(name);
     }
 
     fn gone(&mut self, name: &str, keep: bool, affected: &mut Affected) {

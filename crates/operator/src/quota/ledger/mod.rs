@@ -6,6 +6,7 @@
 
 pub mod backlog;
 pub mod cache;
+pub(super) mod import;
 mod jobs;
 mod resync;
 mod write;
@@ -84,7 +85,7 @@ pub async fn reconcile(ctx: &QuotaContext, item: &Item) -> Result<Next, Error> {
     if next == Next::Settled
         && let Some(synced) = ctx.backlog.settle(item, started)
     {
-        ctx.queue_publish(synced);
+        ctx.queue_publish_after_sync(synced);
     }
     Ok(next)
 }
@@ -152,7 +153,7 @@ async fn record(ctx: &QuotaContext, name: &str) -> Result<Next, Error> {
     };
     // The DataUpload watch may lag behind the Backup watch.
     let uploaded = record.location().and_then(|at| ctx.cache.uploaded_bytes(at));
-    for (uid, backup) in &record.backups {
+    for (uid, backup) in record.backups.iter() {
         if backup.reported < uploaded {
             ctx.items.add(Item::Backup(uid.as_str().into()));
         }

@@ -8,10 +8,10 @@ use super::{COZYSTACK_GROUP, Item, backup_fact, due};
 use crate::quota::QuotaContext;
 use crate::quota::cache::Kind;
 use crate::quota::cache::views::JobView;
-use holdfast_core::quota::State;
 use holdfast_core::quota::runs::{self, JobStart, Phase, ResultLookup};
 use holdfast_core::quota::tenancy::nearest_existing_ancestor;
 use holdfast_core::quota::transitions;
+use holdfast_core::quota::{Ledger, State};
 use jiff::Timestamp;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,8 +28,9 @@ pub fn missing_backups(ctx: &QuotaContext) -> BTreeSet<Arc<str>> {
     gone.into_iter().map(Arc::from).collect()
 }
 
-/// Queues every item whose record is out of date and returns their number.
-pub fn resync(ctx: &QuotaContext) -> usize {
+/// Queues every item whose record is out of date and returns their number. On a `first_start` with many Backups,
+/// new records are charged immediately and their Artifacts are created in the background.
+pub fn resync(ctx: &QuotaContext, first_start: bool) -> usize {
     let now = ctx.clock.now();
     ctx.backlog.start_resync(now);
     let mut pending = 0;
@@ -39,12 +40,19 @@ pub fn resync(ctx: &QuotaContext) -> usize {
         ctx.items.add(item);
         pending += 1;
     };
-    for view in ctx.cache.backups() {
+    let backups = ctx.cache.backups();
+    // A second import could change a record while its Artifact is being created.
+    let import = first_start && backups.len() >= ctx.settings.import_threshold && ctx.ledger.unwritten() == 0;
+    for view in backups {
         let fact = backup_fact(ctx, &view);
-        if ctx
-            .ledger
-            .read(|ledger| !transitions::backup_seen(ledger, &fact, now).is_empty())
-        {
+        let changes = |ledger: &Ledger| transitions::backup_seen(ledger, &fact, now);
+        // Only a reconcile warns about a negative size.
+        let is_charged = if import && !fact.has_negative_size() {
+            ctx.ledger.import(changes)
+        } else {
+            ctx.ledger.read(changes).is_empty()
+        };
+        if !is_charged {
             track(Item::Backup(Arc::clone(&view.uid)));
         }
     }
@@ -113,6 +121,6 @@ fn publish_all(ctx: &QuotaContext, with_records: BTreeSet<String>) {
         {
             ctx.queue_publish(ancestor.to_owned());
         }
-        ctx.queue_publish(namespace);
+        ctx.queue_publish_after_sync(namespace);
     }
 }

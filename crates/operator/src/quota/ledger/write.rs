@@ -159,13 +159,20 @@ async fn remove(ctx: &QuotaContext, name: &str, version: Option<&Version>) -> Re
 
 /// Recreates an Artifact that another client deleted.
 pub async fn restore(ctx: &QuotaContext, record: Record) -> Result<(), Error> {
-    let existing = api(ctx).get_opt(&record.name).await?;
-    if let Some(existing) = existing {
+    let version = match api(ctx).get_opt(&record.name).await? {
+        None => create(ctx, &record).await?,
+        // An earlier attempt failed between its two requests.
+        Some(existing) if existing.status.is_none() => {
+            let (version, status) = (Version::of(&existing), convert::status(&record));
+            let written = change(ctx, &record.name, &version, &ArtifactStatus::default(), &status).await?;
+            written.unwrap_or(version)
+        }
         // The list that omitted the Artifact was stale.
-        ctx.record_seen(&existing);
-        return Ok(());
-    }
-    let version = create(ctx, &record).await?;
+        Some(existing) => {
+            ctx.record_seen(&existing);
+            return Ok(());
+        }
+    };
     ctx.metrics.quota.restored();
     let change = Change::Write(Box::new(record));
     for namespace in ctx.ledger.wrote(&change, Some(version)) {

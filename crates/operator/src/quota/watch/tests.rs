@@ -116,6 +116,7 @@ async fn setup() -> (Server, Arc<QuotaContext>) {
         streaming_lists: false,
         strategy_groups: BTreeSet::new(),
         debounce: Duration::from_secs(1),
+        import_threshold: crate::quota::settings::IMPORT_THRESHOLD,
         floor: jiff::SignedDuration::ZERO,
     };
     let ctx = QuotaContext::new(
@@ -142,7 +143,7 @@ async fn setup() -> (Server, Arc<QuotaContext>) {
     while !ctx.cache.is_complete() {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    resync(&ctx);
+    resync(&ctx, false);
     (server, ctx)
 }
 

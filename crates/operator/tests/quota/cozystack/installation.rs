@@ -2,9 +2,9 @@
 //! controllers. Schemaless CRDs replace Cozystack's aggregated API, Flux and the database operators' APIs.
 
 use super::operators::DRIVERS;
-use super::weed::BUCKET;
 use crate::operator::{Tenant, install_crd, permissive};
 use holdfast_api::names;
+use holdfast_testkit::seaweed::BUCKET;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersion, GroupVersionKind};
 use serde_json::{Value, json};

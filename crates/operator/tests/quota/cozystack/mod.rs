@@ -6,9 +6,6 @@
 
 mod installation;
 mod operators;
-#[allow(clippy::unwrap_used)]
-#[path = "../../../../engine/tests/engine_tests/s3/weed.rs"]
-mod weed;
 
 use crate::fixture::{COUNT, Fixture, SIZE, rejection};
 use crate::webhook::Webhook;
@@ -16,6 +13,7 @@ use futures::TryStreamExt;
 use holdfast_api::ledger::BackupStore;
 use holdfast_api::names;
 use holdfast_core::quota::amount;
+use holdfast_testkit::seaweed::{BUCKET, Seaweed};
 use installation::{BACKUPS, Cozystack, ROOT};
 use jiff::Timestamp;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
@@ -24,7 +22,6 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use operators::{DRIVERS, Driver};
 use serde_json::json;
 use std::time::{Duration, Instant};
-use weed::{BUCKET, Seaweed};
 
 const SECRET: &str = "test-secret";
 /// The tenant's declared quota, and the share that Cozystack allocates to each namespace of the pool.
@@ -61,7 +58,7 @@ impl Scenario {
         cozystack.apply(("v1", "Secret"), ROOT, "bucket", keys).await;
         let webhook = Webhook::open(&cozystack.tenant, &[cozystack.tenant.namespace()]).await;
         webhook.until(true).await;
-        let endpoint = format!("http://{}", server.bucket_at);
+        let endpoint = format!("http://{}", server.address);
         let bucket = AmazonS3Builder::new()
             .with_endpoint(&endpoint)
             .with_allow_http(true)
@@ -190,7 +187,7 @@ async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run
     let Some(cozystack) = Box::pin(Cozystack::start(json!({ COUNT: "8", SIZE: "1Gi" }))).await else {
         return;
     };
-    let Some(server) = Seaweed::start() else {
+    let Some(server) = Seaweed::start(SECRET) else {
         return cozystack.end().await;
     };
     let test = Box::pin(Scenario::new(cozystack, &server)).await;

@@ -2,8 +2,8 @@
 //! layout of the real program to the destination that Cozystack requested, and reports success.
 
 use super::installation::{APPS, BACKUPS, Cozystack, Type, VELERO};
-use super::weed::BUCKET;
 use holdfast_api::names;
+use holdfast_testkit::seaweed::BUCKET;
 use kube::ResourceExt;
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use object_store::aws::AmazonS3;

@@ -59,8 +59,16 @@ fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Evaluates a label selector. Supports equality, inequality, existence and absence.
+/// Evaluates a label selector. Supports equality, inequality, existence and absence, or a single `in` term.
 fn selected(object: &Value, selector: &str) -> bool {
+    if let Some((key, values)) = selector
+        .strip_suffix(')')
+        .and_then(|term| term.split_once(" in ("))
+    {
+        return values
+            .split(',')
+            .any(|value| object["metadata"]["labels"][key] == value);
+    }
     selector.split(',').filter(|s| !s.is_empty()).all(|term| {
         let labels = &object["metadata"]["labels"];
         if let Some((key, value)) = term.split_once("!=") {
@@ -77,7 +85,10 @@ fn selected(object: &Value, selector: &str) -> bool {
 /// Evaluates a field selector. Supports only equality.
 fn has_fields(object: &Value, selector: &str) -> bool {
     let mut terms = selector.split(',').filter_map(|term| term.split_once('='));
-    terms.all(|(path, value)| path.split('.').fold(object, |inner, key| &inner[key]) == value)
+    terms.all(|(path, value)| match path {
+        "status.successful" => value.parse() == Ok(object["status"]["succeeded"].as_u64().unwrap_or(0)),
+        _ => path.split('.').fold(object, |inner, key| &inner[key]) == value,
+    })
 }
 
 impl Objects {

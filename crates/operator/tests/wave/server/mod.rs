@@ -24,6 +24,7 @@ use objects::{Change, Event, Objects};
 use path::ApiPath;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -76,6 +77,8 @@ struct Inner {
     hook: Mutex<Option<Hook>>,
     after: Mutex<Option<After>>,
     cache: Option<Arc<Cache>>,
+    /// Changes to Snapshots do not reach `cache`.
+    stalled: AtomicBool,
     changed: watch::Sender<()>,
     /// Number of requests by which watch events are delayed.
     lag: usize,
@@ -111,6 +114,7 @@ impl Server {
             hook: Mutex::default(),
             after: Mutex::default(),
             cache,
+            stalled: AtomicBool::new(false),
             changed: watch::Sender::new(()),
             lag,
             first_seen: Mutex::default(),
@@ -239,11 +243,29 @@ impl Server {
         self.put(path, object);
     }
 
+    /// Keeps all further changes to Snapshots from the cache.
+    pub fn stall_snapshot_watch(&self) {
+        self.0.stalled.store(true, Ordering::SeqCst);
+    }
+
+    /// Ends the stall and delivers the existing Snapshots.
+    pub fn resume_snapshot_watch(&self) {
+        self.0.stalled.store(false, Ordering::SeqCst);
+        for (path, object) in self.under("/apis") {
+            if path.contains("/snapshots/") {
+                self.update_cache(&path, &object, false);
+            }
+        }
+    }
+
     fn update_cache(&self, path: &str, object: &Value, gone: bool) {
         self.notify();
         let Some(cache) = &self.0.cache else {
             return;
         };
+        if path.contains("/snapshots/") && self.0.stalled.load(Ordering::SeqCst) {
+            return;
+        }
         let Some(observed) = observe(path, object) else {
             if path.contains("/snapshots/") {
                 let metadata = serde_json::from_value(object["metadata"].clone()).unwrap();

@@ -181,7 +181,7 @@ impl Objects {
             object["spec"] = json!({ "finalizers": ["kubernetes"] });
             object["status"] = json!({ "phase": "Active" });
             object["metadata"]["labels"]["kubernetes.io/metadata.name"] = json!(name);
-        } else if api_path.is_custom() {
+        } else if api_path.is_custom() || api_path.plural == "artifacts" {
             drop_key(&mut object, "status");
         } else if api_path.has_status() {
             object["status"] = json!({});

@@ -216,7 +216,7 @@ impl Simulation {
             && self.written.values().any(|record| {
                 record.state.is_charged()
                     && record.namespace() == fact.namespace
-                    && record.application == fact.application
+                    && *record.application == fact.application
                     && record.subject.strategy() == fact.strategy.as_ref()
             })
     }

@@ -22,6 +22,7 @@ mod tests;
 mod vanished;
 mod write;
 
+use crate::cache::Term;
 use crate::cache::views::RepositoryView;
 use crate::cache::{CachedNamespace, identity};
 use crate::context::{Context, Error};
@@ -50,10 +51,13 @@ pub async fn apply_listing(
 ) -> Result<(), Error> {
     let unique_id = view.unique_id().unwrap_or_default();
     let log = BatchLog::load(ctx, unique_id).await?;
-    let mut snapshots = ctx.cache.all_snapshots();
-    // Objects without a status are matched by labels, which any tenant can set.
+    let mut snapshots = ctx.cache.snapshots_with(related(unique_id, listing));
+    // A tenant can set any label, and can make a backup to its own repository report any snapshot ID.
     let queue = ctx.cache.queue_of(&view.key);
-    snapshots.retain(|s| s.snapshot_id().is_some() || !ctx.cache.is_outsider(&queue, &s.key().namespace));
+    snapshots.retain(|s| {
+        (s.snapshot_id().is_some() && ctx.cache.could_belong_to(s, &queue))
+            || !ctx.cache.is_outsider(&queue, &s.key().namespace)
+    });
     // After reading the cache: an object that is gone from the cache is already in the journal.
     let journal = Journal::load(ctx, view).await?;
     let mut unowned: HashSet<&str> = listing.iter().map(|l| l.snapshot_id.as_str()).collect();
@@ -117,6 +121,16 @@ pub async fn apply_listing(
     })
     .await?;
     journal.clear_gap(ctx, all_recorded_at).await
+}
+
+/// Selects the Snapshots that may be in this repository, and the Snapshots that the listing refers to.
+fn related<'a>(unique_id: &'a str, listing: &'a [ListedSnapshot]) -> Vec<Term<'a>> {
+    let mut terms = vec![Term::UniqueId(Some(unique_id)), Term::UniqueId(None)];
+    for listed in listing {
+        terms.push(Term::SnapshotId(&listed.snapshot_id));
+        terms.extend(listed.snapshot_uid.as_deref().map(Term::Uid));
+    }
+    terms
 }
 
 /// Records a scan that produced no complete listing.

@@ -106,6 +106,12 @@ fn externally_deleted_record_is_kept_only_by_leader() {
         assert_eq!(ledger.lost(&name).is_some(), is_leader);
         // The leader recreates the Artifact.
         if is_leader {
+            let without_status = Artifact {
+                status: None,
+                ..object(&stored, "second", 19)
+            };
+            ledger.seen(&without_status);
+            assert_eq!((ledger.lost(&name).is_some(), used(&ledger)), (true, 7));
             ledger.wrote(
                 &Change::Write(Box::new(stored.clone())),
                 Some(Version::of(&object(&stored, "second", 20))),

@@ -89,6 +89,7 @@ fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
         streaming_lists: false,
         strategy_groups: BTreeSet::new(),
         debounce: Duration::from_secs(1),
+        import_threshold: crate::quota::settings::IMPORT_THRESHOLD,
         floor: jiff::SignedDuration::ZERO,
     };
     let ctx = QuotaContext::new(
@@ -108,7 +109,7 @@ fn fixture(server: &Arc<Server>) -> Arc<QuotaContext> {
         ctx.observe(Change::ListBegins(kind.clone()));
         ctx.observe(Change::ListEnds(kind, Timestamp::now()));
     }
-    resync(&ctx);
+    resync(&ctx, false);
     ctx
 }
 

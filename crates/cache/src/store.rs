@@ -1,0 +1,295 @@
+//! Stores the cached Snapshots compactly and indexes them (ADR 22).
+//!
+//! A decoded Snapshot occupies several kilobytes, and almost all Snapshots are finished backups that are rarely read. In a
+//! large cluster these are kept as zstd-compressed JSON of a few hundred bytes, and decoded on each read.
+
+use crate::keys::ObjectKey;
+use crate::state::is_finished;
+use crate::views::SnapshotView;
+use std::cell::RefCell;
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
+use zstd::bulk::{Compressor, Decompressor};
+
+/// Below this number of Snapshots, the memory saved is not worth the decoding.
+const COMPRESS_FROM: usize = 5_000;
+const TERMS: usize = 7;
+/// The compression dictionary. Its contents affect only the compression ratio.
+const TYPICAL: &str = include_str!("store/typical.json");
+
+static DICTIONARY: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let view = serde_json::from_str::<SnapshotView>(TYPICAL);
+    view.and_then(|view| serde_json::to_vec(&view))
+        .unwrap_or_default()
+});
+
+thread_local! {
+    static COMPRESSOR: RefCell<Option<Compressor<'static>>> = RefCell::new(Compressor::with_dictionary(3, &DICTIONARY).ok());
+    static DECOMPRESSOR: RefCell<Option<Decompressor<'static>>> = RefCell::new(Decompressor::with_dictionary(&DICTIONARY).ok());
+}
+
+/// A field value by which Snapshots can be looked up.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Term<'a> {
+    /// `metadata.namespace`.
+    Namespace(&'a str),
+    /// `metadata.uid`.
+    Uid(&'a str),
+    /// The SnapshotPolicy.
+    Policy(ObjectKey),
+    /// The UID of the owning SnapshotSchedule.
+    Schedule(&'a str),
+    /// The recorded snapshot ID.
+    SnapshotId(&'a str),
+    /// The backup's start, in whole seconds since the epoch.
+    StartSecond(i64),
+    /// The recorded unique ID of the repository. `None` matches the Snapshots that record none.
+    UniqueId(Option<&'a str>),
+}
+
+fn terms(view: &SnapshotView) -> [Option<Term<'_>>; TERMS] {
+    let start = view.status.as_ref().and_then(|s| s.timing.as_ref()?.start_time);
+    [
+        view.metadata.namespace.as_deref().map(Term::Namespace),
+        Some(Term::Uid(view.uid())),
+        view.policy().map(Term::Policy),
+        view.schedule_owner().map(|(uid, _)| Term::Schedule(uid)),
+        view.snapshot_id().map(Term::SnapshotId),
+        start.map(|at| Term::StartSecond(at.as_second())),
+        Some(Term::UniqueId(view.pinned_unique_id())),
+    ]
+}
+
+/// Whether the Snapshot has a field value that satisfies `wanted`.
+pub(crate) fn has_term<'a>(view: &'a SnapshotView, wanted: impl Fn(&Term<'a>) -> bool) -> bool {
+    terms(view).iter().flatten().any(wanted)
+}
+
+/// A stored Snapshot. Cheap to clone, so that it can be decoded after the cache lock is released.
+#[derive(Clone)]
+pub(crate) enum Stored {
+    Decoded(Arc<SnapshotView>),
+    /// A finished Snapshot that is not terminating, and the length of its JSON.
+    Compressed(Arc<[u8]>, usize),
+}
+
+impl Stored {
+    fn compress(view: &SnapshotView) -> Option<Self> {
+        let json = serde_json::to_vec(view).ok()?;
+        // A tenant can write values, such as extreme timestamps, that do not survive serialization.
+        serde_json::from_slice::<SnapshotView>(&json).ok()?;
+        let bytes = COMPRESSOR.with_borrow_mut(|zstd| zstd.as_mut()?.compress(&json).ok())?;
+        Some(Self::Compressed(bytes.into(), json.len()))
+    }
+
+    pub(crate) fn view(&self) -> Arc<SnapshotView> {
+        match self {
+            Self::Decoded(view) => Arc::clone(view),
+            Self::Compressed(bytes, length) => {
+                let json =
+                    DECOMPRESSOR.with_borrow_mut(|zstd| zstd.as_mut()?.decompress(bytes, *length).ok());
+                let view = json.and_then(|json| serde_json::from_slice(&json).ok());
+                Arc::new(view.expect("the JSON was decoded before it was compressed"))
+            }
+        }
+    }
+}
+
+struct Entry {
+    stored: Stored,
+    /// The hash of each term, or 0 if the Snapshot lacks the field.
+    hashes: [u64; TERMS],
+    /// The hash of the UID and resourceVersion.
+    version: u64,
+}
+
+/// All cached Snapshots.
+#[derive(Default)]
+pub(crate) struct Store {
+    entries: HashMap<Arc<ObjectKey>, Entry>,
+    /// Holds hashes because the values would be larger than the compressed Snapshots.
+    index: BTreeSet<(u64, Arc<ObjectKey>)>,
+    hasher: RandomState,
+}
+
+impl Store {
+    /// Stores a Snapshot. Returns the previous version, unless that was compressed and no indexed field has changed.
+    pub(crate) fn insert(&mut self, view: &Arc<SnapshotView>) -> Option<Arc<SnapshotView>> {
+        let compress =
+            self.len() >= COMPRESS_FROM && is_finished(view) && view.metadata.deletion_timestamp.is_none();
+        let compressed = compress.then(|| Stored::compress(view)).flatten();
+        let entry = Entry {
+            stored: compressed.unwrap_or_else(|| Stored::Decoded(Arc::clone(view))),
+            hashes: terms(view).map(|term| term.map_or(0, |term| self.hash(&term))),
+            version: self.version(view),
+        };
+        let key = Arc::new(view.key());
+        if let Some(old) = self
+            .entries
+            .get_mut(&key)
+            .filter(|old| old.hashes == entry.hashes)
+        {
+            return match std::mem::replace(old, entry).stored {
+                Stored::Decoded(old) => Some(old),
+                Stored::Compressed(..) => None,
+            };
+        }
+        let old = self.remove(&key);
+        let hashes = entry.hashes.into_iter().filter(|hash| *hash != 0);
+        self.index.extend(hashes.map(|hash| (hash, Arc::clone(&key))));
+        self.entries.insert(key, entry);
+        old
+    }
+
+    pub(crate) fn remove(&mut self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
+        let (key, entry) = self.entries.remove_entry(key)?;
+        for hash in entry.hashes {
+            self.index.remove(&(hash, Arc::clone(&key)));
+        }
+        Some(entry.stored.view())
+    }
+
+    /// Whether this version of the Snapshot is already stored in compressed form.
+    pub(crate) fn has_compressed(&self, view: &SnapshotView) -> bool {
+        let same = |entry: &Entry| {
+            matches!(entry.stored, Stored::Compressed(..)) && entry.version == self.version(view)
+        };
+        view.metadata.resource_version.is_some() && self.entries.get(&view.key()).is_some_and(same)
+    }
+
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<SnapshotView>> {
+        Some(self.entries.get(key)?.stored.view())
+    }
+
+    /// The Snapshots with the term's hash, sorted by key. Check them with [`has_term`], because hashes can collide.
+    pub(crate) fn candidates<'a>(
+        &'a self,
+        term: &Term<'_>,
+    ) -> impl Iterator<Item = (&'a ObjectKey, &'a Stored)> + use<'a> {
+        let hash = self.hash(term);
+        self.index
+            .range((hash, Arc::new(ObjectKey::new("", "")))..)
+            .take_while(move |(other, _)| *other == hash)
+            .filter_map(|(_, key)| Some((&**key, &self.entries.get(key)?.stored)))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&ObjectKey, &Stored)> {
+        self.entries.iter().map(|(key, entry)| (&**key, &entry.stored))
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn hash(&self, term: &Term<'_>) -> u64 {
+        self.hasher.hash_one(term).max(1)
+    }
+
+    fn version(&self, view: &SnapshotView) -> u64 {
+        self.hasher
+            .hash_one((view.uid(), &view.metadata.resource_version))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keys::QueueKey;
+    use crate::{Cache, Change, Dirty, Kind, Observed};
+    use jiff::Timestamp;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+    use sha2::{Digest, Sha256};
+
+    /// Shares no name, ID or time with the dictionary.
+    fn snapshot(n: usize) -> SnapshotView {
+        let mut json = TYPICAL
+            .replace("example", &format!("postgres-{n}"))
+            .replace("default", "tenant-a")
+            .replace("01-01T03:00", "11-23T17:42");
+        for (field, length) in [
+            ("SCHEDULE_UID", 36),
+            ("OBJECT_UID", 36),
+            ("SNAPSHOT_ID", 64),
+            ("UNIQUE_ID", 64),
+        ] {
+            let hex: Vec<_> = Sha256::digest(format!("{field}{n}"))
+                .iter()
+                .map(|byte| format!("{byte:02x}"))
+                .collect();
+            json = json.replace(field, &hex.concat()[..length]);
+        }
+        serde_json::from_str(&json).unwrap()
+    }
+
+    fn set(cache: &Cache, view: &SnapshotView) -> BTreeSet<Dirty> {
+        cache.apply(
+            Change::Set(Observed::Snapshot(Box::new(view.clone()))),
+            Timestamp::UNIX_EPOCH,
+        )
+    }
+
+    /// Returns a large cache and its only compressed Snapshot.
+    fn large_cache() -> (Arc<Cache>, SnapshotView) {
+        let (cache, mut filler, view) = (Cache::new(), snapshot(0), snapshot(1));
+        for n in 0..COMPRESS_FROM {
+            filler.metadata.name = Some(n.to_string());
+            set(&cache, &filler);
+        }
+        set(&cache, &view);
+        assert!(cache.read().snapshots.has_compressed(&view));
+        (cache, view)
+    }
+
+    #[test]
+    fn compression_is_lossless_and_needs_under_500_bytes() {
+        let view = snapshot(1);
+        let stored = Stored::compress(&view).unwrap();
+        assert_eq!(format!("{:?}", stored.view()), format!("{view:?}"));
+        let Stored::Compressed(bytes, length) = stored else {
+            panic!("not compressed")
+        };
+        println!("{length} bytes of JSON compress to {}", bytes.len());
+        assert!(bytes.len() < 500);
+    }
+
+    #[test]
+    fn compressed_snapshot_is_indexed_through_updates_and_deletion() {
+        let (cache, mut view) = large_cache();
+        for term in terms(&view) {
+            assert!(
+                cache
+                    .snapshots_with([term.unwrap()])
+                    .iter()
+                    .any(|found| found.uid() == view.uid())
+            );
+        }
+        let queue = QueueKey::Physical(view.pinned_unique_id().unwrap().to_owned());
+        let recorded = view.status.as_mut().unwrap().snapshot.as_mut().unwrap();
+        let old_id = std::mem::replace(&mut recorded.kopia_snapshot_id, "pinned".to_owned());
+        set(&cache, &view);
+        assert!(cache.references(&queue, &old_id).is_empty());
+        assert_eq!(cache.references(&queue, "pinned").len(), 1);
+
+        view.metadata.deletion_timestamp = Some(Time(Timestamp::UNIX_EPOCH));
+        set(&cache, &view);
+        assert_eq!(cache.pending(&QueueKey::Unresolved).len(), 1);
+        cache.apply(
+            Change::Gone(Observed::Snapshot(Box::new(view))),
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(cache.read().snapshots.index.len(), COMPRESS_FROM * TERMS);
+    }
+
+    #[test]
+    fn relist_requeues_a_compressed_snapshot_only_if_it_changed() {
+        let (cache, mut view) = large_cache();
+        cache.apply(Change::ListBegins(Kind::Snapshot), Timestamp::UNIX_EPOCH);
+        assert!(set(&cache, &view).is_empty());
+        cache.apply(Change::ListEnds(Kind::Snapshot), Timestamp::UNIX_EPOCH);
+        assert_eq!(cache.snapshot_count(), 1);
+        cache.apply(Change::ListBegins(Kind::Snapshot), Timestamp::UNIX_EPOCH);
+        view.metadata.resource_version = Some("2".to_owned());
+        assert!(set(&cache, &view).contains(&Dirty::Snapshot(view.key())));
+    }
+}

@@ -1,0 +1,113 @@
+//! Tests the order and the API cost of backups that wait for `maxConcurrentJobs`.
+
+use crate::fixture::{Fixture, snapshot_path};
+use futures::FutureExt;
+use holdfast_operator::cache::keys::ObjectKey;
+use holdfast_operator::controllers::reconcile_snapshot;
+use holdfast_operator::jobs::limits;
+use holdfast_operator::runtime::queue::Next;
+use serde_json::json;
+
+/// Returns a fixture with one slot, and the given number of backups per namespace, which arrive in this order.
+async fn contended(backups: &[(&str, usize)]) -> Fixture {
+    let mut fixture = Fixture::new(10);
+    fixture.ctx.settings.max_concurrent_jobs = 1;
+    for n in 0..backups.iter().map(|(_, count)| *count).max().unwrap() {
+        fixture.run(&format!("s{n}"));
+    }
+    let mut originals = fixture.server.under("");
+    originals.retain(|(path, _)| path.contains("/namespaces/backup"));
+    for (namespace, count) in backups {
+        for (path, object) in &originals {
+            let copy = object
+                .to_string()
+                .replace("\"backup\"", &format!("\"{namespace}\""))
+                .replace("\"u-", &format!("\"u-{namespace}-"));
+            fixture.server.put(
+                &path.replace("/backup", &format!("/{namespace}")),
+                serde_json::from_str(&copy).unwrap(),
+            );
+        }
+        for n in 0..*count {
+            let key = ObjectKey::new(*namespace, format!("s{n}"));
+            for _ in 0..2 {
+                assert_eq!(
+                    reconcile_snapshot(&fixture.ctx, &key).await.unwrap(),
+                    Next::Settled,
+                    "{key} polls"
+                );
+            }
+        }
+    }
+    fixture
+}
+
+/// Finishes Jobs until none is left, reconciling only requeued Snapshots. Returns the Jobs in order.
+async fn drain(fixture: &Fixture) -> Vec<String> {
+    let (ctx, mut order) = (&fixture.ctx, Vec::new());
+    loop {
+        while let Some(key) = ctx.queues.snapshots.take().now_or_never() {
+            reconcile_snapshot(ctx, &key).await.unwrap();
+            ctx.queues.snapshots.done(key, Next::Settled);
+        }
+        let running = ctx.cache.jobs(|job| !job.is_terminal());
+        assert!(running.len() <= 1);
+        let Some(key) = running.first().map(|job| job.key()) else {
+            return order;
+        };
+        fixture.end(
+            &format!("/apis/batch/v1/namespaces/{}/jobs/{}", key.namespace, key.name),
+            "",
+            true,
+        );
+        limits::grant_free_slots(ctx);
+        order.push(key.to_string());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn namespaces_take_turns_and_waiting_costs_no_requests() {
+    let fixture = contended(&[("backup", 30), ("b", 2), ("c", 2)]).await;
+    let order = drain(&fixture).await;
+    assert_eq!(
+        order[..7],
+        [
+            "backup/s0",
+            "b/s0",
+            "c/s0",
+            "backup/s1",
+            "b/s1",
+            "c/s1",
+            "backup/s2"
+        ]
+    );
+    assert_eq!(order.len(), 34);
+    assert_eq!(fixture.server.reads("/apis/batch/v1/jobs"), 34);
+    assert_eq!(
+        fixture.server.reads(&snapshot_path("s29")),
+        fixture.server.reads(&snapshot_path("s1"))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_that_cannot_start_passes_its_slot_on() {
+    let fixture = contended(&[("backup", 3), ("b", 1)]).await;
+    fixture.server.remove("/api/v1/namespaces/b/secrets/key");
+    fixture.server.remove(&snapshot_path("s1"));
+    assert_eq!(drain(&fixture).await, ["backup/s0", "backup/s2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn restore_starts_while_backups_wait() {
+    let fixture = contended(&[("b", 3)]).await;
+    fixture.restore_of(json!({}));
+    fixture.writing_job().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn uncached_job_counts_toward_the_limit() {
+    let fixture = contended(&[("backup", 2)]).await;
+    fixture.forget_job("/apis/batch/v1/namespaces/backup/jobs/s0");
+    fixture.runs("s1").await;
+    assert_eq!(fixture.job_of("s1"), None);
+}
