@@ -1,4 +1,4 @@
-//! Pauses, resumes or restarts a control plane component of a local cluster, for fault injection in tests.
+//! Pauses, resumes or restarts a component of a local cluster, for fault injection in tests.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -25,6 +25,17 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Applies `operation` to the component `name`.
 pub fn apply(workspace: &Path, cluster: &str, name: &str, operation: Operation) -> Result<()> {
+    apply_with(workspace, cluster, name, operation, || ())
+}
+
+/// Like [`apply`]. A restart calls `while_down` between the kill and the start.
+pub fn apply_with(
+    workspace: &Path,
+    cluster: &str,
+    name: &str,
+    operation: Operation,
+    while_down: impl FnOnce(),
+) -> Result<()> {
     let mut running = Running::open(workspace, cluster)?;
     let _lock = up::lock(&running.paths)?;
     let Some(at) = running
@@ -44,10 +55,14 @@ pub fn apply(workspace: &Path, cluster: &str, name: &str, operation: Operation) 
         Operation::Pause => process.signal(Signal::STOP),
         Operation::Resume => process.signal(Signal::CONT),
         Operation::Restart => {
-            if Path::new(&format!("/proc/{}/ns/mnt", process.pid)).read_link()?
-                != Path::new("/proc/self/ns/mnt").read_link()?
+            let on_node = name == "kubelet";
+            if !on_node
+                && Path::new(&format!("/proc/{}/ns/mnt", process.pid)).read_link()?
+                    != Path::new("/proc/self/ns/mnt").read_link()?
             {
-                bail!("cannot restart {name}: only control plane components can be restarted");
+                bail!(
+                    "cannot restart {name}: only the kubelet and control plane components can be restarted"
+                );
             }
             let (program, args) = command_line(process.pid)?;
             process.signal(Signal::KILL);
@@ -62,7 +77,12 @@ pub fn apply(workspace: &Path, cluster: &str, name: &str, operation: Operation) 
                 std::thread::sleep(Duration::from_millis(50));
             }
             running.state.processes.remove(at);
-            running.start_in_net(name, &program, args)?;
+            while_down();
+            if on_node {
+                running.start_on_node(name, &program, args)?;
+            } else {
+                running.start_in_net(name, &program, args)?;
+            }
         }
     }
     say(format!("cluster {cluster}: {name}: {operation:?}").to_lowercase());

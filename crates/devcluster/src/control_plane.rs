@@ -18,7 +18,7 @@ pub const KUBERNETES_SERVICE: &str = "10.96.0.1";
 pub const SERVICE_RANGE: &str = "10.96.0.0/16";
 
 /// Starts the control plane and waits until it is ready.
-pub fn start(running: &mut Running, pki: &Pki, etcd: &Path) -> Result<()> {
+pub fn start(running: &mut Running, pki: &Pki, etcd: &Path, api_server_flags: &[String]) -> Result<()> {
     let step = running.step("control plane");
     step.note("etcd");
     let data = running.paths.data.join("etcd");
@@ -39,14 +39,14 @@ pub fn start(running: &mut Running, pki: &Pki, etcd: &Path) -> Result<()> {
         ],
     )?;
     step.note("kube-apiserver");
-    api_server(running, pki)?;
+    api_server(running, pki, api_server_flags)?;
     controllers(running, pki)?;
     wait(running)?;
     step.done(format!("Kubernetes {} is ready", running.state.kubernetes));
     Ok(())
 }
 
-fn api_server(running: &mut Running, pki: &Pki) -> Result<()> {
+fn api_server(running: &mut Running, pki: &Pki, flags: &[String]) -> Result<()> {
     let file = |flag: &str, name: &str| format!("--{flag}={}", pki.file(name).display());
     let address = running.state.address;
     let args = vec![
@@ -69,7 +69,7 @@ fn api_server(running: &mut Running, pki: &Pki) -> Result<()> {
         file("kubelet-client-key", "apiserver-kubelet.key"),
     ];
     let program = running.kubernetes("kube-apiserver");
-    running.start_in_net("kube-apiserver", &program, args)
+    running.start_in_net("kube-apiserver", &program, [&args, flags].concat())
 }
 
 fn controllers(running: &mut Running, pki: &Pki) -> Result<()> {

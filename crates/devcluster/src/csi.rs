@@ -36,11 +36,19 @@ pub fn enable(cluster: &mut Running) -> Result<()> {
         "install the snapshot CRDs",
         cluster.kubectl(["apply", "--server-side", "-f"]).arg(&crds),
     )?;
-    run(
-        "wait for the snapshot CRDs",
-        cluster
-            .kubectl(["wait", "--for=condition=Established", "-f"])
-            .arg(&crds),
+    // `kubectl wait` fails at once for a CRD that has no conditions yet.
+    processes::wait_until(
+        &cluster.paths,
+        "the snapshot CRDs",
+        Duration::from_secs(120),
+        &[],
+        || {
+            succeeds(
+                cluster
+                    .kubectl(["wait", "--for=condition=Established", "-f"])
+                    .arg(&crds),
+            )
+        },
     )?;
     start_components(cluster, &binaries, &pool)?;
     let components: Vec<_> = cluster.state.processes.iter().collect();

@@ -39,11 +39,12 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 
 pub use self::binaries::{DEFAULT_MINOR, MINORS, helm, nextest, weed};
-pub use self::packages::{prometheus, restic};
+pub use self::packages::{etcd, prometheus, restic};
 use self::processes::Namespaces;
+pub use self::processes::Process;
 pub use self::selftest::selftest;
 use self::state::State;
-pub use self::up::{Options, up};
+pub use self::up::{Options, up, up_with};
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER};
 use crate::progress::{Step, say, seconds};
 
@@ -235,6 +236,43 @@ impl Running {
             .arg(format!("--kubeconfig={}", self.kubeconfig().display()))
             .args(args);
         command
+    }
+
+    /// Kills the kubelet or a control plane component, calls `while_down`, and starts the component again even if
+    /// that call failed.
+    pub fn restart(&self, component: &str, while_down: impl FnOnce() -> Result<()>) -> Result<()> {
+        let mut result = Ok(());
+        components::apply_with(
+            &self.paths.workspace,
+            &self.paths.name,
+            component,
+            components::Operation::Restart,
+            || result = while_down(),
+        )?;
+        result
+    }
+
+    /// The main process of a container, named after the bare container ID. `id` is a pod's `containerID`. Fails
+    /// unless the container is running in this cluster.
+    pub fn container(&self, id: &str) -> Result<Process> {
+        let id = id.trim_start_matches("containerd://");
+        let tasks = self
+            .paths
+            .run
+            .join("containerd/io.containerd.runtime.v2.task/k8s.io");
+        let pid = std::fs::read_to_string(tasks.join(id).join("init.pid")).ok();
+        pid.and_then(|pid| Process::observe(id, pid.trim().parse().ok()?))
+            .with_context(|| format!("container {id:?} is not running"))
+    }
+
+    /// Stops a component, such as `kube-controller-manager`, with SIGSTOP.
+    pub fn pause(&self, component: &str) -> Result<()> {
+        components::apply(
+            &self.paths.workspace,
+            &self.paths.name,
+            component,
+            components::Operation::Pause,
+        )
     }
 
     /// Feeds `manifest` to `kubectl apply`.

@@ -22,6 +22,7 @@ use crate::sh;
 pub struct Process {
     /// Component name, such as `kubelet`.
     pub name: String,
+    /// The PID on the host.
     pub pid: i32,
     /// When it was started, in clock ticks since boot, as in `/proc/<pid>/stat`.
     pub start_time: u64,

@@ -1,4 +1,5 @@
-//! Finds the tools for documentation, linting and releases: pinned builds from conda-forge, or else on `PATH`.
+//! Finds the tools for documentation, linting, benchmarks and releases: pinned builds from conda-forge, or else
+//! on `PATH`.
 
 use std::path::PathBuf;
 
@@ -6,12 +7,13 @@ use anyhow::{Context as _, Result};
 
 use crate::{conda, packages, sh};
 
-const VERSIONS: [(&str, &str); 5] = [
+const VERSIONS: [(&str, &str); 6] = [
     ("actionlint", "1.7.12"),
     ("cargo-deny", "0.19.0"),
     ("crane", "0.21.6"),
     ("mdbook", "0.5.2"),
     ("mdbook-mermaid", "0.17.0"),
+    ("restic", "0.18.1"),
 ];
 
 /// The path of a tool, downloading it on first use. Fails if it is unavailable.

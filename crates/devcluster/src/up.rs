@@ -29,6 +29,11 @@ pub struct Options {
 
 /// Starts the cluster and waits until it is ready, or returns the already running cluster.
 pub fn up(options: &Options) -> Result<Running> {
+    up_with(options, &[])
+}
+
+/// Like [`up`], with additional flags for the API server of a new cluster.
+pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running> {
     require_root()?;
     let paths = ClusterPaths::new(&options.workspace, &options.name)?;
     let started = Instant::now();
@@ -60,7 +65,14 @@ pub fn up(options: &Options) -> Result<Running> {
     let built = started.elapsed();
 
     fs::create_dir_all(paths.logs())?;
-    let outcome = assemble(options, &paths, kubernetes, &etcd, containerd.as_deref());
+    let outcome = assemble(
+        options,
+        &paths,
+        kubernetes,
+        &etcd,
+        containerd.as_deref(),
+        api_server_flags,
+    );
     let running = match outcome {
         Ok(running) => running,
         Err(error) => {
@@ -142,6 +154,7 @@ fn assemble(
     kubernetes: binaries::Kubernetes,
     etcd: &std::path::Path,
     containerd: Option<&std::path::Path>,
+    api_server_flags: &[String],
 ) -> Result<Running> {
     let pair = {
         let _machine = machine_lock()?;
@@ -168,7 +181,7 @@ fn assemble(
         },
     };
     running.state.save(paths)?;
-    control_plane::start(&mut running, &pki, etcd)?;
+    control_plane::start(&mut running, &pki, etcd, api_server_flags)?;
     if let Some(containerd) = containerd {
         addons::start(&mut running)?;
         node::start(&mut running, &pki, containerd)?;

@@ -2,36 +2,52 @@
 //! `dev/bench-limits.json`. Run it on an idle machine.
 
 mod account;
+pub mod audit;
 mod data_path;
+mod drain;
+pub mod etcd;
+mod fleet;
+mod harness;
+mod installation;
+pub mod measure;
+pub mod page;
+mod report;
 mod wave;
 
-use anyhow::{Context, Result};
-use clap::ValueEnum;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Parser, ValueEnum};
 use serde::Deserialize;
 
+use self::harness::Harness;
 use crate::paths;
 
+/// How long a benchmark waits for one step before it fails.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Arguments of `cargo xtask bench`.
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Parser)]
 pub struct Args {
-    /// The benchmark to run; default: wave.
+    /// The benchmark to run; default: all. All but `wave` need root.
     #[arg(value_enum)]
     name: Option<Name>,
-    /// For `account`: number of Backups, a multiple of 100 (100 per namespace).
-    #[arg(long, value_parser = account::backups)]
-    backups: Option<usize>,
+    #[command(flatten)]
+    harness: harness::Args,
+    #[command(flatten)]
+    fleet: fleet::Args,
+    #[command(flatten)]
+    drain: drain::Args,
+    #[command(flatten)]
+    account: account::Args,
     #[command(flatten)]
     data_path: data_path::Args,
 }
 
 impl Args {
-    /// Selects the benchmarks that need no cluster.
+    /// Selects every benchmark at full size, without changing the recorded results.
     pub fn everything() -> Self {
-        Self {
-            name: None,
-            backups: None,
-            data_path: data_path::Args::default(),
-        }
+        Self::parse_from(["bench", "--no-record"])
     }
 }
 
@@ -39,11 +55,15 @@ impl Args {
 enum Name {
     /// A wave of 700 deletions among 10,000 and among 100,000 Snapshots.
     Wave,
+    /// Start time, memory and deletion time with up to 100,000 Snapshots, and 500 schedules that are due together.
+    Fleet,
+    /// API writes of an approved mass deletion, and its speed compared with one Job per Snapshot.
+    Drain,
     /// Quota accounting with 100,000 Backups: startup time, memory, API writes and webhook latency. Needs
-    /// root; takes 15 minutes or more.
+    /// root; takes about 10 minutes.
     Account,
-    /// Backup and restore of 100,000 small files and a 5 GiB file within 512 MiB, compared with the engine's
-    /// CLI. Needs root and 30 GiB of disk; takes 10 minutes or more.
+    /// Backup and restore of 100,000 small files, compared with the restic and kopia CLIs, and the memory needed for
+    /// a 5 GiB file. Needs 16 GiB of disk, and `KOPIA_BIN` for the Kopia parts; takes about 20 minutes.
     DataPath,
 }
 
@@ -52,25 +72,30 @@ enum Name {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct Limits {
     wave: wave::Limits,
+    fleet: fleet::Limits,
+    drain: drain::Limits,
     account: account::Limits,
     data_path: data_path::Limits,
 }
 
 /// Runs `cargo xtask bench`.
 pub fn run(args: &Args) -> Result<()> {
-    let workspace = paths::workspace()?;
-    let file = workspace.join("dev/bench-limits.json");
-    let text = std::fs::read(&file).with_context(|| format!("{} cannot be read", file.display()))?;
-    let limits: Limits =
-        serde_json::from_slice(&text).with_context(|| format!("cannot parse {}", file.display()))?;
-    match args.name {
-        None | Some(Name::Wave) => wave::run(&workspace, &limits.wave),
-        Some(Name::Account) => {
-            let backups = args.backups.unwrap_or(account::MANY);
-            account::run(&workspace, &limits.account, backups)
-        }
-        Some(Name::DataPath) => data_path::run(&workspace, &limits.data_path, &args.data_path),
+    let harness = Harness::new(paths::workspace()?, &args.harness);
+    let limits: Limits = report::read(&harness.workspace, "dev/bench-limits.json")?;
+    for name in args
+        .name
+        .as_ref()
+        .map_or(Name::value_variants(), std::slice::from_ref)
+    {
+        harness.defer_error(match name {
+            Name::Wave => wave::run(&harness, &limits.wave),
+            Name::Account => account::run(&harness, &limits.account, &args.account),
+            Name::Fleet => fleet::run(&harness, &limits.fleet, &args.fleet),
+            Name::Drain => drain::run(&harness, &limits.drain, &args.drain),
+            Name::DataPath => data_path::run(&harness, &limits.data_path, &args.data_path),
+        });
     }
+    harness.verdict()
 }
 
 #[cfg(test)]

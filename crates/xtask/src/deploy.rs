@@ -17,6 +17,9 @@ use crate::sh::{self, cmd};
 /// The namespace of the operator.
 pub const NAMESPACE: &str = "holdfast-system";
 
+/// The packages that have an image.
+pub const PACKAGES: [&str; 2] = ["holdfast-operator", "holdfast-mover"];
+
 /// Cargo arguments of a release build.
 pub const RELEASE: &[&str] = &["--release", "--locked"];
 
@@ -111,13 +114,21 @@ pub fn build_images(workspace: &Path, prefix: &str) -> Result<Images> {
 
 /// Like [`build_images`], with additional cargo arguments.
 pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> Result<Images> {
-    const PACKAGES: [&str; 2] = ["holdfast-operator", "holdfast-mover"];
     let step = Step::start("building operator and mover");
     let programs = build_binaries(workspace, &step, &PACKAGES, cargo_args)?;
-    let directory = workspace.join("target/images");
+    step.note("images");
+    let images = package_images(&workspace.join("target/images"), prefix, &programs)?;
+    step.done(format!(
+        "{} and {}",
+        images.operator.reference, images.mover.reference
+    ));
+    Ok(images)
+}
+
+/// Writes the images to `directory`, given the binaries of [`PACKAGES`].
+pub fn package_images(directory: &Path, prefix: &str, programs: &[PathBuf]) -> Result<Images> {
     let mut images = Vec::new();
-    for (package, program) in PACKAGES.into_iter().zip(&programs) {
-        step.note(format!("image {package}"));
+    for (package, program) in PACKAGES.into_iter().zip(programs) {
         let mut content = Content::program(program)?;
         if package == "holdfast-mover"
             && let Some(kopia) = std::env::var_os("KOPIA_BIN").filter(|program| !program.is_empty())
@@ -125,7 +136,7 @@ pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> R
             content.add_program(Path::new(&kopia), "usr/bin/kopia")?;
         }
         images.push(image::build(
-            &directory,
+            directory,
             &format!("{prefix}/{package}"),
             None,
             &content,
@@ -134,7 +145,6 @@ pub fn build_images_as(workspace: &Path, prefix: &str, cargo_args: &[&str]) -> R
     let [operator, mover]: [Image; 2] = images
         .try_into()
         .map_err(|_| anyhow::anyhow!("two images were expected"))?;
-    step.done(format!("{} and {}", operator.reference, mover.reference));
     Ok(Images { operator, mover })
 }
 
@@ -206,11 +216,28 @@ pub fn load(running: &Running, images: &Images) -> Result<()> {
 
 /// Installs or upgrades the chart and waits until the operator is ready.
 pub fn install(workspace: &Path, kubeconfig: &Path, images: &Images, set: &[String]) -> Result<()> {
+    install_chart(
+        workspace,
+        &workspace.join("charts/holdfast"),
+        kubeconfig,
+        images,
+        set,
+    )
+}
+
+/// Like [`install`], with the chart in the directory `chart`.
+pub fn install_chart(
+    workspace: &Path,
+    chart: &Path,
+    kubeconfig: &Path,
+    images: &Images,
+    set: &[String],
+) -> Result<()> {
     let helm = cluster::helm(workspace)?;
     let step = Step::start("installing the chart");
     let mut command = cmd(&helm, ["upgrade", "--install", "holdfast"]);
     command
-        .arg(workspace.join("charts/holdfast"))
+        .arg(chart)
         .arg(format!("--kubeconfig={}", kubeconfig.display()))
         .args(["--namespace", NAMESPACE, "--create-namespace"])
         .arg(format!(

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 
 use crate::progress::say;
-use crate::{mutants, paths};
+use crate::{bench, mutants, paths};
 
 /// Arguments of `cargo xtask generate`.
 #[derive(Debug, clap::Args)]
@@ -118,6 +118,15 @@ fn all(workspace: &Path) -> Result<Vec<Generated>> {
         path: "docs/reference/mutants.md".into(),
         content: format!("{MARKDOWN_HEAD}{}", mutants::page(workspace)?),
     });
+    let (page, plot) = bench::page::render(workspace)?;
+    files.push(Generated {
+        path: "docs/benchmarks.md".into(),
+        content: format!("{MARKDOWN_HEAD}{page}"),
+    });
+    files.extend(plot.map(|content| Generated {
+        path: "docs/benchmarks.svg".into(),
+        content,
+    }));
     Ok(files)
 }
 
@@ -161,6 +170,8 @@ mod tests {
             "charts/holdfast/values.yaml",
             "charts/holdfast/values.schema.json",
             "dev/mutants.json",
+            "dev/bench-results.json",
+            "dev/bench-bounds.json",
         ]
         .map(PathBuf::from)
         .into_iter()

@@ -41,7 +41,7 @@ enum Command {
     Docs,
     /// Demonstrate mass-deletion protection and backup quota on a real cluster.
     Demo(demo::Args),
-    /// Rehearse disaster recovery or a migration on clusters of its own.
+    /// Rehearse disaster recovery, a migration or faults on clusters of its own.
     #[command(subcommand)]
     Drill(drill::Drill),
     /// Generate the CRDs, the chart's README and the reference pages.

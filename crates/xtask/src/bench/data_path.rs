@@ -1,26 +1,34 @@
-//! `cargo xtask bench data-path`: compares backup and restore through memory-limited Holdfast Jobs with the
-//! engine's CLI on the same machine. Fails if a Job is OOM-killed or too slow.
+//! `cargo xtask bench data-path`: compares the time and memory of the mover, the program in Holdfast's backup and
+//! restore Jobs, with the restic and kopia CLIs. All programs run as local processes, so no cluster is needed.
+
+mod files;
+mod process;
+mod repository;
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
-use comfy_table::{CellAlignment, Table, presets};
+use anyhow::{Context, Result};
+use holdfast_protocol::work::EngineKind;
+use holdfast_testkit::seaweed::Seaweed;
 use serde::Deserialize;
 
-use crate::progress::{Step, say};
-use crate::{checks, cluster, deploy, sh};
+use super::harness::Harness;
+use super::report::{Goal, Report, number};
+use crate::progress::say;
+use crate::{cluster, sh};
+use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
-const CLUSTER: &str = "bench-data-path";
+const FILES: u32 = 100_000;
+const LARGE_MEBIBYTES: u32 = 5 * 1024;
 
 /// Upper limits of the results.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Limits {
-    /// Memory limit of the mover container.
+    /// Peak resident memory of the mover and its child processes.
     pub mover_mebibytes: u32,
-    /// Maximum ratio of the mover's time to the CLI's.
+    /// The mover may take this multiple of the CLI's time, plus `seconds_floor`.
     seconds_ratio: f64,
-    /// Fixed allowance for connecting and finding parent snapshots.
     seconds_floor: f64,
 }
 
@@ -29,147 +37,179 @@ pub struct Limits {
 // The default group id collides with the parent's `Args`.
 #[group(id = "data-path")]
 pub struct Args {
-    /// For `data-path`: use this running local cluster.
-    #[arg(long)]
-    cluster: Option<String>,
-    /// For `data-path`: Restic, or Kopia (requires `KOPIA_BIN`).
-    #[arg(long, default_value = "Restic")]
-    engine: String,
     /// For `data-path`: number of small files.
-    #[arg(long, default_value_t = 100_000)]
-    files: usize,
+    #[arg(long, default_value_t = FILES)]
+    files: u32,
     /// For `data-path`: MiB of the large file.
-    #[arg(long, default_value_t = 5 * 1024)]
-    large: u64,
+    #[arg(long, default_value_t = LARGE_MEBIBYTES)]
+    large: u32,
+    /// For `data-path`: directory for the small files and their repositories. Needs 5 GiB.
+    #[arg(long, default_value = "/dev/shm")]
+    scratch: PathBuf,
 }
 
-impl Default for Args {
-    fn default() -> Self {
-        Self {
-            cluster: None,
-            engine: "Restic".to_owned(),
-            files: 100_000,
-            large: 5 * 1024,
-        }
-    }
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Measured {
-    engine: String,
-    limit_mebibytes: u32,
-    runs: Vec<Run>,
-}
-
-#[derive(Debug, Deserialize)]
-struct Run {
-    what: String,
-    mover: Peak,
-    hand: Peak,
-}
-
-#[derive(Debug, Clone, Copy, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Peak {
-    seconds: f64,
-    peak_mebibytes: f64,
-}
-
-/// Runs the benchmark and checks its limits.
-pub fn run(workspace: &Path, limits: &Limits, args: &Args) -> Result<()> {
-    let images = deploy::build_images_as(workspace, "localhost", &["--release"])?;
-    let (running, _down) = match &args.cluster {
-        Some(name) => (cluster::Running::open(workspace, name)?, None),
-        None => {
-            let options = cluster::Options {
-                workspace: workspace.to_owned(),
-                name: CLUSTER.to_owned(),
-                minor: None,
-                control_plane_only: false,
-            };
+/// Runs the selected parts. The Kopia parts need `KOPIA_BIN`.
+pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
+    for (name, engine) in [("restic", EngineKind::Restic), ("kopia", EngineKind::Kopia)] {
+        let parts = [
             (
-                cluster::up(&options)?,
-                Some(cluster::ClusterGuard {
-                    workspace,
-                    name: CLUSTER,
-                }),
-            )
+                format!("data-path/small-{name}-filesystem"),
+                Workload::SmallFiles { s3: false },
+            ),
+            (
+                format!("data-path/small-{name}-s3"),
+                Workload::SmallFiles { s3: true },
+            ),
+            (format!("data-path/large-{name}"), Workload::LargeFile),
+        ];
+        for (part, workload) in parts.into_iter().filter(|(part, _)| harness.selected(part)) {
+            let Some(cli) = find_cli(engine)? else {
+                say(format!("{part} is skipped: KOPIA_BIN is not set"));
+                continue;
+            };
+            let parent = match workload {
+                Workload::SmallFiles { .. } => std::path::absolute(&args.scratch)?,
+                Workload::LargeFile => harness.workspace.join("target"),
+            };
+            std::fs::create_dir_all(&parent)?;
+            let setup = Setup {
+                engine,
+                mover: harness.binary("holdfast-mover")?,
+                cli,
+                s3: None,
+                directory: tempfile::TempDir::with_prefix_in("bench-data-path-", parent)?,
+            };
+            let (report, full_size) = match workload {
+                Workload::SmallFiles { s3 } => (
+                    small_files(setup, s3, args.files, harness.runs, limits),
+                    args.files == FILES,
+                ),
+                Workload::LargeFile => (
+                    large_file(&setup, args.large, harness.runs, limits),
+                    args.large == LARGE_MEBIBYTES,
+                ),
+            };
+            harness.defer_error(
+                report
+                    .and_then(|report| harness.finish(&part, report, full_size))
+                    .context(part),
+            );
         }
-    };
-    deploy::load(&running, &images)?;
-    deploy::install(workspace, &running.kubeconfig(), &images, &[])?;
-    let step = Step::start("measuring the data path");
-    let mut command = checks::cargo();
-    command
-        .current_dir(workspace)
-        .env("PATH", cluster::path_with(&[cluster::restic()?])?)
-        .args([
-            "run",
-            "--quiet",
-            "--package=holdfast-e2e",
-            "--bin=bench_data_path",
-            "--",
-        ])
-        .arg(format!("--kubeconfig={}", running.kubeconfig().display()))
-        .arg(format!("--directory={}", directory(workspace).display()))
-        .arg(format!("--engine={}", args.engine))
-        .arg(format!("--files={}", args.files))
-        .arg(format!("--bytes={}", args.large << 20))
-        .arg(format!("--mebibytes={}", limits.mover_mebibytes));
-    let output = sh::run_streaming("measure the data path", &mut command, |line| {
-        step.note(line.trim())
-    });
-    let _ = std::fs::remove_dir_all(directory(workspace));
-    let output = output?;
-    step.done("measured; the restored files match");
-    let measured: Measured = serde_json::from_str(output.trim())
-        .with_context(|| format!("unexpected benchmark output: {output:?}"))?;
-    show(&measured);
-    check_limits(&measured, limits)
-}
-
-fn directory(workspace: &Path) -> PathBuf {
-    workspace.join("target/bench-data-path")
-}
-
-fn show(results: &Measured) {
-    let mut table = Table::new();
-    table.load_style(presets::UTF8_FULL_CONDENSED);
-    table.set_header([
-        format!("{}, movers with {} MiB", results.engine, results.limit_mebibytes),
-        "mover".to_owned(),
-        "CLI".to_owned(),
-    ]);
-    let cell = |peak: Peak| format!("{:.1} s, {:.0} MiB", peak.seconds, peak.peak_mebibytes);
-    for run in &results.runs {
-        table.add_row([run.what.clone(), cell(run.mover), cell(run.hand)]);
     }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    say(format!("\n{table}"));
-}
-
-fn check_limits(results: &Measured, limits: &Limits) -> Result<()> {
-    let above: Vec<String> = results
-        .runs
-        .iter()
-        .filter_map(|run| {
-            let limit = run.hand.seconds * limits.seconds_ratio + limits.seconds_floor;
-            (run.mover.seconds > limit).then(|| {
-                format!(
-                    "{}: {:.1} s, the limit is {limit:.1} s",
-                    run.what, run.mover.seconds
-                )
-            })
-        })
-        .collect();
-    if !above.is_empty() {
-        bail!("above the limits: {}", above.join("; "));
-    }
-    say("within the limits");
     Ok(())
+}
+
+#[derive(Clone, Copy)]
+enum Workload {
+    SmallFiles { s3: bool },
+    LargeFile,
+}
+
+fn find_cli(engine: EngineKind) -> Result<Option<PathBuf>> {
+    Ok(match engine {
+        EngineKind::Restic => Some(cluster::tools::find("restic")?),
+        EngineKind::Kopia => std::env::var_os("KOPIA_BIN")
+            .filter(|path| !path.is_empty())
+            .map(std::path::absolute)
+            .transpose()?,
+    })
+}
+
+/// The first word with a dot that `program` prints.
+fn version(program: &Path, argument: &str) -> Result<String> {
+    let output = sh::run("read a version", &mut sh::cmd(program, [argument]))?;
+    let word = output.split_whitespace().find(|word| word.contains('.'));
+    Ok(word
+        .with_context(|| format!("no version in {output:?}"))?
+        .to_owned())
+}
+
+fn new_report(setup: &Setup, workload: &str, method: String) -> Result<Report> {
+    let mut report = Report::new(format!("{:?} engine: {workload}", setup.engine), method);
+    match setup.engine {
+        EngineKind::Restic => report.version("restic", &version(&setup.cli, "version")?),
+        EngineKind::Kopia => report.version("kopia", &version(&setup.cli, "--version")?),
+    }
+    Ok(report)
+}
+
+fn small_files(mut setup: Setup, s3: bool, count: u32, runs: usize, limits: &Limits) -> Result<Report> {
+    let filesystem = sh::run(
+        "identify the filesystem",
+        sh::cmd("stat", ["-f", "-c%T"]).arg(setup.directory.path()),
+    )?;
+    let method = format!(
+        "The mover and the CLI take turns on the same random files of up to 4 KiB, each with its own repository. \
+         Times cover whole processes that start without a cache or connection, as in a Job. All data is on {}. \
+         Restored files are compared byte by byte. [ADR 24](adr/0024-data-path-costs.md) explains the differences.",
+        filesystem.trim()
+    );
+    let backend = if s3 { "S3" } else { "filesystem" };
+    let mut report = new_report(
+        &setup,
+        &format!("{} small files, {backend} backend", number(count.into())),
+        method,
+    )?;
+    if s3 {
+        let weed = cluster::weed()?.context("cannot download SeaweedFS; install micromamba")?;
+        report.version("SeaweedFS", &version(&weed, "version")?);
+        setup.s3 = Some(Seaweed::start_in(&weed, setup.directory.path(), PASSWORD)?);
+    }
+    files::write_small(&setup.source(), count)?;
+    for _ in 0..runs {
+        let mut ours = Repository::create(&setup, Client::Mover)?;
+        let mut baseline = Repository::create(&setup, Client::Cli)?;
+        let mut peaks = [0.0_f64; 2];
+        for (name, operation) in [
+            ("First backup", Operation::Backup),
+            ("Unchanged backup", Operation::Backup),
+            ("Restore", Operation::Restore),
+        ] {
+            let (mover, cli) = (ours.measure(operation)?, baseline.measure(operation)?);
+            sample_times(&mut report, name, mover.seconds, cli.seconds, limits);
+            peaks = [peaks[0].max(mover.mebibytes), peaks[1].max(cli.mebibytes)];
+        }
+        report
+            .sample("Peak memory: mover", "MiB", peaks[0])
+            .goal(Goal::AtMost(limits.mover_mebibytes.into()));
+        report.sample("Peak memory: CLI", "MiB", peaks[1]);
+    }
+    Ok(report)
+}
+
+fn sample_times(report: &mut Report, operation: &str, mover: f64, cli: f64, limits: &Limits) {
+    let floor = limits.seconds_floor;
+    report.sample(format!("{operation}: mover"), "s", mover);
+    report.sample(format!("{operation}: CLI"), "s", cli);
+    report
+        .sample(
+            format!("{operation}: (mover − {floor} s) / CLI"),
+            "x",
+            (mover - floor) / cli,
+        )
+        .goal(Goal::MedianAtMost(limits.seconds_ratio));
+}
+
+fn large_file(setup: &Setup, mebibytes: u32, runs: usize, limits: &Limits) -> Result<Report> {
+    let method = "The mover backs up and restores one random file on disk, and the result is compared byte by byte. \
+                  Memory is the peak resident size of the mover and its child processes.";
+    let mut report = new_report(
+        setup,
+        &format!("one file of {} MiB", number(mebibytes.into())),
+        method.to_owned(),
+    )?;
+    files::write_large(&setup.source(), mebibytes)?;
+    for _ in 0..runs {
+        let mut repository = Repository::create(setup, Client::Mover)?;
+        for operation in [Operation::Backup, Operation::Restore] {
+            let usage = repository.measure(operation)?;
+            report.sample(format!("{operation:?}: time"), "s", usage.seconds);
+            report
+                .sample(format!("{operation:?}: peak memory"), "MiB", usage.mebibytes)
+                .goal(Goal::AtMost(limits.mover_mebibytes.into()));
+        }
+    }
+    Ok(report)
 }
 
 #[cfg(test)]
@@ -177,29 +217,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slow_mover_is_reported() {
-        let peak = |seconds| Peak {
-            seconds,
-            peak_mebibytes: 100.0,
-        };
-        let results = |mover| Measured {
-            engine: "Restic".to_owned(),
-            limit_mebibytes: 512,
-            runs: vec![Run {
-                what: "restore one file".to_owned(),
-                mover: peak(mover),
-                hand: peak(10.0),
-            }],
-        };
+    fn slow_mover_misses_the_goal() {
         let limits = Limits {
             mover_mebibytes: 512,
-            seconds_ratio: 2.0,
-            seconds_floor: 5.0,
+            seconds_ratio: 1.2,
+            seconds_floor: 1.0,
         };
-        assert!(check_limits(&results(25.0), &limits).is_ok());
-        let error = check_limits(&results(26.0), &limits)
-            .expect_err("too slow")
-            .to_string();
-        assert!(error.contains("restore one file"), "{error}");
+        for (mover, missed) in [(12.9, false), (13.1, true)] {
+            let mut report = Report::default();
+            sample_times(&mut report, "Restore", mover, 10.0, &limits);
+            assert_eq!(report.metrics.iter().any(|metric| metric.missed()), missed);
+        }
     }
 }

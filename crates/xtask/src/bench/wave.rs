@@ -1,14 +1,13 @@
 //! `cargo xtask bench wave`: benchmarks planning 700 deletions among 10,000 and 100,000 Snapshots, and checks
 //! that the cost per watch event does not grow with the number of Snapshots.
 
-use std::path::Path;
-
 use anyhow::{Context, Result, bail};
 use comfy_table::{CellAlignment, Table, presets};
 use serde::Deserialize;
 
+use super::harness::Harness;
 use crate::progress::{Step, say};
-use crate::{checks, sh};
+use crate::sh;
 
 /// The sizes that are compared.
 const SIZES: [usize; 2] = [10_000, 100_000];
@@ -44,28 +43,13 @@ struct Stats {
     max: f64,
 }
 
-const CARGO_ARGS: [&str; 3] = ["--release", "--package=holdfast-bench", "--bin=bench_wave"];
-
-pub fn build(workspace: &Path) -> Result<()> {
-    let step = Step::start("building the bench, optimised");
-    let mut build = checks::cargo();
-    build.current_dir(workspace).arg("build").args(CARGO_ARGS);
-    sh::run_streaming("build the bench", &mut build, |line| step.note(line.trim()))?;
-    step.done("built");
-    Ok(())
-}
-
 /// Runs the benchmark and checks its limits.
-pub fn run(workspace: &Path, limits: &Limits) -> Result<()> {
-    build(workspace)?;
+pub fn run(harness: &Harness, limits: &Limits) -> Result<()> {
+    if !harness.selected("wave") {
+        return Ok(());
+    }
+    let mut command = sh::cmd(harness.binary("bench_wave")?, SIZES.map(|n| n.to_string()));
     let step = Step::start("measuring");
-    let mut command = checks::cargo();
-    command
-        .current_dir(workspace)
-        .args(["run", "--quiet"])
-        .args(CARGO_ARGS)
-        .arg("--")
-        .args(SIZES.map(|n| n.to_string()));
     let lines = sh::run("measure the wave", &mut command)?;
     step.done("measured");
     let all: Vec<Measured> = lines

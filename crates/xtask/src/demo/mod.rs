@@ -32,7 +32,7 @@ use crate::progress::{Step, say, seconds};
 
 /// The demo's namespace.
 const NAMESPACE: &str = "holdfast-demo";
-const BINARIES: [&str; 3] = ["holdfast-operator", "holdfast-mover", "kubectl-holdfast"];
+const BINARIES: [&str; 2] = ["holdfast-operator", "holdfast-mover"];
 
 /// Arguments of `cargo xtask demo`.
 #[derive(Clone, Debug, clap::Args)]
@@ -217,41 +217,31 @@ fn settings() -> [String; 1] {
 async fn play(target: &Target, namespace: &str, args: &Args, prometheus: Option<&Prometheus>) -> Result<()> {
     let progress = stage::Progress::default();
     let callback = progress.clone();
-    let lab = Lab::open(&target.kubeconfig, &target.tools_image)
-        .await?
-        .with_progress(Arc::new(move |text: &str| callback.note(text)));
-    if args.act != Some(2) {
-        let objects = usize::try_from(args.objects)?;
-        first_act(
-            target,
-            namespace,
-            lab.clone(),
-            progress.clone(),
-            objects,
-            prometheus,
-        )
-        .await?;
+    let lab = Lab::open(&target.kubeconfig, &target.tools_image).await?;
+    let quota = tenant::play(lab.clone());
+    if args.act == Some(2) {
+        say(progress.during("filling a tenant's quota", quota).await?);
+        return Ok(());
     }
-    if args.act != Some(1) {
-        tenant::play(&lab, &progress).await?;
-    }
-    Ok(())
-}
-
-/// Steps a to f.
-async fn first_act(
-    target: &Target,
-    namespace: &str,
-    lab: Lab,
-    progress: stage::Progress,
-    objects: usize,
-    prometheus: Option<&Prometheus>,
-) -> Result<()> {
+    let lab = lab.with_progress(Arc::new(move |text: &str| callback.note(text)));
     progress
         .during("cleaning up the previous run", remove_namespace(&lab, namespace))
         .await?;
+    let objects = usize::try_from(args.objects)?;
     let mut stage = Stage::new(lab, namespace, progress, target.kubectl.clone(), objects).await?;
     prepare::scheduled_backups(&mut stage).await?;
+    let deletions = Box::pin(mass_deletions(stage, prometheus));
+    if args.act == Some(1) {
+        return deletions.await;
+    }
+    // Both parts mostly wait for the cluster.
+    let ((), report) = futures::try_join!(deletions, Box::pin(quota))?;
+    say(report);
+    Ok(())
+}
+
+/// The seeding of step a, and steps b to f.
+async fn mass_deletions(mut stage: Stage, prometheus: Option<&Prometheus>) -> Result<()> {
     let first = prepare::seed_schedule(&mut stage, "nightly", "Retain").await?;
     waves::flap_kept(&mut stage, &first).await?;
     say("\nc. Repeat with a schedule that opts in to deleting its snapshots.");
@@ -284,15 +274,21 @@ fn print_next_steps(args: &Args, target: &Target, namespace: &str) {
         |directory| directory.join("kubectl").display().to_string(),
     );
     say(format!(
-        "
-Next steps:
-  export KUBECONFIG={}
-  {kubectl} -n {namespace} get repositories,snapshotpolicies,snapshots
+        "\nNext steps:\n  export KUBECONFIG={}",
+        target.kubeconfig.display()
+    ));
+    // Part 2 deletes its own namespace.
+    let has_namespace = args.act != Some(2);
+    if has_namespace {
+        say(format!(
+            "  {kubectl} -n {namespace} get repositories,snapshotpolicies,snapshots
   {kubectl} -n {namespace} describe repository vault
-  {kubectl} -n {namespace} get events --field-selector reason=SnapshotDeletionHeld
-  {kubectl} -n {} logs deployment/holdfast-operator",
-        target.kubeconfig.display(),
-        deploy::NAMESPACE,
+  {kubectl} -n {namespace} get events --field-selector reason=SnapshotDeletionHeld"
+        ));
+    }
+    say(format!(
+        "  {kubectl} -n {} logs deployment/holdfast-operator",
+        deploy::NAMESPACE
     ));
     if args.kubeconfig.is_none() {
         let named = if args.name == DEFAULT_CLUSTER {
@@ -301,7 +297,7 @@ Next steps:
             format!(" --name {}", args.name)
         };
         say(format!("  cargo xtask cluster down{named}"));
-    } else {
+    } else if has_namespace {
         say(format!("  {kubectl} delete namespace {namespace}"));
     }
 }

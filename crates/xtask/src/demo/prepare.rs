@@ -127,6 +127,16 @@ pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
             let name = format!("{source}-{n}");
             lab.create(objects::schedule(&ns, &name, source, true, None))
                 .await?;
+            // Concurrent Jobs share the CPU and all finish late, so the first Job runs alone.
+            if (n, source) == (1, SOURCES[0]) {
+                stage
+                    .during("taking the first backup", all_succeeded(&lab, &ns, 1))
+                    .await?;
+                say(format!(
+                    "   The first backup succeeded ({}).",
+                    seconds(begun.elapsed())
+                ));
+            }
         }
     }
     let wanted = SOURCES.len() * RUNS;
@@ -274,10 +284,16 @@ pub async fn seed_schedule(stage: &mut Stage, name: &'static str, on_delete: &'s
          in {}. They have no status or data yet.",
         seconds(started.elapsed())
     ));
-    let lost = Instant::now();
+    let seeding = Instant::now();
+    let jobs = total.div_ceil(seed::PER_JOB);
+    let taken = seed::snapshots(&lab, &set, &members);
+    let taken = stage
+        .during(&format!("{jobs} seeding Jobs take {total} real snapshots"), taken)
+        .await?;
+    let took = seeding.elapsed();
     stage
         .during(
-            "waiting for StatusLost on each of them",
+            "waiting for StatusLost on each object",
             all_lost(&lab, &set, total, true),
         )
         .await?;
@@ -286,22 +302,9 @@ pub async fn seed_schedule(stage: &mut Stage, name: &'static str, on_delete: &'s
         touched == 0,
         "the operator ran {touched} Snapshots that have no status"
     );
-    ensure!(
-        stage.count().await? == before,
-        "the repository changed while the objects had no status"
-    );
     say(format!(
-        "   The operator marked all {total} as StatusLost ({}) and started no Job. The repository \
-         still has {before} snapshots.",
-        seconds(lost.elapsed())
+        "   The operator marked all {total} as StatusLost and started no Job."
     ));
-    let seeding = Instant::now();
-    let jobs = total.div_ceil(seed::PER_JOB);
-    let taken = seed::snapshots(&lab, &set, &members);
-    let taken = stage
-        .during(&format!("{jobs} seeding Jobs take {total} real snapshots"), taken)
-        .await?;
-    let took = seeding.elapsed();
     let recording = seed::record(&lab, &set, &members, &taken);
     stage
         .during("writing their ids into the statuses", recording)

@@ -9,62 +9,52 @@ use holdfast_e2e::scenario::shell;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::api::{Api, DeleteParams};
 
-use super::stage::Progress;
 use crate::deploy::build_binaries;
 use crate::paths::workspace;
-use crate::progress::{Step, say, seconds};
+use crate::progress::{Step, seconds};
 
-/// Runs the quota demo and deletes its namespace.
-pub async fn play(lab: &Lab, progress: &Progress) -> Result<()> {
+/// Runs the quota demo, deletes its namespace and returns the text to print. The caller prints the text later,
+/// because this part runs concurrently with part 1.
+pub async fn play(lab: Lab) -> Result<String> {
     let started = Instant::now();
-    say("\nPart 2: a tenant has a backup quota of 2Mi, a PVC with 1Mi of data, and keepLatest: 2.");
-    let limited = progress
-        .during("taking two backups", LimitedTenant::fill(lab, "tenant-demo"))
-        .await?;
-    say("\ng. After two backups, the ResourceQuota shows 2Mi of 2Mi used.");
-
-    progress
-        .during("taking a third backup and pruning the first", limited.rotate())
-        .await?;
-    say(
-        "\nh. A third backup still runs, because it replaces the first. Usage returns to 2Mi once the \
-         repository confirms the prune.",
-    );
-
-    let artifact = progress
-        .during("deleting a Snapshot object", limited.orphan())
-        .await?;
-    let message = progress
-        .during("scheduling another backup", limited.exceed())
-        .await?;
-    say(format!(
-        "\ni. The tenant deletes a Snapshot object but keeps its data. The repository still has 2 \
-         snapshots, so usage stays at 2Mi and the schedule reports QuotaExceeded:\n   {message}"
-    ));
-
+    let limited = LimitedTenant::fill(&lab, "tenant-demo").await?;
+    limited.rotate().await?;
+    let artifact = limited.orphan().await?;
+    let message = limited.exceed().await?;
     let arguments = format!("quota write-off {artifact} --yes");
-    let output = plugin(lab, &arguments).await?;
-    progress
-        .during("waiting for the scheduled backup", limited.resume())
-        .await?;
-    say(format!(
-        "\nj. An administrator stops charging the tenant for that data:\n   $ kubectl holdfast {arguments}\n   \
-         {}\n   The waiting backup then started and succeeded.",
-        output.trim().replace('\n', "\n   ")
-    ));
-
+    let output = plugin(&lab, &arguments).await?;
+    limited.resume().await?;
     let namespaces: Api<Namespace> = Api::all(lab.client.clone());
     namespaces
         .delete(&limited.tenant.namespace, &DeleteParams::default())
         .await?;
-    say(format!("   Part 2 took {}.", seconds(started.elapsed())));
-    Ok(())
+    Ok(format!(
+        "
+Part 2: a tenant has a backup quota of 2Mi, a PVC with 1Mi of data, and keepLatest: 2.
+
+g. After two backups, the ResourceQuota shows 2Mi of 2Mi used.
+
+h. A third backup still runs, because it replaces the first. Usage returns to 2Mi once the repository \
+   confirms the prune.
+
+i. The tenant deletes a Snapshot object but keeps its data. The repository still has 2 snapshots, so usage \
+   stays at 2Mi and the schedule reports QuotaExceeded:
+   {message}
+
+j. An administrator stops charging the tenant for that data:
+   $ kubectl holdfast {arguments}
+   {}
+   The waiting backup then started and succeeded.
+   Part 2 took {}.",
+        output.trim().replace('\n', "\n   "),
+        seconds(started.elapsed())
+    ))
 }
 
 /// Runs the kubectl plugin and returns its output.
 async fn plugin(lab: &Lab, arguments: &str) -> Result<String> {
     let programs = tokio::task::spawn_blocking(|| {
-        let step = Step::start("building the plugin");
+        let step = Step::start("   building the kubectl plugin for part 2");
         build_binaries(&workspace()?, &step, &["kubectl-holdfast"], &[])
     })
     .await??;

@@ -1,10 +1,11 @@
-//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, and real Kopiur setups.
+//! `cargo xtask drill`: rehearses disaster recovery, a migration from Kopiur, real Kopiur setups, and faults.
 //!
 //! Each drill starts its own local clusters, drives them with kubectl and Helm as a user would, and checks the
 //! repository with the kopia CLI. Requires root, Go and `KOPIA_BIN`.
 
 mod corpus;
 mod disaster;
+mod faults;
 mod kopia;
 mod migration;
 mod s3;
@@ -16,6 +17,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
+pub use self::faults::soak::MINUTES as SOAK_MINUTES;
+pub use self::faults::upgrade_unavailable;
 use crate::progress::{Step, say};
 use crate::{deploy, paths};
 
@@ -35,6 +38,26 @@ pub enum Drill {
     Corpus {
         /// Back up and restore only these setups.
         setups: Vec<String>,
+    },
+    /// Inject faults during backups, restores and a mass deletion, and check the recovery.
+    Faults {
+        /// Inject only these faults. Name a fault twice in a row to swap the roles of the two engines.
+        names: Vec<faults::Fault>,
+        /// Leave the cluster running, for inspection or for the next run.
+        #[arg(long)]
+        keep: bool,
+    },
+    /// Repeat the faults in random order, and check that the operator's resource usage stays flat.
+    Soak {
+        /// Determines the order of the faults.
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+        /// How long to inject faults. At least three are injected.
+        #[arg(long, default_value_t = SOAK_MINUTES)]
+        minutes: u64,
+        /// Leave the cluster running, for inspection or for the next run.
+        #[arg(long)]
+        keep: bool,
     },
 }
 
@@ -65,6 +88,8 @@ pub fn run(drill: &Drill) -> Result<()> {
         Drill::Disaster => disaster::run(&context),
         Drill::Migration => migration::run(&context),
         Drill::Corpus { setups } => corpus::run(&context, setups),
+        Drill::Faults { names, keep } => faults::run(&context, names, *keep),
+        Drill::Soak { seed, minutes, keep } => faults::soak::run(&context, *seed, *minutes, *keep),
     }
 }
 

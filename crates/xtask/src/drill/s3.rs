@@ -31,8 +31,9 @@ pub struct S3 {
     /// The self-signed certificate as PEM, if the server uses TLS.
     pub certificate: Option<String>,
     service: &'static str,
-    address: SocketAddr,
-    directory: PathBuf,
+    pub address: SocketAddr,
+    /// Has one subdirectory per bucket.
+    pub directory: PathBuf,
     process: Child,
 }
 
@@ -85,13 +86,18 @@ impl S3 {
 
     /// Creates a Service that leads to the server through the host's end of the cluster's private link.
     pub fn expose(&self, site: &Site<'_>) -> Result<()> {
+        self.expose_through(site, self.address)
+    }
+
+    /// Like [`Self::expose`], with the Service leading to `server`, which may be a proxy.
+    pub fn expose_through(&self, site: &Site<'_>, server: SocketAddr) -> Result<()> {
         let mut ip = site.running.inside(Path::new("ip"));
         let route = sh::run("read the default route", ip.args(["route", "show", "default"]))?;
         let host = route
             .split_whitespace()
             .nth(2)
             .context("the node has no gateway")?;
-        let (listener, server) = (TcpListener::bind((host, 0))?, self.address);
+        let listener = TcpListener::bind((host, 0))?;
         let port = listener.local_addr()?.port();
         thread::spawn(move || {
             for client in listener.incoming().flatten() {

@@ -1,4 +1,4 @@
-//! A local cluster with a CSI driver that exists for one drill, and the kubectl and Helm commands to operate it.
+//! A local cluster that exists for one drill, and the kubectl and Helm commands to operate it.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -20,27 +20,43 @@ pub const KINDS: &str = "kopiasched,kopiarestore,kopiarepl,kopiasp,kopiarepo,kop
 pub struct Site<'a> {
     pub running: Running,
     context: &'a Context,
-    guard: ClusterGuard<'a>,
+    _guard: Option<ClusterGuard<'a>>,
 }
 
 impl<'a> Site<'a> {
-    /// Starts an empty cluster that has Holdfast's images.
+    /// Starts an empty cluster that has a CSI driver and Holdfast's images.
     pub fn start(context: &'a Context, name: &'a str) -> Result<Self> {
+        cluster::down(&context.workspace, name)?;
+        let mut site = Self::open(context, name, &[], false)?;
+        cluster::csi::enable(&mut site.running)?;
+        Ok(site)
+    }
+
+    /// Starts a cluster unless it is running, and loads Holdfast's images. With `keep`, the cluster outlives the drill.
+    pub fn open(
+        context: &'a Context,
+        name: &'a str,
+        api_server_flags: &[String],
+        keep: bool,
+    ) -> Result<Self> {
         let workspace = &context.workspace;
-        cluster::down(workspace, name)?;
-        let guard = ClusterGuard { workspace, name };
-        let mut running = cluster::up(&cluster::Options {
+        let guard = if keep {
+            None
+        } else {
+            Some(ClusterGuard { workspace, name })
+        };
+        let options = cluster::Options {
             workspace: workspace.clone(),
             name: name.to_owned(),
             minor: None,
             control_plane_only: false,
-        })?;
-        cluster::csi::enable(&mut running)?;
+        };
+        let running = cluster::up_with(&options, api_server_flags)?;
         deploy::load(&running, &context.images)?;
         Ok(Self {
             running,
             context,
-            guard,
+            _guard: guard,
         })
     }
 
@@ -183,7 +199,7 @@ impl<'a> Site<'a> {
         let file = self
             .context
             .workspace
-            .join(format!("target/{}.log", self.guard.name));
+            .join(format!("target/{}.log", self.running.paths.name));
         say(format!("saving the cluster's state to {}", file.display()));
         Ok(fs::write(file, state)?)
     }

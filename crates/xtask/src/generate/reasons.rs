@@ -180,8 +180,8 @@ const CONDITIONS: &[(&str, &str, &str)] = &[
     (
         conditions::MASS_PRUNE_HELD,
         "SnapshotPolicy",
-        "Within 24 hours, prunes would exceed new backups by the threshold, or leave that many past days \
-         without a snapshot. The message has the approval command.",
+        "Within 24 hours, prunes would exceed new backups by the threshold, empty that many more hours than \
+         new backups fill, or leave that many past days without a snapshot. The message has the approval command.",
     ),
     (
         conditions::SOURCE_SHRANK,
@@ -356,7 +356,8 @@ fn orphan(reason: OrphanReason) -> String {
         }
         OrphanReason::Policy => "`spec.deletionPolicy` is Orphan.",
         OrphanReason::RepositoryUnknown => {
-            "The repository object no longer exists, or the Snapshot records no repository and its data \
+            "The repository object no longer exists or no longer allows the namespace, or \
+         the Snapshot records no repository and its data \
          is not in the policy's repository."
         }
     }

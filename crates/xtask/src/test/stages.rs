@@ -81,6 +81,7 @@ pub const STAGES: &[Stage] = &[
     stage("publishing",     Tier::Default, Needs::Source,     Phase::Background,   publishing),
     stage("exhaustive",     Tier::Default, Needs::Binaries,   Phase::Background,   exhaustive),
     stage("crates",         Tier::Full,    Needs::Source,     Phase::Background,   crates),
+    stage("alerts",         Tier::Full,    Needs::Source,     Phase::Background,   alerts),
     stage(INSTALL,          Tier::Default, Needs::Cluster,    Phase::First,        install),
     stage("e2e",            Tier::Default, Needs::Holdfast,   Phase::First,        e2e),
     stage("e2e-serial",     Tier::Default, Needs::Holdfast,   Phase::Serial,       e2e_serial),
@@ -94,7 +95,9 @@ pub const STAGES: &[Stage] = &[
     stage("disaster",       Tier::Full,    Needs::OwnCluster, Phase::Last,         disaster),
     stage("migration",      Tier::Full,    Needs::OwnCluster, Phase::Last,         migration),
     stage("corpus",         Tier::Full,    Needs::OwnCluster, Phase::Last,         corpus),
-    stage("bench",          Tier::Full,    Needs::Source,     Phase::Last,         bench),
+    stage("faults",         Tier::Full,    Needs::OwnCluster, Phase::Last,         faults),
+    stage("soak",           Tier::Full,    Needs::OwnCluster, Phase::Last,         soak),
+    stage("bench",          Tier::Full,    Needs::OwnCluster, Phase::Last,         bench),
 ];
 
 const NO_KOPIA: &str = "no kopia (KOPIA_BIN is not set)";
@@ -151,6 +154,28 @@ fn lint(context: &Context, component: &str, args: &[&str]) -> Outcome {
         );
     }
     Outcome::of(component, runner::cargo(context, component, args))
+}
+
+fn alerts(context: &Context) -> Result<Outcome> {
+    // The chart stores bare lists of groups, and promtool looks for rules next to the test file.
+    let groups = std::fs::read_to_string(
+        context
+            .workspace
+            .join(generate::monitoring::ALERTS)
+            .join("backup.yaml"),
+    )?;
+    std::fs::write(
+        context.logs.join("backup-rules.yaml"),
+        format!("groups:\n{groups}"),
+    )?;
+    let tests = context.logs.join("alert-tests.yaml");
+    std::fs::copy(context.workspace.join("dev/alert-tests.yaml"), &tests)?;
+    let mut promtool = sh::cmd(cluster::prometheus()?.join("promtool"), ["test", "rules"]);
+    promtool.arg(tests);
+    Ok(Outcome::of(
+        "alerts",
+        sh::run("test the alert rules", &mut promtool).map(drop),
+    ))
 }
 
 fn source(context: &Context) -> Result<Outcome> {
@@ -400,6 +425,28 @@ fn corpus(_: &Context) -> Result<Outcome> {
         ));
     }
     Ok(run_drill("corpus", &Drill::Corpus { setups: Vec::new() }))
+}
+
+fn faults(_: &Context) -> Result<Outcome> {
+    let drill = Drill::Faults {
+        names: Vec::new(),
+        keep: false,
+    };
+    let Some(reason) = drill::upgrade_unavailable(&paths::workspace()?).filter(|_| demo::has_kopia()) else {
+        return Ok(run_drill("faults", &drill));
+    };
+    let mut outcome = Outcome::skip("faults: upgrade", reason);
+    outcome.check("faults", drill::run(&drill));
+    Ok(outcome)
+}
+
+fn soak(_: &Context) -> Result<Outcome> {
+    let drill = Drill::Soak {
+        seed: 1,
+        minutes: drill::SOAK_MINUTES,
+        keep: false,
+    };
+    Ok(run_drill("soak", &drill))
 }
 
 fn run_drill(name: &str, drill: &Drill) -> Outcome {

@@ -1,7 +1,7 @@
 //! Watches the backup usage that the operator publishes in ResourceQuotas during the quota benchmark.
 
-use super::cluster::{Cluster, SIZE};
-use anyhow::{Result, bail};
+use super::cluster::{Cluster, SIZE, wait_for};
+use anyhow::Result;
 use futures::StreamExt as _;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::ResourceQuota;
@@ -10,9 +10,9 @@ use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const TIMEOUT: Duration = Duration::from_secs(1_800);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Size and count as written, and how often they changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -72,8 +72,8 @@ impl Usage {
         published.is_some_and(|published| holdfast_core::quota::amount::same(published, &size.to_string()))
     }
 
-    /// Waits until every namespace shows all its Backups; returns how long that took.
-    pub async fn until_right(&self, cluster: &Cluster, label: &str) -> Result<Duration> {
+    /// Waits until every namespace shows all its Backups.
+    pub async fn until_published(&self, cluster: &Cluster, label: &str) -> Result<()> {
         let count = cluster.each().to_string();
         let size = cluster.each() as i64 * SIZE;
         self.until(cluster, label, |namespace, published| {
@@ -83,7 +83,7 @@ impl Usage {
     }
 
     /// Waits until no namespace shows anything.
-    pub async fn until_wiped(&self, cluster: &Cluster) -> Result<Duration> {
+    pub async fn until_cleared(&self, cluster: &Cluster) -> Result<()> {
         self.until(cluster, "empty quotas", |_, published| {
             published.count.is_none() && published.size.is_none()
         })
@@ -91,7 +91,7 @@ impl Usage {
     }
 
     /// Waits until every namespace reports `size` bytes.
-    pub async fn until_sizes(&self, cluster: &Cluster, size: i64) -> Result<Duration> {
+    pub async fn until_sizes(&self, cluster: &Cluster, size: i64) -> Result<()> {
         self.until(cluster, "the updated usage", |namespace, _| {
             self.shows(namespace, size)
         })
@@ -103,37 +103,19 @@ impl Usage {
         cluster: &Cluster,
         label: &str,
         condition: impl Fn(&str, &Published) -> bool,
-    ) -> Result<Duration> {
-        let began = Instant::now();
-        let mut last_report = began;
-        loop {
-            let missing = (0..cluster.namespaces)
-                .map(Cluster::namespace)
-                .filter(|namespace| {
-                    let published = {
-                        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-                        all.get(namespace).cloned().unwrap_or_default()
-                    };
-                    !condition(namespace, &published)
-                })
-                .count();
-            if missing == 0 {
-                return Ok(began.elapsed());
-            }
-            if last_report.elapsed() > Duration::from_secs(2) {
-                eprintln!(
-                    "waiting for {label}: {missing} of {} namespaces",
-                    cluster.namespaces
-                );
-                last_report = Instant::now();
-            }
-            if began.elapsed() > TIMEOUT {
-                bail!(
-                    "waited {} s for {label}; {missing} namespaces lack it",
-                    TIMEOUT.as_secs()
-                );
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+    ) -> Result<()> {
+        let holds = |namespace: String| {
+            let published = self
+                .0
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .get(&namespace)
+                .cloned();
+            condition(&namespace, &published.unwrap_or_default())
+        };
+        wait_for(label, TIMEOUT, async || {
+            Ok((0..cluster.namespaces).map(Cluster::namespace).all(&holds))
+        })
+        .await
     }
 }

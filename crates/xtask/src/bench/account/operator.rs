@@ -1,18 +1,26 @@
 //! Runs the operator as a child process for the quota benchmark, and reads its memory use and metrics.
 
-use super::Args;
+use crate::bench::measure;
 use anyhow::{Context as _, Result, bail};
-use axum::http::Request;
 use holdfast_api::names;
+use http::Request;
 use k8s_openapi::api::core::v1::Secret;
+use kube::config::KubeConfigOptions;
 use kube::{Api, Client, Config};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::cell::RefCell;
 use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
+
+/// The files that the operator needs.
+pub struct Launch {
+    pub program: PathBuf,
+    pub kubeconfig: PathBuf,
+    pub log: PathBuf,
+}
 
 /// The operator process, killed on drop.
 pub struct Operator {
@@ -24,14 +32,14 @@ pub struct Operator {
 
 impl Operator {
     /// Starts the operator with quota enforcement.
-    pub fn start(args: &Args) -> Result<Self> {
+    pub fn start(args: &Launch) -> Result<Self> {
         let (http, https) = (free_port()?, free_port()?);
-        let program = program()?;
+        let program = &args.program;
         let log = std::fs::File::options()
             .create(true)
             .append(true)
             .open(&args.log)?;
-        let child = Command::new(&program)
+        let child = Command::new(program)
             .env("KUBECONFIG", &args.kubeconfig)
             .env("RUST_LOG", "info")
             .env("KOPIUR_HTTP_ADDR", format!("127.0.0.1:{http}"))
@@ -63,17 +71,10 @@ impl Operator {
         }
     }
 
-    /// Current and peak resident memory in MiB.
-    pub fn memory(&self) -> Result<Value> {
+    /// Peak resident memory in MiB.
+    pub fn peak_mebibytes(&self) -> Result<f64> {
         self.is_alive()?;
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid))?;
-        let mebibytes = |key: &str| -> Result<f64> {
-            let line = status.lines().find_map(|line| line.strip_prefix(key));
-            let kibibytes = line.and_then(|line| line.trim().strip_suffix(" kB"));
-            let number = kibibytes.with_context(|| format!("{key} is not in /proc"))?;
-            Ok(number.trim().parse::<f64>()? / 1024.0)
-        };
-        Ok(json!({ "now": mebibytes("VmRSS:")?, "peak": mebibytes("VmHWM:")? }))
+        measure::peak_mebibytes(self.pid)
     }
 
     /// Scrapes the metrics.
@@ -93,10 +94,16 @@ impl Operator {
             .unwrap_or_default()
             .remove("ca.crt")
             .context("the Secret has no ca.crt")?;
-        let pem = String::from_utf8(bundle.0)?;
-        let mut config = Config::new(format!("https://127.0.0.1:{}", self.https_port).parse()?);
-        config.root_cert = Some(certificates(&pem)?);
-        config.tls_server_name = Some("localhost".to_owned());
+        let kubeconfig = serde_json::from_value(json!({
+            "current-context": "webhook",
+            "contexts": [{ "name": "webhook", "context": { "cluster": "webhook" } }],
+            "clusters": [{ "name": "webhook", "cluster": {
+                "server": format!("https://127.0.0.1:{}", self.https_port),
+                "certificate-authority-data": bundle,
+                "tls-server-name": "localhost",
+            } }],
+        }))?;
+        let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?;
         Ok(Client::try_from(config)?)
     }
 
@@ -116,20 +123,6 @@ impl Operator {
         }
         Ok(())
     }
-}
-
-/// The operator binary, in the same directory as this one.
-fn program() -> Result<PathBuf> {
-    let here = std::env::current_exe()?;
-    let built = here.parent().context("the executable has no parent directory")?;
-    Ok(built.join("holdfast-operator"))
-}
-
-fn certificates(pem: &str) -> Result<Vec<Vec<u8>>> {
-    use rustls::pki_types::CertificateDer;
-    use rustls::pki_types::pem::PemObject as _;
-    let all = CertificateDer::pem_slice_iter(pem.as_bytes());
-    all.map(|one| Ok(one?.to_vec())).collect()
 }
 
 fn free_port() -> Result<u16> {

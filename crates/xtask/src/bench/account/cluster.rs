@@ -1,7 +1,7 @@
 //! Creates the CRDs, namespaces and Backups for the quota benchmark, and reads the API server's request
 //! metrics.
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _};
 use holdfast_api::backups::Backup;
 use holdfast_api::ledger::Artifact;
@@ -83,8 +83,8 @@ impl Cluster {
         self.create_namespace(names::OPERATOR_NAMESPACE).await
     }
 
-    /// Creates the namespaces, ResourceQuotas and Backups.
-    pub async fn fill(&self) -> Result<()> {
+    /// Creates the namespaces and their ResourceQuotas.
+    pub async fn create_tenants(&self) -> Result<()> {
         let namespaces = (0..self.namespaces).map(|n| async move {
             let namespace = Self::namespace(n);
             self.create_namespace(&namespace).await?;
@@ -94,9 +94,7 @@ impl Cluster {
             )
             .await
         });
-        run_all(namespaces, "namespaces", self.namespaces).await?;
-        let backups = (0..self.backups).map(|n| self.create_backup(Self::namespace(n % self.namespaces), n));
-        run_all(backups, "Backups", self.backups).await
+        run_all(namespaces, "namespaces", self.namespaces).await
     }
 
     async fn create_namespace(&self, name: &str) -> Result<()> {
@@ -122,7 +120,7 @@ impl Cluster {
             names::QUOTA_SIZE: "100Ti", names::QUOTA_COUNT: "1000000", "secrets": "100000", "pods": "100000",
         });
         self.create_quota(BUSY, &hard).await?;
-        self.create_backup(BUSY.to_owned(), 0).await?;
+        self.create_backup(BUSY, 0, &PostParams::default()).await?;
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client.clone(), BUSY);
         // Pods are rejected until the default ServiceAccount exists.
         wait("the default ServiceAccount", async || {
@@ -132,29 +130,34 @@ impl Cluster {
     }
 
     /// Creates a Backup including its status, as Cozystack's drivers do.
-    async fn create_backup(&self, namespace: String, n: usize) -> Result<()> {
+    pub async fn create_backup(&self, namespace: &str, n: usize, params: &PostParams) -> Result<Backup> {
         let backup: Backup = from(json!({
             "metadata": { "name": Self::backup_name(n) },
             "spec": {
-                "applicationRef": { "apiGroup": "apps.cozystack.io", "kind": "Etcd", "name": format!("app-{}", n % 7) },
+                "applicationRef": { "apiGroup": "apps.cozystack.io", "kind": "Etcd", "name": Self::application(n) },
                 "strategyRef": { "apiGroup": names::STRATEGY_GROUP, "kind": "Etcd", "name": "etcd" },
                 "takenAt": "2026-01-01T00:00:00Z",
             },
             "status": { "phase": "Ready", "artifact": {
-                "uri": format!("s3://backups/{namespace}/{n:07}.tar"), "sizeBytes": SIZE,
+                "uri": Self::uri(namespace, n), "sizeBytes": SIZE,
             } },
         }))?;
-        self.backups_of(&namespace)
-            .create(&PostParams::default(), &backup)
-            .await?;
-        Ok(())
+        Ok(self.backups_of(namespace).create(params, &backup).await?)
     }
 
-    fn backup_name(n: usize) -> String {
+    pub fn application(n: usize) -> String {
+        format!("app-{}", n % 7)
+    }
+
+    pub fn uri(namespace: &str, n: usize) -> String {
+        format!("s3://backups/{namespace}/{}.tar", Self::backup_name(n))
+    }
+
+    pub fn backup_name(n: usize) -> String {
         format!("backup-{n:07}")
     }
 
-    fn backups_of(&self, namespace: &str) -> Api<Backup> {
+    pub fn backups_of(&self, namespace: &str) -> Api<Backup> {
         Api::namespaced(self.client.clone(), namespace)
     }
 
@@ -173,7 +176,7 @@ impl Cluster {
 
     /// Clears the usage of every ResourceQuota, so that the next start must publish it.
     pub async fn clear_usage(&self) -> Result<()> {
-        let wiped = (0..self.namespaces).map(|n| async move {
+        let cleared = (0..self.namespaces).map(|n| async move {
             let patch =
                 json!({ "status": { "used": { names::QUOTA_SIZE: null, names::QUOTA_COUNT: null } } });
             self.quotas(&Self::namespace(n))
@@ -181,39 +184,43 @@ impl Cluster {
                 .await?;
             Ok(())
         });
-        run_all(wiped, "quotas wiped", self.namespaces).await
+        run_all(cleared, "quotas cleared", self.namespaces).await
     }
 
-    /// The number of Backups.
-    pub async fn count_backups(&self) -> Result<usize> {
-        self.count::<Backup>().await
+    /// The first Artifact, if it has a status.
+    pub async fn first_artifact(&self) -> Result<Option<Artifact>> {
+        let page = Api::<Artifact>::all(self.client.clone())
+            .list(&ListParams::default().limit(1))
+            .await?;
+        Ok(page.into_iter().find(|artifact| artifact.status.is_some()))
     }
 
-    /// The number of Artifacts.
-    pub async fn count_records(&self) -> Result<usize> {
-        self.count::<Artifact>().await
-    }
-
-    async fn count<K>(&self) -> Result<usize>
+    /// Fails unless there are as many objects of kind `K` as the benchmark has Backups.
+    pub async fn ensure_one_per_backup<K>(&self) -> Result<()>
     where
         K: kube::Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned,
     {
-        let api: Api<K> = Api::all(self.client.clone());
-        let mut params = ListParams::default().limit(1_000);
-        let mut number = 0;
-        loop {
-            let page = api.list_metadata(&params).await?;
-            number += page.items.len();
-            match page.metadata.continue_.filter(|token| !token.is_empty()) {
-                Some(token) => params = params.continue_token(&token),
-                None => return Ok(number),
-            }
-        }
+        let page = Api::<K>::all(self.client.clone())
+            .list(&ListParams::default().limit(1))
+            .await?;
+        let count = page.items.len() + usize::try_from(page.metadata.remaining_item_count.unwrap_or(0))?;
+        ensure!(
+            count == self.backups,
+            "a LIST shows {count} {} instead of {}",
+            K::plural(&()),
+            self.backups
+        );
+        Ok(())
     }
 
     /// The operator's writes to Artifacts, ResourceQuotas and events, from API server metrics.
     pub async fn writes(&self) -> Result<f64> {
-        let request = axum::http::Request::get("/metrics").body(Vec::new())?;
+        self.writes_to(|_| true).await
+    }
+
+    /// Like [`Self::writes`], for the selected resources only.
+    pub async fn writes_to(&self, selected: impl Fn(&str) -> bool) -> Result<f64> {
+        let request = http::Request::get("/metrics").body(Vec::new())?;
         let text = self.client.request_text(request).await?;
         let mut total = 0.0;
         for (resource, verbs) in [
@@ -222,9 +229,9 @@ impl Cluster {
             ("resourcequotas", &["PATCH", "APPLY"]),
             ("events", &["POST", "PATCH", "APPLY"]),
         ] {
-            for verb in verbs {
+            for verb in verbs.iter().filter(|_| selected(resource)) {
                 let labels = [format!("resource=\"{resource}\""), format!("verb=\"{verb}\"")];
-                total += crate::sum(
+                total += super::sum(
                     &text,
                     "apiserver_request_total",
                     &labels.each_ref().map(String::as_str),
@@ -272,10 +279,19 @@ pub async fn run_limited(
 
 /// Waits up to a minute for `condition`.
 pub async fn wait(label: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
+    wait_for(label, Duration::from_secs(60), condition).await
+}
+
+/// Waits up to `timeout` for `condition`.
+pub async fn wait_for(
+    label: &str,
+    timeout: Duration,
+    condition: impl AsyncFn() -> Result<bool>,
+) -> Result<()> {
     let began = Instant::now();
     while !condition().await? {
-        if began.elapsed() > Duration::from_secs(60) {
-            bail!("waited a minute for {label}");
+        if began.elapsed() > timeout {
+            bail!("waited {timeout:?} for {label}");
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }

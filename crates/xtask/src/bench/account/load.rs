@@ -6,19 +6,19 @@ use super::operator::Operator;
 use super::sum;
 use super::usage::Usage;
 use anyhow::{Context as _, Result, ensure};
-use axum::http::Request;
 use futures::future::join_all;
+use http::Request;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::api::{Api, PostParams};
 use kube::{Client, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 /// The webhook's path.
-const PATH: &str = holdfast_operator::quota::admission::PATH;
+const PATH: &str = "/v1/admission/backupjobs";
 /// Bucket bounds of the webhook's latency histogram, in seconds.
 const BOUNDS: [f64; 8] = [0.000_05, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.01, 0.1];
 /// Concurrent admission requests; more would measure CPU contention.
@@ -30,37 +30,61 @@ const CREATES: usize = 50;
 /// Time allowed for trailing writes such as events.
 const AFTER: Duration = Duration::from_secs(3);
 
-/// Resizes one Backup per namespace and returns the API writes per change.
-pub async fn change_one_in_each(cluster: &Cluster, usage: &Usage) -> Result<f64> {
+/// Sets one Backup per namespace to `SIZE + growth` bytes and returns the API writes per change.
+pub async fn change_one_in_each(cluster: &Cluster, usage: &Usage, growth: i64) -> Result<f64> {
     let before = cluster.writes().await?;
     let work = (0..cluster.namespaces)
-        .map(|n| async move { cluster.resize(&Cluster::namespace(n), n, SIZE + 1).await });
+        .map(|n| async move { cluster.resize(&Cluster::namespace(n), n, SIZE + growth).await });
     run_all(work, "Backups changed", cluster.namespaces).await?;
     usage
-        .until_sizes(cluster, cluster.each() as i64 * SIZE + 1)
+        .until_sizes(cluster, cluster.each() as i64 * SIZE + growth)
         .await?;
     tokio::time::sleep(AFTER).await;
     Ok((cluster.writes().await? - before) / cluster.namespaces as f64)
 }
 
-/// Resizes every Backup of one namespace and returns the API writes per change.
-pub async fn change_many_in_one(cluster: &Cluster, usage: &Usage) -> Result<f64> {
+/// Sets every Backup of one namespace to `SIZE + growth` bytes and returns the API writes per change.
+pub async fn change_many_in_one(cluster: &Cluster, usage: &Usage, growth: i64) -> Result<f64> {
     let before = cluster.writes().await?;
     let (namespace, each) = (Cluster::namespace(0), cluster.each());
-    let work = (0..each).map(|n| cluster.resize(&namespace, n * cluster.namespaces, SIZE + 10));
+    let work = (0..each).map(|n| cluster.resize(&namespace, n * cluster.namespaces, SIZE + growth));
     run_all(work, "Backups changed", each).await?;
-    let size = each as i64 * (SIZE + 10);
+    let size = each as i64 * (SIZE + growth);
     wait("the updated usage", async || Ok(usage.shows(&namespace, size))).await?;
     tokio::time::sleep(AFTER).await;
     Ok((cluster.writes().await? - before) / each as f64)
 }
 
+/// Webhook latency inside the operator, in milliseconds.
+pub struct Latency {
+    pub mean: f64,
+    /// The upper bound of the histogram bucket.
+    pub p99: f64,
+}
+
+/// A size above all earlier ones, because the operator ignores a reported size that shrinks.
+fn larger_size() -> i64 {
+    static NEXT: AtomicI64 = AtomicI64::new(2 * SIZE);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// Waits until the webhook admits a BackupJob, in a dry run.
+pub async fn until_admitting(cluster: &Cluster, operator: &Operator) -> Result<()> {
+    let admission = operator.admission(&cluster.client).await?;
+    wait("the webhook to admit a BackupJob", async || {
+        let answer = send_review(&admission, cluster, 1).await;
+        Ok(answer
+            .inspect_err(|error| eprintln!("the webhook is not answering yet: {error:#}"))
+            .unwrap_or(false))
+    })
+    .await
+}
+
 /// Measures webhook latency while Backups change.
-pub async fn measure_admission(cluster: &Cluster, operator: &Operator, requests: usize) -> Result<Value> {
+pub async fn measure_admission(cluster: &Cluster, operator: &Operator, requests: usize) -> Result<Latency> {
     let admission = operator.admission(&cluster.client).await?;
     let before = operator.metrics().await?;
     let end = AtomicBool::new(false);
-    let began = Instant::now();
     let asking = async {
         let work = (0..requests).map(|n| {
             let admission = admission.clone();
@@ -82,7 +106,7 @@ pub async fn measure_admission(cluster: &Cluster, operator: &Operator, requests:
                 .resize(
                     &Cluster::namespace(n % cluster.namespaces),
                     n % cluster.namespaces,
-                    SIZE + 100 + n as i64,
+                    larger_size(),
                 )
                 .await?;
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -92,7 +116,6 @@ pub async fn measure_admission(cluster: &Cluster, operator: &Operator, requests:
     let (answered, changed) = tokio::join!(asking, busy);
     answered?;
     changed?;
-    let took = began.elapsed();
     let after = operator.metrics().await?;
     let name = "cozystack_backup_quota_admission_seconds";
     let grown = |what: &str| -> Result<f64> {
@@ -112,13 +135,14 @@ pub async fn measure_admission(cluster: &Cluster, operator: &Operator, requests:
             break;
         }
     }
-    Ok(json!({
-        "answers": count,
-        "perSecond": count / took.as_secs_f64(),
-        "meanMillis": grown("sum")? / count * 1e3,
-        "withinOneMilli": within(0.001)? / count,
-        "p99AtMostMillis": if p99.is_finite() { json!(p99 * 1e3) } else { Value::Null },
-    }))
+    ensure!(
+        p99.is_finite(),
+        "the webhook's p99 latency is above the largest histogram bucket"
+    );
+    Ok(Latency {
+        mean: grown("sum")? / count * 1e3,
+        p99: p99 * 1e3,
+    })
 }
 
 /// The number of requests that took at most `bound` seconds.
@@ -167,10 +191,13 @@ async fn send_review(admission: &Client, cluster: &Cluster, n: usize) -> Result<
         .with_context(|| format!("no answer: {answer}"))
 }
 
-/// Creates Secrets and Pods in a namespace whose usage changes every second.
-pub async fn measure_conflicts(cluster: &Cluster, usage: &Usage, time: Duration) -> Result<Value> {
-    cluster.create_busy().await?;
-    wait("the initial usage", async || Ok(usage.shows(BUSY, SIZE))).await?;
+/// Creates Secrets and Pods in a namespace whose usage changes every second, and returns the number of conflicts.
+pub async fn measure_conflicts(
+    cluster: &Cluster,
+    usage: &Usage,
+    time: Duration,
+    run: usize,
+) -> Result<usize> {
     let (end, conflicts, other, created) = (
         AtomicBool::new(false),
         AtomicUsize::new(0),
@@ -190,23 +217,20 @@ pub async fn measure_conflicts(cluster: &Cluster, usage: &Usage, time: Duration)
     let creating = async {
         let mut round = 0;
         while began.elapsed() < time {
-            let secrets =
-                (0..CREATES / 2).map(|n| create::<Secret>(cluster, format!("secret-{round}-{n}"), json!({})));
+            let secrets = (0..CREATES / 2)
+                .map(|n| create::<Secret>(cluster, format!("secret-{run}-{round}-{n}"), json!({})));
             let pod = json!({ "spec": { "containers": [{ "name": "main", "image": "localhost/none:1" }] } });
-            let pods =
-                (0..CREATES / 2).map(|n| create::<Pod>(cluster, format!("pod-{round}-{n}"), pod.clone()));
+            let pods = (0..CREATES / 2)
+                .map(|n| create::<Pod>(cluster, format!("pod-{run}-{round}-{n}"), pod.clone()));
             let (secrets, pods) = tokio::join!(join_all(secrets), join_all(pods));
             secrets.into_iter().chain(pods).for_each(&seen);
             round += 1;
-            eprintln!("{} ordinary objects created", created.load(Ordering::Relaxed));
         }
         end.store(true, Ordering::Relaxed);
     };
     let busy = async {
-        let mut size = SIZE;
         while !end.load(Ordering::Relaxed) {
-            size += 1;
-            cluster.resize(BUSY, 0, size).await?;
+            cluster.resize(BUSY, 0, larger_size()).await?;
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
         anyhow::Ok(())
@@ -219,12 +243,18 @@ pub async fn measure_conflicts(cluster: &Cluster, usage: &Usage, time: Duration)
         other == 0,
         "{other} creates failed for another reason than a conflict"
     );
-    Ok(json!({
-        "creates": created + conflicts,
-        "conflicts": conflicts,
-        "figureChanges": usage.changes(BUSY) - changes_before,
-        "seconds": seconds,
-    }))
+    eprintln!("{created} Secrets and Pods created");
+    ensure_busy(usage.changes(BUSY) - changes_before, seconds)?;
+    Ok(conflicts)
+}
+
+/// Without usage updates there could be no conflicts.
+pub fn ensure_busy(changes: usize, seconds: f64) -> Result<()> {
+    ensure!(
+        changes as f64 >= seconds / 2.0,
+        "usage changed only {changes} times in {seconds:.0} s, too rarely to measure conflicts"
+    );
+    Ok(())
 }
 
 async fn create<K>(cluster: &Cluster, name: String, mut object: Value) -> Result<(), kube::Error>

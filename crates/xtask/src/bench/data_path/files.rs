@@ -1,0 +1,67 @@
+//! Generates incompressible benchmark files and compares directory trees.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::Path;
+
+use anyhow::Result;
+
+use crate::sh;
+
+const RANDOM: &str = "/dev/urandom";
+
+/// Writes `count` files of up to 4 KiB, 100 per directory.
+pub fn write_small(root: &Path, count: u32) -> Result<()> {
+    let (mut random, mut buffer) = (File::open(RANDOM)?, [0; 4096]);
+    for number in 0..count as usize {
+        let directory = root.join(format!("{:04}", number / 100));
+        if number % 100 == 0 {
+            fs::create_dir_all(&directory)?;
+        }
+        let length = 1 + number * 37 % buffer.len();
+        random.read_exact(&mut buffer[..length])?;
+        fs::write(directory.join(format!("{number:06}")), &buffer[..length])?;
+    }
+    Ok(())
+}
+
+/// Writes one file into the directory `root`.
+pub fn write_large(root: &Path, mebibytes: u32) -> Result<()> {
+    fs::create_dir_all(root)?;
+    let mut file = File::create(root.join("large"))?;
+    std::io::copy(
+        &mut File::open(RANDOM)?.take(u64::from(mebibytes) << 20),
+        &mut file,
+    )?;
+    // Otherwise the kernel writes the file during the first measurement.
+    Ok(file.sync_all()?)
+}
+
+/// Fails unless both trees have the same names and contents.
+pub fn compare(source: &Path, restored: &Path) -> Result<()> {
+    sh::run(
+        "verify the restored files",
+        sh::cmd("diff", ["-rq"]).args([source, restored]),
+    )
+    .map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comparison_detects_a_missing_file_and_a_changed_byte() -> Result<()> {
+        let (source, restored) = (tempfile::tempdir()?, tempfile::tempdir()?);
+        let (source, restored) = (source.path(), restored.path());
+        write_small(source, 1)?;
+        fs::create_dir(restored.join("0000"))?;
+        assert!(compare(source, restored).is_err());
+        let byte = fs::read(source.join("0000/000000"))?[0];
+        for written in [byte, byte ^ 1] {
+            fs::write(restored.join("0000/000000"), [written])?;
+            assert_eq!(compare(source, restored).is_ok(), written == byte);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,264 @@
+//! Measures the operator's start time, memory and time to delete one Snapshot while the cluster grows from 5 to
+//! 100,000 Snapshots.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use holdfast_api::{Repository, Snapshot, names};
+use holdfast_e2e::scenario::REPOSITORY;
+use holdfast_e2e::seed::Member;
+use kube::api::Patch;
+use kube::runtime::wait::delete::delete_and_finalize;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
+
+use super::tenants::{Application, TENANTS, Tenants};
+use super::{Args, Limits};
+use crate::bench::audit::Request;
+use crate::bench::harness::Harness;
+use crate::bench::installation::Installation;
+use crate::bench::report::{Goal, Report, number};
+use crate::bench::{TIMEOUT, measure};
+use crate::progress::Step;
+use crate::sh;
+
+pub const PART: &str = "fleet/scale";
+/// The default numbers of Snapshots.
+pub const SIZES: [usize; 4] = [5, 10_000, 40_000, 100_000];
+pub const DELETE: &str = "Delete one Snapshot";
+pub const START: &str = "Operator start";
+pub const MEMORY: &str = "Peak memory";
+pub const RELIST_MEMORY: &str = "Peak memory including a relist";
+
+const SNAPSHOTS_PER_POLICY: usize = 200;
+/// Snapshots stored at a time, few enough for etcd's watch buffer.
+const CHUNK: usize = 10_000;
+const IDLE: Duration = Duration::from_secs(20);
+
+const METHOD: &str = "\
+The Snapshots are copies of a real backup's Snapshot, including managedFields, written directly to etcd: 200 per \
+policy and schedule, in 20 namespaces with one Restic repository each. Every run starts a new operator pod.
+
+- **Start** lasts from the operator's first request until its cache is synced. The **raw LIST** reads the same \
+Snapshots in pages of 500 and discards the bytes.
+- **Delete** lasts until the object is gone, and includes the 10-second batching window and a real Job. The Snapshot \
+has real data, and shares its namespace and repository with a twentieth of the fleet. The repository scan that \
+follows ten minutes later is cancelled, because the copies have no data.
+- The **relist** is forced by closing the operator's connections and compacting etcd. The API server runs without \
+its watch cache, which would let the watch resume.
+- **Memory** is the process's peak resident set. Requests are counted in the API server's audit log.";
+
+/// The name of the metric `series` at one size.
+pub fn metric(series: &str, size: usize) -> String {
+    format!("{series} at {}", number(size as f64))
+}
+
+struct Benchmark<'a> {
+    installation: Installation<'a>,
+    tenants: Tenants,
+    limits: &'a Limits,
+    sizes: &'a [usize],
+    report: Report,
+}
+
+pub async fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
+    // Without the watch cache, a periodic compaction would cause unplanned relists.
+    let flags = ["--watch-cache=false", "--etcd-compaction-interval=0"];
+    let installation = Installation::start(harness, "bench-fleet", &flags, &[]).await?;
+    let mut benchmark = Benchmark {
+        report: installation.report("Fleet size", METHOD)?,
+        tenants: Tenants::create(&installation, args.tenants).await?,
+        installation,
+        limits,
+        sizes: &args.snapshots,
+    };
+    benchmark.stop_operator().await?;
+    let mut stored = 0;
+    for &size in &args.snapshots {
+        benchmark.grow(stored, size, args.tenants).await?;
+        stored = size;
+        let (_, members) = benchmark
+            .tenants
+            .get(0)
+            .seeded(&format!("at-{size}"), "Retain", harness.runs)
+            .await?;
+        for member in &members {
+            let step = Step::start(format!("measuring at {size} Snapshots"));
+            Box::pin(benchmark.measure(size, member)).await?;
+            benchmark.stop_operator().await?;
+            step.done("done");
+        }
+        let left = benchmark.tenants.get(0).count().await?;
+        ensure!(
+            left == 1,
+            "the repository has {left} snapshots, but only the first backup should remain"
+        );
+    }
+    harness.finish(
+        PART,
+        benchmark.report,
+        args.snapshots == SIZES && args.tenants == TENANTS,
+    )
+}
+
+impl Benchmark<'_> {
+    async fn grow(&self, from: usize, to: usize, tenants: usize) -> Result<()> {
+        let step = Step::start(format!("growing to {to} Snapshots"));
+        let applications: Vec<_> = (0..to.div_ceil(SNAPSHOTS_PER_POLICY))
+            .map(|number| Application {
+                number,
+                tenant: number % tenants,
+            })
+            .collect();
+        self.tenants
+            .add_applications(&applications[from.div_ceil(SNAPSHOTS_PER_POLICY)..])
+            .await?;
+        for start in (from..to).step_by(CHUNK) {
+            step.note(start.to_string());
+            self.tenants
+                .add_snapshots(&applications, SNAPSHOTS_PER_POLICY, start..to.min(start + CHUNK))
+                .await?;
+            self.tenants.wait_for_garbage_collector().await?;
+        }
+        step.done("stored");
+        Ok(())
+    }
+
+    /// Stops the operator and cancels the pending scan, which would mark the copied Snapshots as vanished.
+    async fn stop_operator(&self) -> Result<()> {
+        self.installation.stop_operator().await?;
+        let repositories = self
+            .installation
+            .lab
+            .api::<Repository>(&self.tenants.get(0).namespace);
+        let patch = Patch::Merge(json!({ "status": { "catalog": { "secondLookAt": null } } }));
+        repositories
+            .patch_status(REPOSITORY, &Default::default(), &patch)
+            .await?;
+        self.installation
+            .kubectl(&["delete", "configmaps", "--selector", names::BATCH_JOURNAL_LABEL])
+            .map(drop)
+    }
+
+    /// One run at one size. The goals apply to the largest size.
+    async fn measure(&mut self, size: usize, member: &Member) -> Result<()> {
+        let operator = self.installation.start_operator(size).await?;
+        self.sample(START, size, "s", operator.start_seconds);
+        let mut recording = self.installation.record()?;
+        let seconds = self.delete(member).await?;
+        self.sample(DELETE, size, "s", seconds);
+        self.sample(MEMORY, size, "MiB", measure::peak_mebibytes(operator.pid)?);
+        recording.until_quiet().await?;
+        if self.sizes.last() != Some(&size) {
+            return Ok(());
+        }
+
+        let (limits, smallest) = (self.limits, self.sizes[0]);
+        let [_, baseline, _] = self
+            .report
+            .metric(&metric(DELETE, smallest))
+            .context("no baseline")?
+            .spread();
+        self.report
+            .sample(
+                format!("{} / median at {smallest}", metric("Delete", size)),
+                "x",
+                seconds / baseline,
+            )
+            .goal(Goal::MedianAtMost(limits.delete_ratio));
+        let lists = recording.count(Request::lists_all_snapshots)?;
+        self.report
+            .sample("Cluster-wide Snapshot LISTs per deletion", "", lists)
+            .goal(Goal::AtMost(limits.delete_cluster_wide_lists));
+
+        // The operator has nothing to do during the raw LIST, which therefore counts as idle time.
+        let (mut recording, idle_since) = (self.installation.record()?, Instant::now());
+        let raw = measure::raw_list(
+            &self.installation.lab.client,
+            &format!("/apis/{}/snapshots", names::API_VERSION),
+        )
+        .await?;
+        tokio::time::sleep(IDLE.saturating_sub(idle_since.elapsed())).await;
+        self.sample("Raw LIST", size, "s", raw.seconds);
+        self.report.sample(
+            "JSON per Snapshot",
+            "KiB",
+            raw.bytes as f64 / 1024.0 / size as f64,
+        );
+        self.report
+            .sample(
+                "Operator start / raw LIST",
+                "x",
+                operator.start_seconds / raw.seconds,
+            )
+            .goal(Goal::MedianAtMost(limits.start_ratio));
+        let requests =
+            recording.count(|request| request.resource() == "snapshots" && request.verb != "watch")?;
+        self.report
+            .sample("Idle period", "s", idle_since.elapsed().as_secs_f64());
+        self.report
+            .sample("Snapshot requests while idle, except the watch", "", requests)
+            .goal(Goal::AtMost(limits.idle_snapshot_requests));
+
+        let pages = self.relist(operator.pid).await?;
+        self.report.sample("Pages read by the relist", "", pages);
+        let peak = measure::peak_mebibytes(operator.pid)?;
+        self.report
+            .sample(metric(RELIST_MEMORY, size), "MiB", peak)
+            .goal(Goal::AtMost(limits.peak_mebibytes));
+        Ok(())
+    }
+
+    fn sample(&mut self, series: &str, size: usize, unit: &str, value: f64) {
+        self.report.sample(metric(series, size), unit, value);
+    }
+
+    /// Deletes a Snapshot and returns the seconds until it is gone.
+    async fn delete(&self, member: &Member) -> Result<f64> {
+        let api = self
+            .installation
+            .lab
+            .api::<Snapshot>(&self.tenants.get(0).namespace);
+        // A deletionTimestamp has whole seconds. Starting on a second gives every run the same batching window.
+        let fraction = jiff::Timestamp::now().subsec_nanosecond().unsigned_abs();
+        tokio::time::sleep(Duration::from_secs(1) - Duration::new(0, fraction)).await;
+        let started = Instant::now();
+        tokio::time::timeout(
+            TIMEOUT,
+            delete_and_finalize(api, &member.name, &Default::default()),
+        )
+        .await
+        .context("the Snapshot was not deleted")??;
+        Ok(started.elapsed().as_secs_f64())
+    }
+
+    /// Makes the operator's watches expire, waits for the relist of Snapshots and returns its number of pages.
+    async fn relist(&self, pid: u32) -> Result<f64> {
+        let process = Pid::from_raw(pid.try_into()?).context("the operator has no PID")?;
+        let mut recording = self.installation.record()?;
+        kill_process(process, Signal::STOP)?;
+        let mut close = sh::cmd("nsenter", [format!("--net=/proc/{pid}/ns/net")]);
+        let closed = sh::run(
+            "close the operator's connections",
+            close.args(["ss", "--kill", "--tcp", "--no-header", "dport = :443"]),
+        )?;
+        ensure!(
+            !closed.is_empty(),
+            "`ss --kill` closed no connection: the kernel needs CONFIG_INET_DIAG_DESTROY"
+        );
+        // The compaction discards the first change, which the operator has missed.
+        self.tenants.touch().await?;
+        self.tenants.etcd.compact(self.tenants.touch().await?).await?;
+        kill_process(process, Signal::CONT)?;
+        recording
+            .until("a relist followed by a new watch", |requests| {
+                requests
+                    .iter()
+                    .skip_while(|request| !request.lists_all_snapshots())
+                    .any(|request| request.is("watch", "snapshots"))
+            })
+            .await?;
+        recording.until_quiet().await?;
+        recording.count(Request::lists_all_snapshots)
+    }
+}

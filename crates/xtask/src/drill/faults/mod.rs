@@ -1,0 +1,206 @@
+//! Injects faults into a real cluster while backups, restores and a mass deletion are running, and checks that
+//! Holdfast recovers without losing data. `dev/README.md` lists the faults and the checks.
+
+mod inject;
+mod invariants;
+mod previous;
+mod proxy;
+mod repository;
+pub(super) mod soak;
+mod workload;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use anyhow::{Result, ensure};
+use clap::ValueEnum as _;
+use serde_json::Value;
+
+pub use self::inject::Fault;
+pub use self::previous::unavailable as upgrade_unavailable;
+use self::proxy::{Mode, Proxy};
+use self::workload::Workload;
+use super::s3::S3;
+use super::site::Site;
+use super::{Context, items, name, text};
+use crate::bench::audit;
+use crate::cluster::{self, Process};
+use crate::deploy;
+use crate::progress::say;
+
+const CLUSTER: &str = "drill-faults";
+
+/// Runs the faults in order, or all faults if none is named. The upgrade always comes first.
+pub(super) fn run(context: &Context, named: &[Fault], keep: bool) -> Result<()> {
+    let faults = if named.is_empty() {
+        Fault::value_variants()
+    } else {
+        named
+    };
+    let upgrade = faults.contains(&Fault::Upgrade) && can_upgrade(context);
+    ensure!(
+        upgrade || !named.contains(&Fault::Upgrade),
+        "the requested upgrade cannot be tested"
+    );
+    let env = Environment::start(context, upgrade, keep)?;
+    let mut run = Run::start(&env, upgrade)?;
+    for &fault in faults.iter().filter(|fault| **fault != Fault::Upgrade) {
+        run.round(fault);
+    }
+    run.finish()
+}
+
+fn can_upgrade(context: &Context) -> bool {
+    let obstacle = upgrade_unavailable(&context.workspace);
+    obstacle
+        .inspect(|reason| say(format!("SKIPPED Upgrade: {reason}")))
+        .is_none()
+}
+
+/// A cluster with two operator replicas, whose Jobs reach S3 through a proxy.
+struct Environment<'a> {
+    context: &'a Context,
+    site: Site<'a>,
+    storage: S3,
+    proxy: Proxy,
+    /// The directory of the API server's audit log.
+    audit: PathBuf,
+}
+
+impl<'a> Environment<'a> {
+    /// Reuses a running cluster, unless the earlier release has to be installed.
+    fn start(context: &'a Context, previous_release: bool, keep: bool) -> Result<Self> {
+        if previous_release {
+            cluster::down(&context.workspace, CLUSTER)?;
+        }
+        let audit = context.workspace.join("target/drill-faults-audit");
+        let mut flags = audit::flags(&audit)?;
+        // The watch cache would hide a compaction from the operator.
+        flags.extend(["--watch-cache=false", "--etcd-compaction-interval=0"].map(str::to_owned));
+        let env = Self {
+            context,
+            site: Site::open(context, CLUSTER, &flags, keep)?,
+            storage: S3::start(context, false)?,
+            proxy: Proxy::default(),
+            audit,
+        };
+        env.storage
+            .expose_through(&env.site, env.proxy.listen(env.storage.address)?)?;
+        if previous_release {
+            previous::install(context, &env.site)?;
+        } else {
+            env.install()?;
+        }
+        env.site.kubectl(
+            "default",
+            &[
+                "delete",
+                "namespace",
+                "--selector=holdfast.test/part=faults",
+                "--timeout=5m",
+            ],
+        )?;
+        Ok(env)
+    }
+
+    fn install(&self) -> Result<()> {
+        deploy::install(
+            &self.context.workspace,
+            &self.site.running.kubeconfig(),
+            &self.context.images,
+            &[],
+        )
+    }
+
+    fn operator_pods(&self) -> Result<Vec<Value>> {
+        let mut pods = items(&self.site.get(deploy::NAMESPACE, "pods")?["items"]).to_vec();
+        pods.retain(|pod| name(pod).starts_with("holdfast-operator-"));
+        Ok(pods)
+    }
+
+    fn operators(&self) -> Result<Vec<Process>> {
+        self.operator_pods()?
+            .iter()
+            .map(|pod| self.process(pod))
+            .collect()
+    }
+
+    /// The main process of a pod's only container.
+    fn process(&self, pod: &Value) -> Result<Process> {
+        self.site
+            .running
+            .container(text(&pod["status"]["containerStatuses"][0]["containerID"]))
+    }
+}
+
+/// A sequence of faults and its results. A failure does not end the sequence.
+struct Run<'a> {
+    workload: Workload<'a>,
+    operators: Vec<Process>,
+    failures: Vec<String>,
+}
+
+impl<'a> Run<'a> {
+    fn start(env: &'a Environment<'a>, upgrade: bool) -> Result<Self> {
+        let mut run = Self {
+            workload: Workload::create(env)?,
+            operators: Vec::new(),
+            failures: Vec::new(),
+        };
+        if upgrade {
+            run.round(Fault::Upgrade);
+        }
+        run.operators = env.operators()?;
+        Ok(run)
+    }
+
+    fn round(&mut self, fault: Fault) {
+        say(format!("== {fault:?}"));
+        let (workload, started) = (&mut self.workload, Instant::now());
+        let injected = workload
+            .start_round()
+            .map(|round| (round, fault.inject(workload)));
+        workload.env.proxy.set(Mode::Healthy);
+        let recovered = injected
+            .and_then(|(round, effect)| effect.and(workload.finish_round(&round, fault.may_fail_backups())));
+        self.record(
+            &format!("{fault:?}: recovery ({} s)", started.elapsed().as_secs()),
+            recovered,
+        );
+        let checked = invariants::check(&mut self.workload);
+        self.record(&format!("{fault:?}: invariants"), checked);
+    }
+
+    fn record(&mut self, check: &str, result: Result<()>) {
+        let Err(error) = result else {
+            return say(format!("PASSED {check}"));
+        };
+        say(format!("FAILED {check}: {error:#}"));
+        self.failures.push(format!("{check}: {error:#}"));
+        let Workload { env, namespace, .. } = &self.workload;
+        for output in [
+            env.site
+                .kubectl(namespace, &["get", "kopiarepo,kopiasnap,kopiarestore,jobs,pods"]),
+            env.site.kubectl(namespace, &["events", "--types=Warning"]),
+            env.site.kubectl(
+                deploy::NAMESPACE,
+                &["logs", "deployment/holdfast-operator", "--all-pods", "--tail=30"],
+            ),
+        ] {
+            say(output.unwrap_or_else(|error| format!("{error:#}")));
+        }
+    }
+
+    fn finish(mut self) -> Result<()> {
+        self.record(
+            "every Snapshot restores",
+            invariants::everything_restores(&self.workload),
+        );
+        self.record("quiet minute", invariants::quiet_minute(self.workload.env));
+        if !self.operators.iter().all(Process::alive) {
+            self.failures.push("an operator replica restarted".to_owned());
+        }
+        ensure!(self.failures.is_empty(), "{}", self.failures.join("\n"));
+        Ok(())
+    }
+}

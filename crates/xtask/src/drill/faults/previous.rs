@@ -1,0 +1,85 @@
+//! Builds an earlier Holdfast release from Git history, as the starting point of the upgrade fault.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+
+use crate::drill::Context;
+use crate::drill::site::Site;
+use crate::progress::Step;
+use crate::{checks, deploy, paths, sh};
+
+const COMMIT: &str = "23422b1d6814846c958fc7e232ed3adf9bfa5b2a";
+/// Environment variable with a directory that contains that commit's operator and mover.
+const PREBUILT: &str = "HOLDFAST_PREBUILT_PREVIOUS";
+
+/// Why the upgrade cannot be tested in this checkout, if so.
+pub fn unavailable(workspace: &Path) -> Option<&'static str> {
+    if !sh::succeeds(sh::cmd("git", ["cat-file", "-e", COMMIT]).current_dir(workspace)) {
+        return Some("the earlier release is not in this clone (run `git fetch --unshallow`)");
+    }
+    (std::env::var_os("HOLDFAST_PREBUILT").is_some() && std::env::var_os(PREBUILT).is_none())
+        .then_some("HOLDFAST_PREBUILT is set without HOLDFAST_PREBUILT_PREVIOUS")
+}
+
+/// Installs the earlier release with its own chart.
+pub fn install(context: &Context, site: &Site<'_>) -> Result<()> {
+    // Outside the checkout, so that cargo does not read the present configuration.
+    let export = tempfile::tempdir()?;
+    let (source, archive) = (export.path(), export.path().join("source.tar"));
+    let mut git = sh::cmd("git", ["archive", COMMIT, "--output"]);
+    sh::run(
+        "export the earlier release",
+        git.arg(&archive).current_dir(&context.workspace),
+    )?;
+    sh::run(
+        "unpack the earlier release",
+        sh::cmd("tar", ["-xf"]).arg(&archive).current_dir(source),
+    )?;
+    let directory = match std::env::var_os(PREBUILT) {
+        Some(directory) => directory.into(),
+        None => build(source)?,
+    };
+    let programs = deploy::PACKAGES.map(|name| directory.join(name));
+    let images = deploy::package_images(source, "localhost/previous", &programs)?;
+    deploy::load(&site.running, &images)?;
+    let chart = source.join("charts/holdfast");
+    deploy::install_chart(
+        &context.workspace,
+        &chart,
+        &site.running.kubeconfig(),
+        &images,
+        &[],
+    )
+}
+
+/// Returns the directory of the cached binaries.
+fn build(source: &Path) -> Result<PathBuf> {
+    let cached = paths::cache()?.join(format!("bin/holdfast/{COMMIT}"));
+    if cached.exists() {
+        return Ok(cached);
+    }
+    let step = Step::start("building the earlier release");
+    let mut cargo = checks::cargo();
+    cargo
+        .args([
+            "build",
+            "--locked",
+            "--target-dir=target",
+            "--config=profile.dev.debug=false",
+        ])
+        .args(deploy::PACKAGES.map(|name| format!("--package={name}")))
+        .current_dir(source);
+    sh::run_streaming("build the earlier release", &mut cargo, |line| {
+        step.note(line.trim())
+    })?;
+    let partial = cached.with_extension("partial");
+    fs::create_dir_all(&partial)?;
+    for name in deploy::PACKAGES {
+        fs::copy(source.join("target/debug").join(name), partial.join(name))?;
+    }
+    fs::rename(partial, &cached)?;
+    step.done("built");
+    Ok(cached)
+}

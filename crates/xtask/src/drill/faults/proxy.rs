@@ -1,0 +1,182 @@
+//! An HTTP proxy in front of the drill's S3 server that delays, breaks or rejects requests.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+/// How the proxy treats requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    #[default]
+    Healthy,
+    /// Delays writes and reads of file contents until the mode changes, which keeps Jobs in mid-operation.
+    Stalled,
+    /// Executes each request, but closes the connection in the middle of the response.
+    Dropping,
+    /// Answers 503.
+    Unavailable,
+    /// Answers uploads with 507, as MinIO does on a full disk.
+    Full,
+    /// Answers uploads and deletions with 403.
+    ReadOnly,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Request {
+    pub bucket: String,
+    method: String,
+    key: String,
+}
+
+impl Request {
+    /// Parses the start of a request. S3 clients do not pipeline, so a request always starts a new read.
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let line = std::str::from_utf8(bytes.split(|byte| *byte == b'\r').next()?).ok()?;
+        let (method, target) = line.strip_suffix(" HTTP/1.1")?.split_once(" /")?;
+        let path = target.split('?').next()?;
+        let (bucket, key) = path.split_once('/').unwrap_or((path, ""));
+        Some(Self {
+            bucket: bucket.into(),
+            method: method.into(),
+            key: key.into(),
+        })
+    }
+
+    pub fn is_write(&self) -> bool {
+        !["GET", "HEAD"].contains(&self.method.as_str())
+    }
+
+    /// Whether the key is a restic or kopia pack file.
+    fn is_pack(&self) -> bool {
+        self.key.starts_with("data/") || self.key.starts_with('p')
+    }
+}
+
+#[derive(Default)]
+struct State {
+    mode: Mode,
+    affected: BTreeSet<Request>,
+}
+
+/// A handle to a proxy that runs until the process exits.
+#[derive(Clone, Default)]
+pub struct Proxy(Arc<Mutex<State>>);
+
+impl Proxy {
+    /// Starts forwarding to `server` and returns the proxy's loopback address.
+    pub fn listen(&self, server: SocketAddr) -> io::Result<SocketAddr> {
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let (address, proxy) = (listener.local_addr()?, self.clone());
+        thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                let proxy = proxy.clone();
+                thread::spawn(move || proxy.serve(&client, &TcpStream::connect(server)?));
+            }
+        });
+        Ok(address)
+    }
+
+    pub fn set(&self, mode: Mode) {
+        *self.state() = State {
+            mode,
+            affected: BTreeSet::new(),
+        };
+    }
+
+    /// The requests that the current mode has delayed, broken or rejected.
+    pub fn affected(&self) -> BTreeSet<Request> {
+        self.state().affected.clone()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits while the request is stalled, and returns the mode that then applies to the request.
+    fn admit(&self, request: &Request) -> Mode {
+        loop {
+            let mut state = self.state();
+            let applies = match state.mode {
+                Mode::Healthy => false,
+                Mode::Stalled => request.is_write() || request.is_pack(),
+                Mode::Dropping | Mode::Unavailable => true,
+                Mode::Full => request.method == "PUT",
+                Mode::ReadOnly => request.is_write(),
+            };
+            if !applies {
+                return Mode::Healthy;
+            }
+            state.affected.insert(request.clone());
+            if state.mode != Mode::Stalled {
+                return state.mode;
+            }
+            drop(state);
+            thread::sleep(Duration::from_millis(100));
+        }
+    }
+
+    fn serve(&self, client: &TcpStream, server: &TcpStream) -> io::Result<()> {
+        client.set_nodelay(true)?;
+        server.set_nodelay(true)?;
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                self.forward_responses(server, client)
+                    .and(client.shutdown(Shutdown::Both))
+            });
+            self.forward_requests(client, server)
+                .and(server.shutdown(Shutdown::Both))
+        })
+    }
+
+    fn forward_requests(&self, mut client: &TcpStream, mut server: &TcpStream) -> io::Result<()> {
+        let mut buffer = vec![0; 1 << 16];
+        while let length @ 1.. = client.read(&mut buffer)? {
+            let bytes = &buffer[..length];
+            match Request::parse(bytes).map_or(Mode::Healthy, |request| self.admit(&request)) {
+                Mode::Healthy | Mode::Stalled | Mode::Dropping => server.write_all(bytes)?,
+                Mode::Unavailable => {
+                    return reject(
+                        client,
+                        "503 Service Unavailable",
+                        "SlowDown",
+                        "Please reduce your request rate.",
+                    );
+                }
+                Mode::Full => {
+                    return reject(
+                        client,
+                        "507 Insufficient Storage",
+                        "XMinioStorageFull",
+                        "The storage is full.",
+                    );
+                }
+                Mode::ReadOnly => return reject(client, "403 Forbidden", "AccessDenied", "Access Denied"),
+            }
+        }
+        Ok(())
+    }
+
+    fn forward_responses(&self, mut server: &TcpStream, mut client: &TcpStream) -> io::Result<()> {
+        let mut buffer = vec![0; 1 << 16];
+        while let length @ 1.. = server.read(&mut buffer)? {
+            if self.state().mode == Mode::Dropping {
+                return client.write_all(&buffer[..length / 2]);
+            }
+            client.write_all(&buffer[..length])?;
+        }
+        Ok(())
+    }
+}
+
+fn reject(mut client: &TcpStream, status: &str, code: &str, message: &str) -> io::Result<()> {
+    let body = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+    let length = body.len();
+    let response =
+        format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}");
+    client.write_all(response.as_bytes())?;
+    // Closing with an unread request body would reset the connection before the client sees the response.
+    io::copy(&mut client, &mut io::sink()).map(drop)
+}

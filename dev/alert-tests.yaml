@@ -1,0 +1,69 @@
+# Run with `cargo xtask test --only alerts`. Each check lists all firing alerts. Time starts at the Unix epoch.
+rule_files:
+  - backup-rules.yaml # charts/holdfast/alerts/backup.yaml under the key `groups`
+tests:
+  - name: ScheduleStalled fires after an hour, also across a leader change, and resolves
+    interval: 1m
+    input_series:
+      - series: kopiur_schedule_stalled{namespace="a", schedule="stalled", pod="old"}
+        values: 1x29 stale
+      - series: kopiur_schedule_stalled{namespace="a", schedule="stalled", pod="new"}
+        values: _x30 1x59 0x30
+      - series: kopiur_schedule_stalled{namespace="a", schedule="recovers", pod="new"}
+        values: 1x50 0x70
+    promql_expr_test:
+      - eval_time: 59m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 61m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="ScheduleStalled", namespace="a", schedule="stalled"}', value: 1 }
+      - eval_time: 91m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: ObjectLockExpiring fires before the shortest lock period of one day ends
+    interval: 1m
+    input_series:
+      - series: kopiur_repository_protected_until_timestamp_seconds{namespace="a", repo_kind="Repository", repo_name="extended"}
+        values: 86400x419 111600x419 136800x419
+      - series: kopiur_repository_protected_until_timestamp_seconds{namespace="a", repo_kind="Repository", repo_name="lapsing"}
+        values: 86400x959 144000x299
+      - series: kopiur_repository_protected_until_timestamp_seconds{namespace="a", repo_kind="Repository", repo_name="never-locked"}
+        values: 0x1259
+      - series: kopiur_repository_lock_period_seconds{namespace="a", repo_kind="Repository", repo_name="extended"}
+        values: 86400x1259
+      - series: kopiur_repository_lock_period_seconds{namespace="a", repo_kind="Repository", repo_name="lapsing"}
+        values: 86400x1259
+      - series: kopiur_repository_lock_period_seconds{namespace="a", repo_kind="Repository", repo_name="never-locked"}
+        values: 86400x1259
+    promql_expr_test:
+      - eval_time: 179m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 15h
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="ObjectLockExpiring", namespace="a", repo_kind="Repository", repo_name="never-locked"}', value: 1 }
+      - eval_time: 15h2m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="ObjectLockExpiring", namespace="a", repo_kind="Repository", repo_name="lapsing"}', value: 1 }
+          - { labels: '{alertname="ObjectLockExpiring", namespace="a", repo_kind="Repository", repo_name="never-locked"}', value: 1 }
+      - eval_time: 16h1m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="ObjectLockExpiring", namespace="a", repo_kind="Repository", repo_name="never-locked"}', value: 1 }
+  - name: SnapshotPrunesHeld fires for the duration of a hold
+    interval: 1m
+    input_series:
+      - series: kopiur_policy_prune_held{namespace="a", policy="p"}
+        values: 1x9 stale
+    promql_expr_test:
+      - eval_time: 2m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - { labels: '{alertname="SnapshotPrunesHeld", namespace="a", policy="p"}', value: 1 }
+      - eval_time: 11m
+        expr: sum without (alertstate, severity) (ALERTS{alertstate="firing"})
+        exp_samples: []
