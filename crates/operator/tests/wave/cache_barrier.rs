@@ -52,3 +52,17 @@ async fn job_is_told_to_keep_a_late_snapshot_with_the_same_start() {
     });
     assert!(job.await.unwrap().contains("id-copy"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn late_deletion_of_the_only_kept_snapshot_stops_the_prune() {
+    let fixture = Fixture::new(10);
+    fixture.kept("k");
+    fixture.pruned("a", "id-k");
+    fixture.server.stall_snapshot_watch();
+    fixture.snapshot("k", json!({}));
+    tokio::join!(fixture.reconcile(), async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        fixture.server.resume_snapshot_watch();
+    });
+    assert_eq!(fixture.job(), None);
+}

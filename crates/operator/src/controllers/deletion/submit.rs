@@ -54,6 +54,18 @@ pub struct Submission {
     pub kept: Vec<Vec<String>>,
 }
 
+impl Submission {
+    /// The UID of each Snapshot, and for a prune the kept IDs that justify it.
+    fn justifications(&self) -> Vec<(&str, Option<&Vec<String>>)> {
+        let mut all = Vec::new();
+        for Item { spec, .. } in &self.items {
+            let kept = spec.justified_by.and_then(|group| self.kept.get(group as usize));
+            all.push((spec.uid.as_str(), kept));
+        }
+        all
+    }
+}
+
 pub struct Item {
     pub spec: BatchMember,
     pub log: LogEntry,
@@ -195,10 +207,13 @@ impl Reconciler<'_> {
             job_name: submission.job_name.clone(),
         };
         preflight::read_repositories(self.ctx, &self.observed, uncached).await?;
-        let (_, plan) = self.replan(&batch, uncached).await?;
-        Ok(plan
-            .confirm(&batch)
-            .is_some_and(|confirmed| confirmed.members == batch.members))
+        let (observed, plan) = self.replan(&batch, uncached).await?;
+        let Some(confirmed) = plan.confirm(&batch) else {
+            return Ok(false);
+        };
+        // The late events can also concern the kept snapshots that justify a prune.
+        let (current, _) = self.select(&observed, &plan, confirmed)?;
+        Ok(current.justifications() == submission.justifications())
     }
 
     /// A stalled watch makes every assignment conflict. Reports the deletions that it hides, or else returns the conflict.
