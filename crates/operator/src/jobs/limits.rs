@@ -64,8 +64,9 @@ impl Slot {
 }
 
 impl State {
-    /// Grants all free slots and requeues their Snapshots. Returns the occupied slots.
-    fn grant(&mut self, ctx: &Context) -> Vec<Slot> {
+    /// Grants all free slots and requeues their Snapshots. Returns the occupied slots. The `requester` is already being
+    /// reconciled, and a requeue would bypass its backoff if the Job cannot be created.
+    fn grant(&mut self, ctx: &Context, requester: Option<&ObjectKey>) -> Vec<Slot> {
         let mut slots: Vec<_> = ctx
             .cache
             .jobs(counts)
@@ -81,7 +82,9 @@ impl State {
             slots.push(Slot::of_grant(&key, waiter));
             self.sequence += 1;
             self.last_grant.insert(key.namespace.clone(), self.sequence);
-            ctx.queues.snapshots.add(key);
+            if requester != Some(&key) {
+                ctx.queues.snapshots.add(key);
+            }
         }
         slots
     }
@@ -120,7 +123,7 @@ pub fn grant_free_slots(ctx: &Context) {
     if state.waiters.is_empty() {
         state.last_grant.clear();
     } else {
-        state.grant(ctx);
+        state.grant(ctx, None);
     }
 }
 
@@ -152,7 +155,7 @@ impl Drop for ReleaseOnDrop<'_> {
         let stays = std::mem::take(&mut waiter.keep) || (waiter.granted && runs_hooks);
         if !stays {
             state.waiters.remove(key);
-            state.grant(ctx);
+            state.grant(ctx, None);
         }
     }
 }
@@ -161,7 +164,7 @@ impl Drop for ReleaseOnDrop<'_> {
 pub fn release(ctx: &Context, snapshot: &ObjectKey) {
     let mut state = state(ctx);
     if state.waiters.remove(snapshot).is_some() {
-        state.grant(ctx);
+        state.grant(ctx, None);
     }
 }
 
@@ -215,7 +218,7 @@ fn request_slot(ctx: &Context, mover: &Mover) -> Result<(), StartError> {
             keep: false,
         },
     );
-    let slots = state.grant(ctx);
+    let slots = state.grant(ctx, Some(key));
     if state.waiters.get(key).is_some_and(|waiter| waiter.granted) {
         return Ok(());
     }

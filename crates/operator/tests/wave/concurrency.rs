@@ -1,6 +1,7 @@
 //! Tests the order and the API cost of backups that wait for `maxConcurrentJobs`.
 
 use crate::fixture::{Fixture, snapshot_path};
+use axum::http::StatusCode;
 use futures::FutureExt;
 use holdfast_operator::cache::keys::ObjectKey;
 use holdfast_operator::controllers::reconcile_snapshot;
@@ -110,4 +111,28 @@ async fn uncached_job_counts_toward_the_limit() {
     fixture.forget_job("/apis/batch/v1/namespaces/backup/jobs/s0");
     fixture.runs("s1").await;
     assert_eq!(fixture.job_of("s1"), None);
+}
+
+/// Returns a fixture with one slot, in which the API server has just rejected the Job of backup `a`.
+async fn rejected() -> Fixture {
+    let mut fixture = Fixture::new(10);
+    fixture.ctx.settings.max_concurrent_jobs = 1;
+    fixture
+        .server
+        .on_write(|write, _| write.path.contains("/jobs").then_some(StatusCode::FORBIDDEN));
+    fixture.run("a");
+    fixture.runs("a").await;
+    fixture
+}
+
+fn reason(fixture: &Fixture, name: &str) -> String {
+    let snapshot = fixture.server.get(&snapshot_path(name)).unwrap();
+    fixture.condition(&snapshot, "Ready").1
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_whose_job_is_rejected_is_not_requeued_immediately() {
+    let fixture = rejected().await;
+    assert_eq!(reason(&fixture, "a"), "JobRefused");
+    assert!(fixture.ctx.queues.snapshots.is_empty());
 }
