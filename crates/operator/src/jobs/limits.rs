@@ -15,8 +15,11 @@ use kube::api::{Api, ListParams};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::time::Instant;
 
 const COUNTED: [&str; 3] = [names::OP_BACKUP, names::OP_RESTORE, names::OP_REPLICATE];
+/// How long a released slot is remembered. Covers the reconcile that the backup's own status update causes.
+const RECENT: Duration = Duration::from_secs(5);
 
 /// The backups that are waiting for a slot, or have been granted a slot and have no Job yet.
 #[derive(Default)]
@@ -28,6 +31,8 @@ struct State {
     /// The sequence number of each namespace's last grant.
     last_grant: HashMap<String, u64>,
     sequence: u64,
+    /// When each backup last released a slot.
+    released: HashMap<ObjectKey, Instant>,
 }
 
 struct Waiter {
@@ -134,6 +139,12 @@ pub fn keep(ctx: &Context, snapshot: &ObjectKey) {
     }
 }
 
+/// Whether the Snapshot had a slot within the last few seconds, so that the limit is not its real obstacle.
+pub fn recently_released(ctx: &Context, snapshot: &ObjectKey) -> bool {
+    let at = state(ctx).released.get(snapshot).copied();
+    at.is_some_and(|at| at.elapsed() < RECENT)
+}
+
 /// Spans one reconcile of a Snapshot. On drop, the Snapshot gives up its place or slot unless it is still waiting for the
 /// limit or running its hooks, so that a backup that is blocked for another reason delays no other backup.
 pub struct ReleaseOnDrop<'a>(pub &'a Context, pub &'a ObjectKey);
@@ -154,7 +165,10 @@ impl Drop for ReleaseOnDrop<'_> {
         });
         let stays = std::mem::take(&mut waiter.keep) || (waiter.granted && runs_hooks);
         if !stays {
-            state.waiters.remove(key);
+            if state.waiters.remove(key).is_some_and(|waiter| waiter.granted) {
+                state.released.retain(|_, at| at.elapsed() < RECENT);
+                state.released.insert(key.clone(), Instant::now());
+            }
             state.grant(ctx, None);
         }
     }

@@ -8,6 +8,7 @@ use holdfast_operator::controllers::reconcile_snapshot;
 use holdfast_operator::jobs::limits;
 use holdfast_operator::runtime::queue::Next;
 use serde_json::json;
+use std::time::Duration;
 
 /// Returns a fixture with one slot, and the given number of backups per namespace, which arrive in this order.
 async fn contended(backups: &[(&str, usize)]) -> Fixture {
@@ -135,4 +136,19 @@ async fn backup_whose_job_is_rejected_is_not_requeued_immediately() {
     let fixture = rejected().await;
     assert_eq!(reason(&fixture, "a"), "JobRefused");
     assert!(fixture.ctx.queues.snapshots.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn status_does_not_change_as_soon_as_the_slot_has_passed_on() {
+    let fixture = rejected().await;
+    fixture.server.on_write(|_, _| None);
+    fixture.run("b");
+    fixture.runs("b").await;
+    let key = ObjectKey::new("backup", "a");
+    let next = reconcile_snapshot(&fixture.ctx, &key).await.unwrap();
+    assert_eq!(next, Next::After(Duration::from_secs(10)));
+    assert_eq!(reason(&fixture, "a"), "JobRefused");
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    fixture.reconcile_snapshot("a").await;
+    assert_eq!(reason(&fixture, "a"), "ConcurrencyLimitReached");
 }

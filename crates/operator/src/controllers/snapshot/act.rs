@@ -156,6 +156,10 @@ async fn report_blocked(
         backup::fail(ctx, view, reason, message, now).await?;
         return Ok(Next::Settled);
     }
+    // Backups that cannot start pass a slot around. If each turn changed their status, the events would never end.
+    if reason == Reason::ConcurrencyLimitReached && jobs::limits::recently_released(ctx, &view.key()) {
+        return Ok(Next::After(Duration::from_secs(10)));
+    }
     let stalled = matches!(reason, Reason::InvalidSpec | Reason::NoPolicy);
     let state = if stalled {
         State::Stalled
