@@ -158,8 +158,10 @@ impl Drop for ReleaseOnDrop<'_> {
         };
         let runs_hooks = ctx.cache.snapshot(key).is_some_and(|view| {
             let hooks = view.status.as_ref().and_then(|status| status.hooks.as_ref());
+            // A terminating Snapshot creates no Job, and is not reconciled again once the finalizer is removed.
             // The finalizer reaches the cache before the status of this attempt does.
-            view.has_hooks_finalizer()
+            view.metadata.deletion_timestamp.is_none()
+                && view.has_hooks_finalizer()
                 && hooks.is_none_or(|hooks| hooks.post_attempts == 0 || hooks.post_completed_at.is_some())
                 && ctx.cache.jobs_of_snapshot(&view).is_empty()
         });

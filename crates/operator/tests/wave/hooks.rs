@@ -153,6 +153,29 @@ async fn after_hooks_run_when_the_job_fails_or_snapshot_and_policy_are_deleted()
 }
 
 #[tokio::test(start_paused = true)]
+async fn snapshot_deleted_during_its_hooks_releases_its_slot() {
+    let mut test = Test::new("Direct", hooks(&["hang"]), hooks(&["thaw"]));
+    test.fixture.ctx.settings.max_concurrent_jobs = 1;
+    let (fixture, mut second) = (&test.fixture, test.snapshot());
+    second["metadata"]["name"] = json!("b");
+    second["metadata"]["uid"] = json!("u-b");
+    fixture.server.put(&snapshot_path("b"), second);
+    let reason = || {
+        let second = fixture.server.get(&snapshot_path("b")).unwrap();
+        fixture.condition(&second, "Ready").1
+    };
+    fixture.runs("a").await;
+    fixture.runs("b").await;
+    assert_eq!(reason(), "ConcurrencyLimitReached");
+    fixture.server.edit(&snapshot_path("a"), |s| {
+        s["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z")
+    });
+    fixture.reconcile_snapshot("a").await;
+    fixture.reconcile_snapshot("b").await;
+    assert_eq!(reason(), "WaitingForHooks");
+}
+
+#[tokio::test(start_paused = true)]
 async fn failure_or_timeout_stops_only_the_before_hooks_unless_tolerated() {
     for (command, tolerated) in [("fail", false), ("fail", true), ("hang", false), ("hang", true)] {
         let mut list = hooks(&[command, "next"]);
