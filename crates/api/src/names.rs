@@ -258,9 +258,9 @@ pub const QUOTA_COUNT: &str = "backups.cozystack.io/count";
 pub const CAPABILITIES: &str = "ledger.backups.cozystack.io/capabilities";
 /// Annotation on a ResourceQuota: breakdown of the published usage, JSON.
 pub const BREAKDOWN: &str = "ledger.backups.cozystack.io/breakdown";
-/// Annotation on a BackupStore: the token of the pending release that an administrator allows.
+/// Annotation on a BackupStore: the token with which an administrator approves freeing quota.
 pub const APPROVE_RELEASE: &str = "ledger.backups.cozystack.io/approve-release";
-/// Annotation on a BackupStore: asks for a listing that begins after this time (RFC 3339).
+/// Annotation on a BackupStore: requests a bucket listing that starts after this time (RFC 3339).
 pub const LIST_REQUESTED_AT: &str = "ledger.backups.cozystack.io/list-requested-at";
 /// Annotation on a Plan: set when quota becomes available for a rejected backup, to trigger a reconcile.
 pub const ROOM_APPEARED_AT: &str = "ledger.backups.cozystack.io/room-appeared-at";

@@ -173,7 +173,7 @@ pub struct BatchJob {
     pub repository: RepositoryKey,
     /// UIDs of the Job's Snapshots, in the order of its results.
     pub members: Vec<String>,
-    /// Unique id of the repository it deletes from.
+    /// Unique ID of the repository that the Job deletes from.
     pub unique_id: String,
     /// A container may have started.
     pub started: bool,

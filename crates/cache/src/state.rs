@@ -106,7 +106,7 @@ pub enum Change {
     ListEnds(Kind),
 }
 
-/// Names one object of any kind, for lists.
+/// Identifies a cached object of any kind during a relist.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) enum AnyKey {
     Repository(RepositoryKey),

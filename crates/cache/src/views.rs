@@ -113,7 +113,7 @@ pub struct ScheduleView {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ScheduleSpecView {
-    /// What deleting the schedule does to the data of its Snapshots.
+    /// Whether deleting the schedule retains or deletes the data of its Snapshots.
     pub deletion: Option<ScheduleDeletion>,
 }
 
@@ -238,7 +238,7 @@ impl SnapshotView {
         (named == own).then(|| ObjectKey::new(own, &policy.name))
     }
 
-    /// UID and name of the SnapshotSchedule that owns it (case 12: an owner of another kind does not count).
+    /// UID and name of the SnapshotSchedule that owns the Snapshot. Owners of other kinds are ignored.
     #[must_use]
     pub fn schedule_owner(&self) -> Option<(&str, &str)> {
         self.metadata
@@ -417,7 +417,7 @@ impl RepositoryView {
         self.metadata.uid.as_deref().unwrap_or_default()
     }
 
-    /// The unique id that was recorded when it was first connected.
+    /// The unique ID recorded when the repository was first connected.
     #[must_use]
     pub fn unique_id(&self) -> Option<&str> {
         self.status.unique_id.as_deref()

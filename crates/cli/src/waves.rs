@@ -43,11 +43,11 @@ pub struct Wave {
     pub namespace: Option<String>,
     /// Name of the repository object.
     pub name: String,
-    /// Pending external deletions at which this object holds a wave.
+    /// The repository's mass-deletion threshold.
     pub threshold: u32,
     /// When the condition became True.
     pub since: Timestamp,
-    /// The held Snapshots; none when they could not be read.
+    /// The held Snapshots, or `None` if they could not be read.
     pub held: Option<Held>,
     /// The command that approves the deletions.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,7 +56,7 @@ pub struct Wave {
     pub message: String,
 }
 
-/// The Snapshots that a wave holds.
+/// A summary of the held Snapshots.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Held {
@@ -211,7 +211,7 @@ pub async fn count_held(connection: &Connection, wave: &mut Wave, notes: &mut Ve
     Ok(())
 }
 
-/// The wave of one repository object, if it holds one.
+/// Returns the repository's held wave, if any.
 pub fn wave(
     kind: RepositoryKind,
     metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta,
@@ -263,7 +263,7 @@ impl Wave {
         }
     }
 
-    /// ` -n NAMESPACE`, where there is one.
+    /// Returns ` -n NAMESPACE`, or an empty string for a ClusterRepository.
     pub fn scope(&self) -> String {
         self.namespace
             .as_ref()

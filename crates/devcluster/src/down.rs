@@ -68,7 +68,7 @@ fn remove_dir(dir: &Path) -> Result<()> {
     }
 }
 
-/// The ids of the containers that the cluster's containerd has, or had when it ended.
+/// The IDs of the cluster's containers, also if containerd has exited.
 pub fn container_ids(paths: &ClusterPaths) -> BTreeSet<String> {
     let tasks = paths.run.join("containerd/io.containerd.runtime.v2.task/k8s.io");
     fs::read_dir(tasks)

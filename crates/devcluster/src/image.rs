@@ -25,7 +25,7 @@ const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
 /// The user of every image: a number, so that `runAsNonRoot` can be checked.
 const USER: u32 = 65532;
 
-/// An image in a tar.
+/// A container image stored as a tar archive.
 #[derive(Clone, Debug)]
 pub struct Image {
     /// The full reference, as in `localhost/holdfast-operator:1a2b3c4d5e6f`.
@@ -55,7 +55,7 @@ impl Content {
         let name = program
             .file_name()
             .and_then(|name| name.to_str())
-            .context("a program has a name")?;
+            .context("the binary's path has no file name")?;
         let mut content = Self::default();
         let destination = format!("usr/bin/{name}");
         content.add_program(program, &destination)?;
@@ -247,7 +247,10 @@ fn libraries(program: &Path) -> Result<Vec<String>> {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     let errors = String::from_utf8_lossy(&output.stderr);
     if text.contains("not found") {
-        bail!("{} misses a library on this machine:\n{text}", program.display());
+        bail!(
+            "{} needs a shared library that is not installed:\n{text}",
+            program.display()
+        );
     }
     if !output.status.success()
         && !errors.contains("not a dynamic executable")

@@ -182,7 +182,7 @@ fn down_id(id: &str) -> Result<()> {
             return down(&state.workspace, &state.name);
         }
     }
-    bail!("no cluster of this machine has the id {id}: `cargo xtask cluster status` shows them")
+    bail!("no local cluster has the ID {id}: list the clusters with `cargo xtask cluster status`")
 }
 
 /// A handle to a running or starting local cluster.

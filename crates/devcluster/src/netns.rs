@@ -39,7 +39,10 @@ pub fn create(paths: &ClusterPaths) -> Result<VethPair> {
     let inner = format!("{}/30", pair.inner);
     let via = pair.host.to_string();
     ip("assign the host address", &["addr", "add", &host, "dev", &name])?;
-    ip("bring up the host's end", &["link", "set", &name, "up"])?;
+    ip(
+        "bring up the host's veth interface",
+        &["link", "set", &name, "up"],
+    )?;
     let inside = |args: &[&str]| ip("set up the cluster's network", &[&["-n", &name], args].concat());
     inside(&["link", "set", "lo", "up"])?;
     inside(&["addr", "add", &inner, "dev", "eth0"])?;

@@ -19,7 +19,7 @@ const NODE: [(&str, &str); 4] = [
 ];
 const ALWAYS: [(&str, &str); 2] = [("iproute2", "/sbin/ip"), ("util-linux", "/usr/bin/nsenter")];
 
-/// One apt-get at a time in this process; across processes dpkg's own lock is waited for.
+/// Serializes apt-get within this process. Between processes, apt-get waits for the dpkg lock.
 static APT: Mutex<()> = Mutex::new(());
 
 /// Lists the required packages that are not installed; `node` includes those needed to run pods.

@@ -29,7 +29,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// The process that has the id `pid` now.
+    /// Returns the process that currently has this PID.
     pub fn observe(name: impl Into<String>, pid: i32) -> Option<Self> {
         let (_, start_time) = stat(pid)?;
         Some(Self {
@@ -68,7 +68,7 @@ fn stat(pid: i32) -> Option<(char, u64)> {
 }
 
 fn parse_stat(text: &str) -> Option<(char, u64)> {
-    // The program's name is in parentheses and may hold anything, spaces and parentheses too.
+    // The command name is in parentheses and may itself contain spaces and parentheses.
     let mut fields = text[text.rfind(')')? + 1..].split_ascii_whitespace();
     let state = fields.next()?.chars().next()?;
     let start = fields.nth(18)?.parse().ok()?;
@@ -84,7 +84,7 @@ pub enum Namespaces<'a> {
     OfProcess(&'a Process),
 }
 
-/// The command that runs `program` at `place`.
+/// Returns a command that runs `program` in `namespaces`.
 pub fn at(namespaces: Namespaces<'_>, program: &Path) -> Command {
     match namespaces {
         Namespaces::Net(name) => {
@@ -121,7 +121,7 @@ pub fn spawn(
         .open(&log)
         .with_context(|| format!("the log {} cannot be opened", log.display()))?;
     let inner = at(namespaces, program);
-    // setsid and nsenter replace themselves, so the child's id stays that of the program.
+    // setsid and nsenter call exec, so the child's PID is the PID of the program.
     let mut command = Command::new("setsid");
     command.arg(inner.get_program()).args(inner.get_args()).args(args);
     let mut child = command

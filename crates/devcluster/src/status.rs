@@ -7,7 +7,7 @@ use comfy_table::Table;
 use super::state::{self, State};
 use crate::progress::say;
 
-/// Prints the clusters of this machine, those of other checkouts too.
+/// Prints all local clusters, including those of other checkouts.
 pub fn print(workspace: &Path) {
     let states = state::all();
     if states.is_empty() {

@@ -22,7 +22,7 @@ use crate::{Lab, objects, testkit};
 pub const CLASS: &str = "standin";
 /// A kind whose driver reports sizes.
 pub const SIZED: &str = "Etcd";
-/// A kind whose driver reports none.
+/// A kind whose driver reports no sizes.
 pub const UNSIZED: &str = "MongoDB";
 /// The quota's name.
 pub const QUOTA: &str = "backup-storage";

@@ -34,7 +34,7 @@ pub struct Leader {
 pub enum KillMethod {
     /// SIGKILL to its process.
     Sigkill,
-    /// Its pod was deleted without grace.
+    /// The leader's pod was deleted with a grace period of zero.
     PodDeleted,
 }
 
@@ -130,7 +130,7 @@ async fn find(lab: &Lab, identity: &str) -> Result<Leader> {
     })
 }
 
-/// The operator's process in a container of this id, if it runs on this machine.
+/// The PID of the operator in the container with this ID, if the container runs on the local host.
 fn process_of(container: &str) -> Option<i32> {
     if container.len() < 32 {
         return None;

@@ -108,7 +108,7 @@ impl Drop for Wave {
 }
 
 impl Wave {
-    /// Follows these members from now on.
+    /// Starts tracking the deletion of these Snapshots.
     #[must_use]
     pub fn follow(lab: &Lab, namespace: &str, members: BTreeSet<String>) -> Self {
         let api: Api<Snapshot> = lab.api(namespace);

@@ -27,7 +27,7 @@ pub const DATA_PVC: &str = "data";
 /// A policy for [`DATA_PVC`] that prunes nothing.
 pub const POLICY: &str = "data";
 
-/// A namespace and its cluster.
+/// A test namespace and the connection to its cluster.
 #[derive(Clone)]
 pub struct Scenario {
     /// The cluster.

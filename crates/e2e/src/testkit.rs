@@ -97,7 +97,7 @@ pub struct Fakes {
 }
 
 impl Fakes {
-    /// Starts both in a new namespace and waits until they run.
+    /// Starts the fake S3 server and backup driver in a new namespace and waits until they run.
     pub async fn start(lab: &Lab, name: &str, image: &str) -> Result<Self> {
         lab.create(namespace(name, "testkit")).await?;
         let endpoint = format!("http://{}:{PORT}", host(name));

@@ -202,7 +202,7 @@ fn start_webhook(
     admission
 }
 
-/// Starts the HTTPS server, the plain one, the certificates and the EndpointSlice.
+/// Starts the HTTP and HTTPS servers, certificate renewal and the EndpointSlice updates.
 fn serve(
     ctx: &Arc<Context>,
     admission: Option<&Arc<AdmissionWebhook>>,

@@ -97,7 +97,7 @@ pub enum InvalidScan {
     /// A body is not a list of snapshots.
     #[error("cannot parse chunk {0} of the snapshot list: {1}")]
     Malformed(u32, String),
-    /// The number of rows disagrees.
+    /// The number of snapshots received differs from the number reported.
     #[error("received {0} snapshots, but the Job reported {1}")]
     Count(u64, u64),
 }

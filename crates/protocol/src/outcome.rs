@@ -31,7 +31,7 @@ pub struct Outcome {
 pub struct Failure {
     /// Used in conditions and metrics.
     pub class: FailureClass,
-    /// What happened, why, what to do next. No secrets.
+    /// A message with the failure, its cause and the next step. Contains no secrets.
     pub message: String,
 }
 
@@ -110,7 +110,7 @@ pub enum OperationResult {
     BackedUp {
         /// Number of snapshots taken.
         taken: u64,
-        /// The first (a Snapshot's own Job has exactly one).
+        /// The first snapshot taken. A Snapshot's backup Job takes exactly one.
         #[serde(skip_serializing_if = "Option::is_none")]
         first: Option<TakenSnapshot>,
         /// Short ids ([`crate::work::short_id`]) of snapshots of the same sources that another client or kopia's

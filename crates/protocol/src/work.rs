@@ -20,7 +20,7 @@ pub struct MoverJobSpec {
     pub replaced_clusters: Vec<String>,
     /// How to reach the repository.
     pub repository: RepositoryAccess,
-    /// What to do once connected.
+    /// The operation to run after connecting.
     pub operation: Operation,
     /// Where to post listings and progress, if the operation has any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -194,7 +194,7 @@ pub enum Operation {
     },
     /// Take snapshots, in this order, in one process.
     Backup {
-        /// What to back up; one item for a Snapshot's own Job.
+        /// The sources to back up. A Snapshot's backup Job has exactly one.
         items: Vec<BackupItem>,
     },
     /// Delete snapshots and verify that they are gone (`docs/design.md` 3.6).

@@ -190,7 +190,7 @@ pub fn build_binaries(
     names.iter().map(program).collect()
 }
 
-/// The path of the program `name` in cargo's messages.
+/// Finds the path of the binary `name` in cargo's JSON messages.
 fn executable(messages: &str, name: &str) -> Option<PathBuf> {
     messages
         .lines()

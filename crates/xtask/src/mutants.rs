@@ -42,7 +42,7 @@ pub struct Args {
 #[serde(deny_unknown_fields)]
 pub struct Record {
     tool: String,
-    /// Files of which no run is recorded.
+    /// Files without a recorded result.
     #[serde(default)]
     without_result: Vec<String>,
     files: BTreeMap<String, FileResults>,
@@ -56,7 +56,7 @@ struct FileResults {
     caught: usize,
     /// The tests timed out.
     timeout: usize,
-    /// It did not compile.
+    /// The mutant did not compile.
     unviable: usize,
     survived: Vec<Survivor>,
 }
@@ -65,14 +65,14 @@ struct FileResults {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Survivor {
-    /// Line and change.
+    /// Line number and mutation.
     mutant: String,
     /// Why the mutant is harmless.
     why: String,
 }
 
 impl Survivor {
-    /// The change without its line, which moves.
+    /// The mutation without its line number, which changes with unrelated edits.
     fn change(&self) -> &str {
         self.mutant
             .split_once(": ")
@@ -156,7 +156,7 @@ fn mutate(workspace: &Path, files: &[String]) -> Result<PathBuf> {
     for file in files {
         command.args(["--file", &format!("{SOURCE}{file}")]);
     }
-    // What goes through millions of combinations is asked for a share of them; the comparison's own test is left out.
+    // For speed, the exhaustive tests check only a sample, and the differential test's self-check is skipped.
     for target in ["--lib", "--test=core_tests"] {
         command.arg(format!("--cargo-arg={target}"));
     }
@@ -165,7 +165,7 @@ fn mutate(workspace: &Path, files: &[String]) -> Result<PathBuf> {
     command.args(["deletion::", "differential::"]);
     command.env("HOLDFAST_EVERY", EVERY);
     command.env("CARGO_TARGET_DIR", out.join("build"));
-    let step = Step::start("changing core::deletion, one change at a time");
+    let step = Step::start("testing mutants of core::deletion");
     let shown = format!("{command:?}");
     let status = command
         .status()
@@ -326,7 +326,7 @@ pub fn page(workspace: &Path) -> Result<String> {
     Ok(text)
 }
 
-/// Files of which no run is recorded.
+/// Files without a recorded result.
 fn without_result(workspace: &Path, record: &Record) -> Result<Vec<String>> {
     let root = workspace.join(SOURCE);
     let mut found = Vec::new();

@@ -25,7 +25,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Deletions of the wave.
 const WAVE: usize = 700;
-/// Policies and schedules that the Snapshots are spread over; the wave is one schedule's.
+/// Number of policies and schedules. The wave deletes the Snapshots of one schedule.
 const SCHEDULES: usize = 10;
 /// Repetitions of the wave.
 const WAVES: usize = 15;
@@ -70,7 +70,7 @@ fn measure(size: usize) -> Result<Value> {
             let started = Instant::now();
             let dirty = ctx.cache.apply(change, Timestamp::now());
             events.push(started.elapsed());
-            ensure!(!dirty.is_empty(), "a deletion makes nothing dirty");
+            ensure!(!dirty.is_empty(), "a deletion queued no reconcile");
         }
         for _ in 0..DECISIONS {
             let started = Instant::now();

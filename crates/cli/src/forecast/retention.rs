@@ -237,7 +237,7 @@ pub fn forecast(
     })
 }
 
-/// The policy as the API server would have it after the edit.
+/// Returns the policy as the API server would store it after the edit.
 fn edit(policy: &SnapshotPolicy, retention: &Retention) -> SnapshotPolicy {
     let mut edited = policy.clone();
     if edited.spec.retention.as_ref() != Some(retention) {

@@ -65,7 +65,7 @@ pub struct RepositoryForecast {
 pub struct Forecast {
     /// The object whose deletion is simulated.
     pub delete: String,
-    /// How many Snapshots would be deleted with it.
+    /// Number of Snapshots that the deletion would remove.
     pub snapshots: usize,
     /// Number of Snapshots per outcome.
     pub totals: BTreeMap<&'static str, usize>,

@@ -219,7 +219,7 @@ pub enum LatchChange {
 pub struct Hold {
     /// Number of held Snapshots.
     pub held: usize,
-    /// The newest deletion time among them: the value to acknowledge.
+    /// The newest deletion timestamp of the held Snapshots, which is the value to acknowledge.
     pub newest: Timestamp,
     /// Number of held Snapshots per namespace.
     pub namespaces: BTreeMap<String, usize>,

@@ -79,7 +79,7 @@ pub struct Reappeared {
     pub count: usize,
     /// When they were found. An acknowledgement at or after this time covers them.
     pub found_at: Timestamp,
-    /// They are already held.
+    /// The reappeared snapshots are already held.
     pub held: bool,
     /// Earliest retry after a failed attempt.
     pub next_attempt_at: Option<Timestamp>,

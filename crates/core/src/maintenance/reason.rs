@@ -18,7 +18,7 @@ pub enum Reason {
     Scheduled,
     /// Another client owns maintenance.
     LeftToOwner,
-    /// A run is under way.
+    /// A maintenance Job is running.
     MaintenanceRunning,
     /// The repository object does not exist.
     RepositoryNotFound,

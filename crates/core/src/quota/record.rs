@@ -282,7 +282,7 @@ pub enum Subject {
     Run {
         /// Namespace of its BackupJob.
         namespace: String,
-        /// Its strategy, if the BackupClass could be resolved.
+        /// The run's strategy, if the BackupClass could be resolved.
         strategy: Option<StrategyKind>,
     },
     /// Stored backup data.

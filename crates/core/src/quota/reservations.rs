@@ -10,7 +10,7 @@ use super::record::Application;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long an admitted job may stay unseen.
+/// How long a reservation waits for the watch to deliver the admitted BackupJob.
 pub const RESERVATION_TTL: Duration = Duration::from_secs(90);
 /// The API server's request timeout: an admitted job is created within this time or never.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,7 +36,7 @@ pub struct Reservations {
 }
 
 impl Reservations {
-    /// Reserves; a second admission of the same object renews the first.
+    /// Adds a reservation, or renews it if the same BackupJob is admitted again.
     pub fn reserve(&mut self, reservation: Reservation) {
         // An object's namespace never changes.
         let of_namespace = self

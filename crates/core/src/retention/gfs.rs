@@ -9,7 +9,7 @@
 use jiff::{Timestamp, civil::DateTime, tz::TimeZone};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `spec.retention` of a SnapshotPolicy; absent counts keep nothing of their kind.
+/// `spec.retention` of a SnapshotPolicy; an unset count keeps no snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Keep {
     /// `keepLatest`.
@@ -168,7 +168,7 @@ pub fn retain(snapshots: &[Completed], policy: Option<&Keep>) -> Retained {
                 Some(why) => {
                     kept.insert(&snapshot.uid, why.clone());
                 }
-                // An id that is kept for one object is kept for all that record it.
+                // If one Snapshot is kept, keep every Snapshot that records the same ID.
                 None if ids.contains(snapshot.id.as_str()) => {
                     kept.insert(&snapshot.uid, BTreeSet::from([KeepReason::SameSnapshot]));
                 }

@@ -8,7 +8,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-/// The file that makes a directory a repository.
+/// The format blob, which marks a directory as a kopia repository.
 pub const FORMAT: &str = "kopia.repository.f";
 
 /// Data directories, named after the first letter of their blob ids.

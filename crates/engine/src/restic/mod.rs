@@ -295,7 +295,7 @@ impl Connection {
         // Without a parent every file is read. rustic cannot do that for only some of the files.
         let percent = u64::from(request.options.force_hash_percent.unwrap_or(0));
         let parent = parent.filter(|_| RandomState::new().hash_one(uid) % 100 >= percent);
-        // The parent is named, so that rustic need not read every snapshot to find it.
+        // Pass the parent snapshot explicitly, so that rustic does not read every snapshot to find it.
         let parents = ParentOptions::default()
             .force(parent.is_none())
             .parents(parent.cloned().into_iter().collect::<Vec<_>>());

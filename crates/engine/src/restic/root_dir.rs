@@ -31,7 +31,7 @@ pub(super) fn read(request: &BackupRequest) -> io::Result<Option<Node>> {
 pub(super) fn set(node: &Node, to: &Path, options: &RestoreOptions) {
     let Metadata { uid, gid, mode, .. } = node.meta;
     let wanted = node.is_dir() && uid.is_some() && options.owners && options.existing != Existing::Keep;
-    // The mode without its owner could lock the application out.
+    // Setting the mode without also setting the owner could lock the application out.
     if wanted
         && chown(to, uid, gid).is_ok()
         && let Some(mode) = mode

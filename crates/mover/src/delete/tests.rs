@@ -16,11 +16,11 @@ enum FailureMode {
     AllOrNothing,
     /// Deletes the ids before the first poisoned id.
     UpToPoison,
-    /// Deletes all but the poisonous ids, then reports an error.
+    /// Deletes all but the failing IDs, then reports an error.
     AroundPoison,
-    /// Deletes half and then fails, poison or not; a single id is deleted unless poisonous.
+    /// Deletes half of any batch and then fails. A single ID is deleted unless it is a failing ID.
     Half,
-    /// Panics on a poisonous id, having deleted nothing.
+    /// Panics on a failing ID, before deleting anything.
     Panic,
     /// Reports success but deletes nothing.
     FalseSuccess,

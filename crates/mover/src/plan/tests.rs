@@ -66,7 +66,7 @@ fn case_82_an_absent_id_is_already_done() {
     );
 }
 
-/// An id that was never recorded to be here may be in another repository: its absence proves nothing.
+/// Without a recorded repository ID, a missing snapshot may be in another repository.
 #[test]
 fn absent_id_never_seen_in_repository_is_not_confirmed() {
     let unpinned = |id: &str| BatchMember {

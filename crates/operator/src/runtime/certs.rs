@@ -150,7 +150,7 @@ pub struct Stored {
 pub trait CertStore: Send + Sync {
     /// Reads; `None` if there is no Secret.
     fn get(&self) -> impl Future<Output = Result<Option<Stored>, StoreError>> + Send;
-    /// Creates without a version, else replaces exactly that version.
+    /// Creates the Secret or, given a resourceVersion, replaces that version.
     fn put(
         &self,
         version: Option<&str>,

@@ -204,7 +204,7 @@ pub fn decide(me: &str, view: &View, valid: bool, settings: &Settings, now: Inst
     }
 }
 
-/// The record to write for a step that writes.
+/// Returns the Lease record to write when acquiring or renewing the Lease.
 #[must_use]
 pub fn next_record(
     me: &str,

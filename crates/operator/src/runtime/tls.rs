@@ -160,7 +160,7 @@ pub enum Step {
     Keep(Timestamp),
 }
 
-/// Decides what is due at `now`.
+/// Decides whether the CA or the serving certificate needs renewal at `now`.
 #[must_use]
 pub fn plan(material: Option<&Material>, names: &[String], now: Timestamp) -> Step {
     let Some(m) = material else {

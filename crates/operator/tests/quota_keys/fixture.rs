@@ -42,7 +42,7 @@ impl Fixture {
             std::env::var("HOLDFAST_E2E_CONTROL_PLANE"),
             std::env::var("HOLDFAST_E2E_PROGRAM"),
         ) else {
-            println!("skipped: no control plane of its own (HOLDFAST_E2E_CONTROL_PLANE is not set)");
+            println!("skipped: needs a dedicated control plane (HOLDFAST_E2E_CONTROL_PLANE is not set)");
             return None;
         };
         // A second test of the same process finds the provider installed already.

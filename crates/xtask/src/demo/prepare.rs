@@ -253,7 +253,7 @@ pub async fn list_set(lab: &Lab, set: &Set) -> Result<Vec<Snapshot>> {
     Ok(api.list(&params).await?.items)
 }
 
-/// Step a, second half: objects of one schedule, and as many real snapshots for them.
+/// Step a, second half: creates Snapshots owned by one schedule, each with real data in the repository.
 pub async fn seed_schedule(stage: &mut Stage, name: &'static str, on_delete: &'static str) -> Result<Seeded> {
     let started = Instant::now();
     let (lab, ns, total) = (stage.lab.clone(), stage.namespace.clone(), stage.objects);
@@ -383,7 +383,7 @@ pub async fn back_up_manually(lab: &Lab, ns: &str, policy: &str, names: &[&str])
         .map(|name| async move {
             lab.create(objects::snapshot(ns, name, policy)).await?;
             until(&format!("Snapshot {name}"), Duration::from_secs(180), || async {
-                // With retention at work a new Snapshot may be pruned later, never before it succeeded.
+                // Retention may prune the new Snapshot, but only after it has succeeded.
                 let snapshot = api.get(name).await?;
                 let status = snapshot.status.unwrap_or_default();
                 Ok(match status.phase {

@@ -89,7 +89,7 @@ async fn round(
     let before = count::ids(lab, ns, VAULT_PVC).await?;
     ensure!(
         before == kept.union(&deleted_ids).cloned().collect(),
-        "round {n}: {} snapshots are in the repository, {} and {DELETIONS} should be",
+        "round {n}: the repository has {} snapshots, expected {} plus {DELETIONS}",
         before.len(),
         kept.len()
     );
@@ -163,7 +163,7 @@ async fn round(
     let batches = watch.with_member_of(&ours);
     let overlaps = movers.backups_overlapping_deletions();
     println!(
-        "round {n}: {DELETIONS} gone after {:.0} s by {} delete Jobs, {BACKUPS} backups done after {:.0} s, {} beside a delete Job; {} snapshots in the repository",
+        "round {n}: {DELETIONS} gone after {:.0} s by {} delete Jobs, {BACKUPS} backups done after {:.0} s, {} overlapped a delete Job; {} snapshots in the repository",
         gone.as_secs_f64(),
         batches.len(),
         whole.as_secs_f64(),

@@ -37,7 +37,7 @@ impl Phase {
         Self::RemovingFinalizers,
     ];
 
-    /// Which phase a state is in the middle of, if any.
+    /// Returns the deletion phase that is in progress, if any.
     fn from_state(state: &State) -> Option<Self> {
         let some = |n: usize| n > 0 && n < state.members;
         if state.alive > 0 {
@@ -104,7 +104,7 @@ impl Run {
             }
             let missed = state.left == 0 || (phase == Phase::Marking && state.held == state.members);
             if missed || started.elapsed() > Duration::from_secs(120) {
-                println!("  {phase:?} went by without a kill: {state:?}");
+                println!("  {phase:?} ended before the leader was killed: {state:?}");
                 return Ok(());
             }
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -76,7 +76,7 @@ pub fn not_owner_message(observed: &Observed, owner: &str) -> String {
     let (group, namespace, name) = (names::GROUP, &observed.key.namespace, &observed.key.name);
     let patch = r#"{"spec":{"ownership":{"takeoverPolicy":"Force"}}}"#;
     format!(
-        "{message} If that client is gone for good, take over with: kubectl patch maintenances.{group} \
+        "{message} If that client no longer exists, take over with: kubectl patch maintenances.{group} \
      -n {namespace} {name} --type merge -p '{patch}'. Otherwise delete this Maintenance."
     )
 }

@@ -14,7 +14,7 @@ use holdfast_core::schedule::{Concurrency, Runs, ScheduleFacts, Timetable};
 use jiff::{SignedDuration, Timestamp};
 use std::sync::Arc;
 
-/// A schedule, its policies, its children, and the facts made of them.
+/// A SnapshotSchedule with its policies and Snapshots, and the decision inputs derived from them.
 pub struct Observed {
     /// The object.
     pub schedule: Arc<SnapshotSchedule>,

@@ -27,7 +27,7 @@ pub async fn report(
         let message = format!(
             "Snapshot data {} disappeared from the repository during backup {}, and Holdfast did not \
              delete it. It no longer counts toward retention. Check for another client or a kopia \
-             retention policy that deletes from this repository. If the data is gone for good, delete this \
+             retention policy that deletes from this repository. If the data is permanently lost, delete this \
              Snapshot.",
             missing.snapshot_id().unwrap_or_default(),
             view.key().name,

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 /// The polling interval. A Helm upgrade may clear the bundle at any time.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Keeps the bundle published until `end`.
+/// Keeps the webhook's `caBundle` current until `end`.
 pub async fn publish(client: Client, certs: Certs, leadership: Leadership, end: CancellationToken) {
     let writer = Writer::new(client.clone(), leadership.clone());
     let configurations: Api<ValidatingWebhookConfiguration> = Api::all(client);

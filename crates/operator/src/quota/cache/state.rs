@@ -667,7 +667,7 @@ impl State {
     }
 
     fn class_changed(&self, name: &str, dirty: &mut BTreeSet<Dirty>) {
-        // Classes change rarely; an index of jobs by class would cost on every job.
+        // BackupClasses change rarely, so a scan is cheaper than indexing every BackupJob by class.
         let of_class = self.jobs.values().filter(|job| *job.class == *name);
         dirty.extend(of_class.map(|job| Dirty::Job(Arc::clone(&job.uid))));
     }

@@ -120,7 +120,7 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
     };
     let steps = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
-            // The watch of Backups may be behind those of jobs and drivers.
+            // The Backup watch may lag behind the watches of BackupJobs and driver objects.
             if is_unrecorded(ctx, namespace, job)
                 && result_exists(ctx, namespace, &job.name, job.created_at).await?
             {

@@ -56,7 +56,7 @@ impl Operator {
             .spawn()
             .with_context(|| format!("{} cannot be started", program.display()))?;
         Ok(Self {
-            pid: child.id().context("the operator ended at once")?,
+            pid: child.id().context("the operator exited immediately")?,
             child: RefCell::new(child),
             plain: Client::try_from(Config::new(format!("http://127.0.0.1:{http}").parse()?))?,
             https_port: https,
@@ -117,7 +117,7 @@ impl Operator {
         let mut child = self.child.into_inner();
         let status = tokio::time::timeout(Duration::from_secs(60), child.wait())
             .await
-            .context("the operator did not end within a minute")??;
+            .context("the operator did not exit within a minute")??;
         if !status.success() {
             bail!("the operator ended badly: {status}");
         }

@@ -38,7 +38,7 @@ impl Usage {
                 match event {
                     Ok(Event::InitApply(quota) | Event::Apply(quota)) => observer.observe(quota),
                     Ok(Event::Init | Event::InitDone | Event::Delete(_)) => {}
-                    Err(error) => eprintln!("the watch of quotas broke: {error}"),
+                    Err(error) => eprintln!("the ResourceQuota watch failed: {error}"),
                 }
             }
         });
@@ -65,7 +65,7 @@ impl Usage {
         all.get(namespace).map_or(0, |published| published.changes)
     }
 
-    /// Whether a namespace shows this size.
+    /// Whether the namespace's ResourceQuota reports this size.
     pub fn shows(&self, namespace: &str, size: i64) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let published = all.get(namespace).and_then(|published| published.size.as_deref());
@@ -82,7 +82,7 @@ impl Usage {
         .await
     }
 
-    /// Waits until no namespace shows anything.
+    /// Waits until no ResourceQuota reports backup usage.
     pub async fn until_cleared(&self, cluster: &Cluster) -> Result<()> {
         self.until(cluster, "empty quotas", |_, published| {
             published.count.is_none() && published.size.is_none()

@@ -34,7 +34,9 @@ fn dashboards_are_the_files(workspace: &Path, chart: &Chart) -> Result<()> {
     for map in dashboards(&objects) {
         let data = map["data"].as_object().context("a dashboard without data")?;
         for (name, text) in data {
-            let text = text.as_str().context("a dashboard that is no text")?;
+            let text = text
+                .as_str()
+                .context("a dashboard in the ConfigMap is not a string")?;
             shown.push((name.clone(), serde_json::from_str(text).context(name.clone())?));
         }
     }
@@ -49,7 +51,7 @@ fn dashboards_are_the_files(workspace: &Path, chart: &Chart) -> Result<()> {
     shown.sort_by(|(a, _), (b, _)| a.cmp(b));
     ensure!(
         !wanted.is_empty() && shown == wanted,
-        "the dashboards are not those of {DASHBOARDS}"
+        "the rendered dashboards differ from {DASHBOARDS}"
     );
     Ok(())
 }
@@ -74,11 +76,11 @@ fn rules_are_the_files(workspace: &Path, chart: &Chart) -> Result<()> {
     let without = groups(&chart.render(&[on, "quota.accounting=false"])?)?;
     ensure!(
         without == wanted,
-        "without accounting the groups are not those of operator and protect"
+        "without quota accounting, only the operator and backup alert groups must be rendered"
     );
     wanted.extend(file(workspace, "quota")?);
     let with = groups(&chart.render(&[on])?)?;
-    ensure!(with == wanted, "the groups are not those of {ALERTS}");
+    ensure!(with == wanted, "the rendered alert groups differ from {ALERTS}");
     let enforced = groups(&chart.render(&[on, "quota.accounting=false", "quota.enforcement=true"])?)?;
     ensure!(
         enforced == wanted,

@@ -201,7 +201,7 @@ const SECRETS_POLICY: &str = "holdfast-secrets";
 fn check_policy(policy: &Value) -> Result<()> {
     let spec = &policy["spec"];
     if spec["failurePolicy"] != "Fail" {
-        bail!("an error of the policy would let everything through");
+        bail!("failurePolicy must be Fail, or an evaluation error admits the request");
     }
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let rules = list(&spec["matchConstraints"]["resourceRules"]);
@@ -235,7 +235,7 @@ fn check_policy(policy: &Value) -> Result<()> {
     }
     let validations = list(&spec["validations"]);
     if rules.is_empty() || validations.is_empty() {
-        bail!("no rule, or no validation");
+        bail!("the policy needs at least one resource rule and one validation");
     }
     for validation in validations {
         let message = validation["messageExpression"].as_str().unwrap_or_default();
@@ -283,7 +283,7 @@ pub fn verbs(objects: &[Value]) -> Result<()> {
         r#"holdfast-operator: prune ["snapshots"]"#,
     ];
     if found != wanted {
-        bail!("the verbs are given as {found:?} instead of {wanted:?}");
+        bail!("the roles grant {found:?}, expected {wanted:?}");
     }
     Ok(())
 }
@@ -331,7 +331,7 @@ mod tests {
         let rule = &mut secrets["spec"]["matchConstraints"]["resourceRules"][0];
         rule["resources"] = json!(["secrets"]);
         rule["operations"] = json!(["DELETE"]);
-        check_policy(&secrets).expect_err("of everybody");
+        check_policy(&secrets).expect_err("the policy matches requests of all users");
         for (condition, careful) in [
             ("request.userInfo.username == 'operator'", true),
             ("request.userInfo.username != 'operator'", false),

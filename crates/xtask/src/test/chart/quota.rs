@@ -68,7 +68,10 @@ pub fn check(chart: &Chart) -> Result<()> {
         .iter()
         .filter(|name| !rendered_crds.contains(&name.as_str()))
         .collect();
-    ensure!(missing.is_empty(), "asked for and not rendered: {missing:?}");
+    ensure!(
+        missing.is_empty(),
+        "these CRDs were enabled but not rendered: {missing:?}"
+    );
     Ok(())
 }
 
