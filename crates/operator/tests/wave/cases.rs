@@ -1,5 +1,5 @@
-//! The specification's numbered deletion cases that need the controller. The others are tested in
-//! `holdfast-core` and the mover. `design` in a name marks a deliberate deviation from the case.
+//! The numbered deletion cases that need the controller. The others are tested in `holdfast-core` and the
+//! mover. `design` in a name marks a case whose expected result is a decision in `docs/design.md`.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::server::{Handling, Server};

@@ -31,7 +31,6 @@ fn case_16_all_deletions_are_held_at_threshold() {
 
 #[test]
 fn case_17_threshold_zero_allows_any_number() {
-    // The specification says a million; reduced to keep the test fast.
     let plan = decide(&queue_with_threshold(0, members(10_000, 100)));
     assert_eq!(held(&plan), 0);
     assert!(

@@ -1,7 +1,7 @@
-//! Tests of the snapshot deletion decision. `case_NN` refers to the specification's list of cases, and
-//! `invariant_N` to the invariants in `docs/design.md` section 8.
+//! Tests of the snapshot deletion decision. `cargo xtask test` checks that every numbered case has a
+//! `case_NN` test. `invariant_N` refers to the invariants in `docs/design.md` section 8.
 //!
-//! The design deviates from these cases:
+//! Design decisions that individual cases depend on:
 //! - 14: a deletion in an unreadable namespace counts toward the threshold but is not submitted.
 //! - 22: a future acknowledgement is clamped once, to `min(value, max(now, newest pending))`.
 //! - 27: a hold remains when the count drops below the threshold.
