@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use rustix::process::Signal;
 
 use super::{Running, up};
-use crate::progress::say;
+use crate::progress::print_line;
 
 /// An operation on a component.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -85,7 +85,7 @@ pub fn apply_with(
             }
         }
     }
-    say(format!("cluster {cluster}: {name}: {operation:?}").to_lowercase());
+    print_line(format!("cluster {cluster}: {name}: {operation:?}").to_lowercase());
     Ok(())
 }
 

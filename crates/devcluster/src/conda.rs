@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::binaries::{component_dir, populate};
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::sh::{available, cmd, run};
 
 /// Returns the cache directory containing `binaries`, taken from `version` of the conda `packages`.
@@ -42,7 +42,7 @@ pub fn fetch(
         })
     });
     if let Err(error) = download {
-        say(format!("warning: {error:#}"));
+        print_line(format!("warning: {error:#}"));
         return Ok(None);
     }
     step.done("downloaded from conda-forge");

@@ -26,11 +26,11 @@ pub fn clean(paths: &ClusterPaths) -> Result<()> {
     let mut left = processes::end(&ours, Duration::from_secs(1));
     // A shim may start a container while being killed, so repeat until none is left.
     for _ in 0..5 {
-        let strays = processes::strays(paths);
-        if strays.is_empty() {
+        let untracked = processes::untracked(paths);
+        if untracked.is_empty() {
             break;
         }
-        left.extend(processes::end(&strays, Duration::ZERO));
+        left.extend(processes::end(&untracked, Duration::ZERO));
     }
     if let Some(keeper) = state.and_then(|state| state.keeper) {
         left.extend(processes::end(&[keeper], Duration::ZERO));

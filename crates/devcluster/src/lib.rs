@@ -46,7 +46,7 @@ pub use self::selftest::selftest;
 use self::state::State;
 pub use self::up::{Options, up, up_with};
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER};
-use crate::progress::{Step, say, seconds};
+use crate::progress::{Step, print_line, seconds};
 
 /// The name of every cluster's node.
 pub const NODE: &str = "holdfast";
@@ -148,12 +148,12 @@ pub fn down(workspace: &Path, name: &str) -> Result<()> {
     let paths = ClusterPaths::new(workspace, name)?;
     let _lock = up::lock(&paths)?;
     if !paths.data.exists() && !netns::exists(&paths) {
-        say(format!("cluster {name} is not running"));
+        print_line(format!("cluster {name} is not running"));
         return Ok(());
     }
     let started = Instant::now();
     down::clean(&paths)?;
-    say(format!("cluster {name} deleted ({})", seconds(started.elapsed())));
+    print_line(format!("cluster {name} deleted ({})", seconds(started.elapsed())));
     Ok(())
 }
 
@@ -169,7 +169,7 @@ impl Drop for ClusterGuard<'_> {
     fn drop(&mut self) {
         let name = self.name;
         if let Err(error) = down(self.workspace, name) {
-            say(format!(
+            print_line(format!(
                 "cannot delete cluster {name}: {error:#}; run `cargo xtask cluster down --name {name}`"
             ));
         }

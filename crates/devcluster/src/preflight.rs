@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 
 use crate::paths::{self, DATA_ROOT, RUN_ROOT};
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::sh::{available, cmd, succeeds};
 use crate::{DEFAULT_MINOR, packages};
 
@@ -57,19 +57,19 @@ pub fn check(workspace: &Path, minor: Option<&str>) -> Result<()> {
         problems.join("\n  - ")
     );
 
-    say("The local cluster changes this host:");
+    print_line("The local cluster changes this host:");
     if !missing.is_empty() {
-        say(format!("  - installs the Debian packages {missing}"));
+        print_line(format!("  - installs the Debian packages {missing}"));
     }
-    say(format!(
+    print_line(format!(
         "  - caches Kubernetes and other tools in {}",
         cache.display()
     ));
-    say("and, until the cluster is deleted:");
-    say(format!("  - stores data in {DATA_ROOT} and {RUN_ROOT}"));
-    say("  - adds cgroups, a network namespace and a veth pair in 198.18.0.0/15");
-    say("  - lets the kubelet set the overcommit, panic and keyring sysctls");
-    say("CSI support (--csi, and the test cluster) also installs btrfs-progs and uses a loop device.");
+    print_line("and, until the cluster is deleted:");
+    print_line(format!("  - stores data in {DATA_ROOT} and {RUN_ROOT}"));
+    print_line("  - adds cgroups, a network namespace and a veth pair in 198.18.0.0/15");
+    print_line("  - lets the kubelet set the overcommit, panic and keyring sysctls");
+    print_line("CSI support (--csi, and the test cluster) also installs btrfs-progs and uses a loop device.");
     Ok(())
 }
 

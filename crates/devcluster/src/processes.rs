@@ -220,7 +220,7 @@ const PROGRAMS: [&str; 9] = [
 
 /// Finds the cluster's processes that the state file does not list, such as shims and containers, by their
 /// arguments or cgroups.
-pub fn strays(paths: &ClusterPaths) -> Vec<Process> {
+pub fn untracked(paths: &ClusterPaths) -> Vec<Process> {
     let directories = [
         format!("{}/", paths.data.display()),
         format!("{}/", paths.run.display()),

@@ -14,7 +14,7 @@ static TERMINAL: LazyLock<bool> = LazyLock::new(|| std::io::stderr().is_terminal
 const PLAIN_EVERY: Duration = Duration::from_secs(10);
 
 /// Prints one line, above any spinner that is being shown.
-pub fn say(line: impl AsRef<str>) {
+pub fn print_line(line: impl AsRef<str>) {
     if !*TERMINAL || BARS.println(line.as_ref()).is_err() {
         eprintln!("{}", line.as_ref());
     }
@@ -95,7 +95,7 @@ impl Step {
             seconds(self.started.elapsed())
         );
         drop(self);
-        say(line);
+        print_line(line);
     }
 }
 

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use super::{Options, Running, binaries, down, netns, packages, processes, up};
 use crate::image::BUSYBOX;
 use crate::paths::{ClusterPaths, RUN_ROOT};
-use crate::progress::{Step, say, seconds};
+use crate::progress::{Step, print_line, seconds};
 use crate::sh::run;
 
 /// Starts, exercises and deletes two clusters, then checks for leftovers.
@@ -43,7 +43,7 @@ pub fn selftest(workspace: &Path) -> Result<()> {
     for outcome in outcomes {
         outcome?;
     }
-    say(format!(
+    print_line(format!(
         "two concurrent clusters each ran a Job with a PVC and a Service, and were deleted cleanly ({})",
         seconds(started.elapsed())
     ));
@@ -66,7 +66,7 @@ fn test_cluster(workspace: &Path, name: &str, both_up: &Barrier, both_used: &Bar
     // Clean up even after a failure.
     super::down(workspace, name)?;
     used.with_context(|| format!("cluster {name}"))?;
-    let mut left: Vec<String> = processes::strays(&paths)
+    let mut left: Vec<String> = processes::untracked(&paths)
         .iter()
         .map(|process| format!("process {} ({})", process.name, process.pid))
         .collect();

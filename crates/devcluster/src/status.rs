@@ -5,13 +5,13 @@ use std::path::Path;
 use comfy_table::Table;
 
 use super::state::{self, State};
-use crate::progress::say;
+use crate::progress::print_line;
 
 /// Prints all local clusters, including those of other checkouts.
 pub fn print(workspace: &Path) {
     let states = state::all();
     if states.is_empty() {
-        say("no cluster is running: `cargo xtask cluster up` brings one up");
+        print_line("no cluster is running: `cargo xtask cluster up` brings one up");
         return;
     }
     let mut table = Table::new();

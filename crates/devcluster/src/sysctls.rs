@@ -27,7 +27,7 @@ fn saved_file() -> PathBuf {
 }
 
 /// Saves the current values, unless already saved.
-pub fn remember() -> Result<()> {
+pub fn save() -> Result<()> {
     if saved_file().exists() {
         return Ok(());
     }

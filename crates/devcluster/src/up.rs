@@ -12,7 +12,7 @@ use super::{
     Running, addons, binaries, control_plane, down, netns, node, packages, processes, require_root, sysctls,
 };
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER, RUN_ROOT};
-use crate::progress::{say, seconds};
+use crate::progress::{print_line, seconds};
 
 /// The cluster to start.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
     let started = Instant::now();
     let _lock = lock(&paths)?;
     if let Some(running) = existing(options, &paths)? {
-        say(format!(
+        print_line(format!(
             "cluster {} is already running: Kubernetes {}, kubeconfig {}",
             paths.name,
             running.version(),
@@ -48,7 +48,7 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
         return Ok(running);
     }
     if paths.data.exists() || netns::exists(&paths) {
-        say("cleaning up after an earlier failed start");
+        print_line("cleaning up after an earlier failed start");
         down::clean(&paths)?;
     }
     let node = !options.control_plane_only;
@@ -84,7 +84,7 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
             )));
         }
     };
-    say(format!(
+    print_line(format!(
         "cluster {} is up: Kubernetes {}, {} ({} for packages and builds)
   export KUBECONFIG={}
   {}",
@@ -117,7 +117,7 @@ fn locked(name: &str) -> Result<File> {
     fs::create_dir_all(RUN_ROOT).with_context(|| format!("cannot create {RUN_ROOT}"))?;
     let file = File::create(PathBuf::from(RUN_ROOT).join(name))?;
     if file.try_lock().is_err() {
-        say("waiting for another command that works on a cluster");
+        print_line("waiting for another command that works on a cluster");
         file.lock().context("the cluster's lock cannot be taken")?;
     }
     Ok(file)
@@ -159,7 +159,7 @@ fn assemble(
     let pair = {
         let _machine = machine_lock()?;
         if containerd.is_some() {
-            sysctls::remember()?;
+            sysctls::save()?;
         }
         netns::create(paths)?
     };

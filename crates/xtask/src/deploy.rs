@@ -11,7 +11,7 @@ use crate::checks;
 use crate::cluster::{self, Running};
 use crate::image::{self, Content, Image};
 use crate::paths::{self, DEFAULT_CLUSTER};
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::sh::{self, cmd};
 
 /// The namespace of the operator.
@@ -70,7 +70,7 @@ fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[Str
     );
     sh::run("reach the cluster", list.arg(kubeconfig))?;
     warn_without_kopia();
-    say(format!(
+    print_line(format!(
         "The images run only on {} nodes.",
         std::env::consts::ARCH
     ));
@@ -78,7 +78,7 @@ fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[Str
     push(&images.operator)?;
     push(&images.mover)?;
     install(workspace, kubeconfig, &images, set)?;
-    say(
+    print_line(
         "Next: install the plugin with `cargo install --locked --path crates/cli` and follow docs/tutorial.md.",
     );
     Ok(())
@@ -87,7 +87,7 @@ fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[Str
 /// Warns if the image for backup Jobs would not contain kopia.
 pub fn warn_without_kopia() {
     if !crate::demo::has_kopia() {
-        say(
+        print_line(
             "warning: KOPIA_BIN is not set, so the mover image will not contain kopia. Only repositories with \
              `engine: Restic` will work; the default engine is Kopia.",
         );

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::sh::{self, cmd};
 use crate::{cluster, deploy, paths};
 
@@ -53,7 +53,7 @@ pub fn run(args: &Args) -> Result<()> {
     let sums = sh::run("compute the checksums", cmd("sha256sum", files).current_dir(&out))?;
     fs::write(out.join("SHA256SUMS"), &sums)?;
     print!("{sums}");
-    say(format!("The release files are in {}.", out.display()));
+    print_line(format!("The release files are in {}.", out.display()));
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 
 use crate::cluster::{self, tools};
 use crate::deploy;
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::sh::{self, cmd};
 
 /// Files and directories that the site contains or links to.
@@ -53,7 +53,7 @@ pub fn run(workspace: &Path) -> Result<()> {
     sh::run("add the diagram renderer", cmd(&mermaid, ["install"]).arg(&root))?;
     let mut build = cmd(mdbook, ["build"]);
     build.arg(&root).env("PATH", cluster::path_with(&[mermaid])?);
-    sh::run_streaming("build the site", &mut build, |line| say(line.trim()))?;
+    sh::run_streaming("build the site", &mut build, |line| print_line(line.trim()))?;
     step.done(root.join("book/index.html").display().to_string());
     Ok(())
 }

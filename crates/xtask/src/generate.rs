@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::{bench, mutants, paths};
 
 /// Arguments of `cargo xtask generate`.
@@ -50,7 +50,7 @@ pub fn run(args: &Args) -> Result<()> {
     let workspace = paths::workspace()?;
     if args.check {
         let number = check(&workspace)?;
-        say(format!("{number} generated files are up to date"));
+        print_line(format!("{number} generated files are up to date"));
         return Ok(());
     }
     let mut written = 0;
@@ -63,16 +63,16 @@ pub fn run(args: &Args) -> Result<()> {
             fs::create_dir_all(directory)?;
         }
         fs::write(&path, &file.content).with_context(|| format!("{} cannot be written", path.display()))?;
-        say(format!("wrote {}", file.path.display()));
+        print_line(format!("wrote {}", file.path.display()));
         written += 1;
     }
     for obsolete in obsolete_files(&workspace)? {
         fs::remove_file(workspace.join(&obsolete))?;
-        say(format!("removed {}", obsolete.display()));
+        print_line(format!("removed {}", obsolete.display()));
         written += 1;
     }
     if written == 0 {
-        say("all generated files are up to date");
+        print_line("all generated files are up to date");
     }
     Ok(())
 }

@@ -73,7 +73,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            progress::say(format!("error: {error:#}"));
+            progress::print_line(format!("error: {error:#}"));
             ExitCode::FAILURE
         }
     }

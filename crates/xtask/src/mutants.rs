@@ -12,7 +12,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::{checks, paths, sh};
 
 /// The release of cargo-mutants.
@@ -118,7 +118,7 @@ pub fn run(args: &Args) -> Result<()> {
     let mut text = serde_json::to_string_pretty(&record)?;
     text.push('\n');
     std::fs::write(workspace.join(RECORD), text)?;
-    say(format!(
+    print_line(format!(
         "wrote {RECORD}; run `cargo xtask generate` to update the reference page"
     ));
     verify(&record)
@@ -247,7 +247,7 @@ fn verify(record: &Record) -> Result<()> {
     let (first_seen, all) = record.files.values().fold((0, 0), |(first_seen, all), results| {
         (first_seen + results.first_seen(), all + results.all())
     });
-    say(format!("{first_seen} of {all} mutants were caught"));
+    print_line(format!("{first_seen} of {all} mutants were caught"));
     if all == 0 || first_seen * 100 < all * MIN_PERCENT {
         bail!("{first_seen} of {all} mutants were caught, less than {MIN_PERCENT}%: add tests");
     }

@@ -24,7 +24,7 @@ use self::report::{Outcome, Report};
 use self::runner::Runner;
 use self::stages::{INSTALL, Needs, Phase, STAGES, Stage, Tier};
 use crate::cluster::preflight;
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::{checks, cluster, paths};
 
 /// Arguments of `cargo xtask test`.
@@ -178,7 +178,7 @@ impl Context<'_> {
             scope.spawn(|| {
                 // On Linux this affects only the calling thread and its child processes.
                 if let Err(error) = rustix::process::nice(19) {
-                    say(format!(
+                    print_line(format!(
                         "warning: cannot lower the priority of background stages: {error}"
                     ));
                 }
@@ -201,7 +201,7 @@ impl Context<'_> {
         let outcome = match self.failed_dependency(stage) {
             Some(name) => Outcome::skip(stage.name, format!("stage {name} failed")),
             None => {
-                say(format!("== {}", stage.name));
+                print_line(format!("== {}", stage.name));
                 (stage.run)(self).unwrap_or_else(|error| Outcome::of(stage.name, Err(error)))
             }
         };
@@ -217,7 +217,7 @@ impl Context<'_> {
     }
 
     fn record(&self, stage: &Stage, outcome: Outcome, started: Instant) {
-        say(self.report().add(stage.name, outcome, started.elapsed()));
+        print_line(self.report().add(stage.name, outcome, started.elapsed()));
     }
 
     fn report(&self) -> MutexGuard<'_, Report> {

@@ -19,7 +19,7 @@ use super::etcd::Etcd;
 use super::harness::Harness;
 use super::measure::raw_list;
 use super::report::{Goal, Report, number};
-use crate::progress::say;
+use crate::progress::print_line;
 use cluster::{BUSY, Cluster, SIZE, wait, wait_for};
 use operator::{Launch, Operator};
 use usage::Usage;
@@ -100,7 +100,7 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         let cluster = Cluster::open(&launch.kubeconfig, backups / PER_NAMESPACE, backups).await?;
         let etcd = Etcd::connect(&running).await?;
         cluster.install().await?;
-        say(format!("creating {backups} Backups"));
+        print_line(format!("creating {backups} Backups"));
         cluster.create_tenants().await?;
         seed::backups(&cluster, &etcd).await?;
         let usage = Usage::watch(&cluster.client);
@@ -138,7 +138,7 @@ impl Bench<'_> {
             return Ok(());
         }
         if !self.args.write_all_artifacts {
-            say("copying the Artifacts");
+            print_line("copying the Artifacts");
             let model = self
                 .cluster
                 .first_artifact()

@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 use super::harness::Harness;
 use super::report::{Goal, Report, number};
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::{cluster, sh};
 use repository::{Client, Operation, PASSWORD, Repository, Setup};
 
@@ -64,7 +64,7 @@ pub fn run(harness: &Harness, limits: &Limits, args: &Args) -> Result<()> {
         ];
         for (part, workload) in parts.into_iter().filter(|(part, _)| harness.selected(part)) {
             let Some(cli) = find_cli(engine)? else {
-                say(format!("{part} is skipped: KOPIA_BIN is not set"));
+                print_line(format!("{part} is skipped: KOPIA_BIN is not set"));
                 continue;
             };
             let parent = match workload {

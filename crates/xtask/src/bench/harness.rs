@@ -10,7 +10,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::report::{self, Report};
 use crate::cluster::{self, ClusterGuard, Running};
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::{deploy, sh};
 
 /// The default number of runs, and the fewest that are recorded.
@@ -103,11 +103,11 @@ impl Harness {
         self.describe_environment(&mut report)?;
         let prebuilt = std::env::var_os("HOLDFAST_PREBUILT").map(PathBuf::from);
         if let Some(reason) = self.args.reason_not_to_record(full_size, prebuilt.as_deref()) {
-            say(format!("{part} is not recorded: {reason}"));
+            print_line(format!("{part} is not recorded: {reason}"));
             return Ok(());
         }
         report::record(&self.workspace, part, report)?;
-        say(format!(
+        print_line(format!(
             "{part} is recorded; run `cargo xtask generate` to update docs/benchmarks.md"
         ));
         Ok(())
@@ -116,7 +116,7 @@ impl Harness {
     /// Defers an error to the end of the command, so that the remaining benchmarks still run.
     pub fn defer_error(&self, result: Result<()>) {
         if let Err(error) = result {
-            say(format!("error: {error:#}"));
+            print_line(format!("error: {error:#}"));
             self.problems.borrow_mut().push(format!("{error:#}"));
         }
     }

@@ -103,7 +103,7 @@ impl Report {
     /// Adds one run's sample to the metric `name`. Metrics are listed in the order of their first samples.
     pub fn sample(&mut self, name: impl Into<String>, unit: &str, value: f64) -> &mut Metric {
         let name = name.into();
-        crate::progress::say(format!("  {name}: {} {unit}", number(value)));
+        crate::progress::print_line(format!("  {name}: {} {unit}", number(value)));
         let index = self
             .metrics
             .iter()

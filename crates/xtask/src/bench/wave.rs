@@ -6,7 +6,7 @@ use comfy_table::{CellAlignment, Table, presets};
 use serde::Deserialize;
 
 use super::harness::Harness;
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::sh;
 
 /// The sizes that are compared.
@@ -100,7 +100,7 @@ fn show(all: &[Measured]) {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    say(format!("\n{table}"));
+    print_line(format!("\n{table}"));
 }
 
 fn check_limits(small: &Measured, large: &Measured, limits: &Limits) -> Result<()> {
@@ -125,7 +125,7 @@ fn check_limits(small: &Measured, large: &Measured, limits: &Limits) -> Result<(
             limits.event_floor_micros
         );
     }
-    say(format!(
+    print_line(format!(
         "within the limits: decision at most {} ms, an event among {} at most {} times one among {} plus {} µs (medians)",
         limits.decision_median_millis,
         large.snapshots,

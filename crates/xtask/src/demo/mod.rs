@@ -28,7 +28,7 @@ use crate::cluster::{self, Options};
 use crate::deploy;
 use crate::image;
 use crate::paths::{self, DEFAULT_CLUSTER};
-use crate::progress::{Step, say, seconds};
+use crate::progress::{Step, print_line, seconds};
 
 /// The demo's namespace.
 const NAMESPACE: &str = "holdfast-demo";
@@ -63,7 +63,7 @@ pub struct Args {
     prometheus: bool,
 }
 
-/// An engine of the demo.
+/// The repository engine that the demo uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[value(rename_all = "PascalCase")]
 pub enum EngineName {
@@ -88,8 +88,8 @@ pub fn has_kopia() -> bool {
 }
 
 impl Args {
-    /// On a local cluster.
-    pub fn here(name: &str) -> Self {
+    /// Runs the whole demo on the local cluster `name`.
+    pub fn local(name: &str) -> Self {
         Self {
             name: name.to_owned(),
             kubeconfig: None,
@@ -103,7 +103,7 @@ impl Args {
     }
 
     /// Runs only part 1, with this engine and number of Snapshots.
-    pub fn first_act_on(self, engine: EngineName, objects: u64) -> Self {
+    pub fn deletion_only(self, engine: EngineName, objects: u64) -> Self {
         Self {
             engine,
             objects,
@@ -112,12 +112,12 @@ impl Args {
         }
     }
 
-    /// On another cluster.
-    pub fn elsewhere(kubeconfig: PathBuf, image_prefix: String) -> Self {
+    /// Runs the whole demo on the cluster of `kubeconfig`.
+    pub fn external(kubeconfig: PathBuf, image_prefix: String) -> Self {
         Self {
             kubeconfig: Some(kubeconfig),
             image_prefix: Some(image_prefix),
-            ..Self::here(DEFAULT_CLUSTER)
+            ..Self::local(DEFAULT_CLUSTER)
         }
     }
 }
@@ -158,7 +158,7 @@ pub fn run(args: &Args) -> Result<()> {
         prometheus.check_dashboards()?;
     }
     print_next_steps(args, &target, &namespace);
-    say(format!(
+    print_line(format!(
         "demo: all checks passed ({})",
         seconds(started.elapsed())
     ));
@@ -220,7 +220,7 @@ async fn play(target: &Target, namespace: &str, args: &Args, prometheus: Option<
     let lab = Lab::open(&target.kubeconfig, &target.tools_image).await?;
     let quota = tenant::play(lab.clone());
     if args.act == Some(2) {
-        say(progress.during("filling a tenant's quota", quota).await?);
+        print_line(progress.during("filling a tenant's quota", quota).await?);
         return Ok(());
     }
     let lab = lab.with_progress(Arc::new(move |text: &str| callback.note(text)));
@@ -236,7 +236,7 @@ async fn play(target: &Target, namespace: &str, args: &Args, prometheus: Option<
     }
     // Both parts mostly wait for the cluster.
     let ((), report) = futures::try_join!(deletions, Box::pin(quota))?;
-    say(report);
+    print_line(report);
     Ok(())
 }
 
@@ -244,7 +244,7 @@ async fn play(target: &Target, namespace: &str, args: &Args, prometheus: Option<
 async fn mass_deletions(mut stage: Stage, prometheus: Option<&Prometheus>) -> Result<()> {
     let first = prepare::seed_schedule(&mut stage, "nightly", "Retain").await?;
     waves::flap_kept(&mut stage, &first).await?;
-    say("\nc. Repeat with a schedule that opts in to deleting its snapshots.");
+    print_line("\nc. Repeat with a schedule that opts in to deleting its snapshots.");
     let second = prepare::seed_schedule(&mut stage, "hourly", "Delete").await?;
     let deleted = Timestamp::now();
     let wave = waves::flap_held(&mut stage, &second).await?;
@@ -273,20 +273,20 @@ fn print_next_steps(args: &Args, target: &Target, namespace: &str) {
         || "kubectl".to_owned(),
         |directory| directory.join("kubectl").display().to_string(),
     );
-    say(format!(
+    print_line(format!(
         "\nNext steps:\n  export KUBECONFIG={}",
         target.kubeconfig.display()
     ));
     // Part 2 deletes its own namespace.
     let has_namespace = args.act != Some(2);
     if has_namespace {
-        say(format!(
+        print_line(format!(
             "  {kubectl} -n {namespace} get repositories,snapshotpolicies,snapshots
   {kubectl} -n {namespace} describe repository vault
   {kubectl} -n {namespace} get events --field-selector reason=SnapshotDeletionHeld"
         ));
     }
-    say(format!(
+    print_line(format!(
         "  {kubectl} -n {} logs deployment/holdfast-operator",
         deploy::NAMESPACE
     ));
@@ -296,8 +296,8 @@ fn print_next_steps(args: &Args, target: &Target, namespace: &str) {
         } else {
             format!(" --name {}", args.name)
         };
-        say(format!("  cargo xtask cluster down{named}"));
+        print_line(format!("  cargo xtask cluster down{named}"));
     } else if has_namespace {
-        say(format!("  {kubectl} delete namespace {namespace}"));
+        print_line(format!("  {kubectl} delete namespace {namespace}"));
     }
 }

@@ -15,7 +15,7 @@ use k8s_openapi::api::batch::v1::Job;
 use kube::api::{Api, ListParams};
 
 use super::stage::{Row, SECRET, Stage, VAULT};
-use crate::progress::{say, seconds};
+use crate::progress::{print_line, seconds};
 
 /// The sources; each has a policy and [`RUNS`] schedules of its own.
 const SOURCES: [&str; 4] = ["orders", "invoices", "mail", "photos"];
@@ -74,7 +74,7 @@ pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
     let started = Instant::now();
     let ns = stage.namespace.clone();
     let lab = stage.lab.clone();
-    say("\na. Back up PVCs on a schedule.");
+    print_line("\na. Back up PVCs on a schedule.");
     let volumes: Vec<String> = SOURCES
         .iter()
         .chain(&[ARCHIVE])
@@ -93,7 +93,7 @@ pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
         .trim()
         .parse()
         .context("the size of the files")?;
-    say(format!(
+    print_line(format!(
         "   Wrote test files to {} PVCs ({:.1} MB).",
         volumes.len(),
         kib as f64 / 1000.0
@@ -107,7 +107,7 @@ pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
     let unique = stage
         .during("creating the repository", repository_ready(&lab, &ns))
         .await?;
-    say(format!(
+    print_line(format!(
         "   Repository {VAULT} (engine: {:?}) was created by a bootstrap Job in {}; its unique id is {}….",
         objects::engine(),
         seconds(create.elapsed()),
@@ -132,7 +132,7 @@ pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
                 stage
                     .during("taking the first backup", all_succeeded(&lab, &ns, 1))
                     .await?;
-                say(format!(
+                print_line(format!(
                     "   The first backup succeeded ({}).",
                     seconds(begun.elapsed())
                 ));
@@ -166,14 +166,14 @@ pub async fn scheduled_backups(stage: &mut Stage) -> Result<()> {
         files == wanted as u64 && scan == files,
         "after {wanted} backups the repository's volume holds {files} snapshots and the operator's listing {scan}"
     );
-    say(format!(
+    print_line(format!(
         "   {wanted} schedules with runOnCreate created {wanted} Snapshots. {jobs} backup Jobs \
          finished in {}: {:.1} MB read, {:.1} MB stored.",
         seconds(took),
         logical as f64 / 1e6,
         new as f64 / 1e6,
     ));
-    say(format!(
+    print_line(format!(
         "   Verified: {files} snapshots on the repository's volume, {scan} in the operator's catalog \
          scan."
     ));
@@ -279,7 +279,7 @@ pub async fn seed_schedule(stage: &mut Stage, name: &'static str, on_delete: &'s
             creating,
         )
         .await?;
-    say(format!(
+    print_line(format!(
         "   Created {total} Snapshot objects owned by schedule {name} (onScheduleDelete: {on_delete}) \
          in {}. They have no status or data yet.",
         seconds(started.elapsed())
@@ -302,7 +302,7 @@ pub async fn seed_schedule(stage: &mut Stage, name: &'static str, on_delete: &'s
         touched == 0,
         "the operator ran {touched} Snapshots that have no status"
     );
-    say(format!(
+    print_line(format!(
         "   The operator marked all {total} as StatusLost and started no Job."
     ));
     let recording = seed::record(&lab, &set, &members, &taken);
@@ -320,7 +320,7 @@ pub async fn seed_schedule(stage: &mut Stage, name: &'static str, on_delete: &'s
         after == before + total as u64,
         "the seeding Jobs reported {total} snapshots, the repository went from {before} to {after}"
     );
-    say(format!(
+    print_line(format!(
         "   {jobs} seeding Jobs took {total} real snapshots in {} ({:.0} ms each), and recording their \
          ids cleared StatusLost. The repository grew from {before} to {after} snapshots.",
         seconds(took),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::picture::{self, Series};
 use crate::generate::monitoring::DASHBOARDS;
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::sh::{self, cmd};
 use crate::{cluster, deploy};
 
@@ -108,7 +108,7 @@ impl Prometheus {
             .current_dir(&directory),
             &directory.join("prometheus.log"),
         )?;
-        say(format!("Prometheus runs at http://{address}"));
+        print_line(format!("Prometheus runs at http://{address}"));
         Ok(Self {
             workspace: workspace.to_path_buf(),
             promtool: binaries.join("promtool"),
@@ -135,7 +135,7 @@ impl Prometheus {
             },
         )
         .await?;
-        say(format!("   Prometheus: alert SnapshotDeletionsHeld is {state}."));
+        print_line(format!("   Prometheus: alert SnapshotDeletionsHeld is {state}."));
         Ok(())
     }
 
@@ -161,7 +161,7 @@ impl Prometheus {
             "dashboard queries returned no data:\n{}",
             empty.join("\n")
         );
-        say(format!("Prometheus: {answered} dashboard queries returned data."));
+        print_line(format!("Prometheus: {answered} dashboard queries returned data."));
         Ok(())
     }
 

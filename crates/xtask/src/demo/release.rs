@@ -13,7 +13,7 @@ use kube::api::{Api, ListParams};
 use super::prepare::Seeded;
 use super::stage::{Row, Stage};
 use super::waves::Wave;
-use crate::progress::{say, seconds};
+use crate::progress::{print_line, seconds};
 
 /// Maximum Snapshots per delete Job.
 const BATCH: usize = 200;
@@ -25,8 +25,8 @@ pub async fn acknowledge(stage: &mut Stage, seeded: &Seeded, wave: &Wave) -> Res
     let (lab, total) = (stage.lab.clone(), seeded.size());
     let most_batches = total.div_ceil(BATCH);
     let command = release_command(&wave.message)?;
-    say("\nd. Approve the held deletions with the command from the repository's condition:");
-    say(format!("   $ {command}"));
+    print_line("\nd. Approve the held deletions with the command from the repository's condition:");
+    print_line(format!("   $ {command}"));
     stage.watch.mark();
     let started = Instant::now();
     shell(&lab, &command, stage.kubectl.as_deref()).await?;
@@ -65,7 +65,7 @@ pub async fn acknowledge(stage: &mut Stage, seeded: &Seeded, wave: &Wave) -> Res
         wave.count
     );
     let sizes: Vec<String> = batches.iter().map(|b| b.members.len().to_string()).collect();
-    say(format!(
+    print_line(format!(
         "   Deleted in {} by {} sequential Jobs ({} snapshots). All {total} objects are gone, and the \
          repository went from {} to {after} snapshots ({total} approved, {prunes} pruned, {backups} \
          added).",
@@ -147,8 +147,8 @@ pub async fn delete_single(stage: &mut Stage) -> Result<()> {
         "kubectl -n {ns} delete snapshot.{} {name} --wait=false",
         names::GROUP
     );
-    say("\ne. Delete a single Snapshot, which needs no approval:");
-    say(format!("   $ {command}"));
+    print_line("\ne. Delete a single Snapshot, which needs no approval:");
+    print_line(format!("   $ {command}"));
     let started = Instant::now();
     shell(&lab, &command, stage.kubectl.as_deref()).await?;
     let deleting = until("the Snapshot to be gone", Duration::from_secs(120), || async {
@@ -185,7 +185,7 @@ pub async fn delete_single(stage: &mut Stage) -> Result<()> {
         after + 1 == before,
         "the repository went from {before} to {after} snapshots"
     );
-    say(format!(
+    print_line(format!(
         "   Job {} started after the batch window ({}). The object and its data were gone after {}, \
          and the repository went from {before} to {after} snapshots.",
         batch.name,

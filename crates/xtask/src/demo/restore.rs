@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::prepare::Seeded;
 use super::stage::Stage;
-use crate::progress::{say, seconds};
+use crate::progress::{print_line, seconds};
 
 /// Name of the Restore and its target PVC.
 const TARGET: &str = "archive-back";
@@ -22,7 +22,7 @@ pub async fn restore_retained(stage: &mut Stage, seeded: &Seeded) -> Result<()> 
     let started = Instant::now();
     let (lab, ns) = (stage.lab.clone(), stage.namespace.clone());
     let before = stage.counted;
-    say("\nf. Restore a snapshot retained in step b into a new PVC:");
+    print_line("\nf. Restore a snapshot retained in step b into a new PVC:");
     stage.scan().await?;
     let snapshot = stage
         .during(
@@ -38,7 +38,7 @@ pub async fn restore_retained(stage: &mut Stage, seeded: &Seeded) -> Result<()> 
         target,
     );
     lab.create(object).await?;
-    say(format!("   $ kubectl -n {ns} get restore {TARGET} -o wide"));
+    print_line(format!("   $ kubectl -n {ns} get restore {TARGET} -o wide"));
     let status = stage
         .during("waiting for the restore", completed(&lab, &ns, TARGET))
         .await?;
@@ -62,7 +62,7 @@ pub async fn restore_retained(stage: &mut Stage, seeded: &Seeded) -> Result<()> 
         after == before,
         "the repository went from {before} to {after} snapshots"
     );
-    say(format!(
+    print_line(format!(
         "   Restored Snapshot {snapshot} ({} files, {} bytes) to PVC {TARGET}. All {entries} entries match \
          PVC {source} in content and mode ({}). The repository still has {after} snapshots.",
         progress.files_restored,

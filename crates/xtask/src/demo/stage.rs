@@ -15,7 +15,7 @@ use holdfast_e2e::jobs::Watch;
 use holdfast_e2e::{Lab, Poll, count, until_every};
 use kube::api::{Api, ListParams};
 
-use crate::progress::{Step, say, seconds};
+use crate::progress::{Step, print_line, seconds};
 
 /// Name of the Repository and its PVC.
 pub const VAULT: &str = "vault";
@@ -150,7 +150,7 @@ impl Stage {
         let rows = self
             .during("waiting for retained snapshots to be discovered", rows)
             .await?;
-        say(format!(
+        print_line(format!(
             "\n   A catalog scan recreated {rows} Snapshot objects (origin: discovered) for the data \
              retained in step b. Deleting these objects never deletes data."
         ));
@@ -184,12 +184,12 @@ impl Stage {
         for column in table.column_iter_mut().skip(1) {
             column.set_cell_alignment(CellAlignment::Right);
         }
-        say(format!("\n{table}"));
+        print_line(format!("\n{table}"));
         let again = match self.watch.interruptions() {
             0 => String::new(),
             n => format!("; the watch on Jobs had to start again {n} times"),
         };
-        say(format!(
+        print_line(format!(
             "   The repository ends with {last} snapshots, confirmed on its volume and by a catalog \
              scan. {} delete Jobs ran, never concurrently{again}. Part 1 took {}.",
             self.watch.all().len(),

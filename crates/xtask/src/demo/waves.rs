@@ -14,7 +14,7 @@ use kube::api::{Api, DeleteParams, ListParams};
 
 use super::prepare::{KEEPS, Seeded, back_up_manually, list_set};
 use super::stage::{Row, Stage, VAULT};
-use crate::progress::{say, seconds};
+use crate::progress::{print_line, seconds};
 
 /// Time limit for deleting and recreating the schedule twice.
 const FLAP: Duration = Duration::from_secs(30);
@@ -71,12 +71,12 @@ async fn flap(lab: &Lab, seeded: &Seeded) -> Result<Duration> {
 pub async fn flap_kept(stage: &mut Stage, seeded: &Seeded) -> Result<()> {
     let started = Instant::now();
     let (lab, set, total) = (stage.lab.clone(), &seeded.set, seeded.size());
-    say(format!(
+    print_line(format!(
         "\nb. Delete and recreate schedule {} twice, as a misbehaving GitOps controller would.",
         set.schedule
     ));
     let took = stage.during("flapping", flap(&lab, seeded)).await?;
-    say(format!(
+    print_line(format!(
         "   Deleted and re-created twice within {}; the real garbage collector deletes its {total} Snapshots.",
         seconds(took)
     ));
@@ -99,7 +99,7 @@ pub async fn flap_kept(stage: &mut Stage, seeded: &Seeded) -> Result<()> {
     );
     let events = warnings(&lab, seeded, "SnapshotRetainedOnScheduleDelete");
     let events = stage.during("counting the warning events", events).await?;
-    say(format!(
+    print_line(format!(
         "   All {total} Snapshot objects are gone after {}. No delete Job ever existed. The repository holds {after} snapshots, as before. {events} Warning events SnapshotRetainedOnScheduleDelete, one for each Snapshot.",
         seconds(gone)
     ));
@@ -182,12 +182,12 @@ pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
     let total = seeded.size();
     let known: BTreeSet<String> = stage.watch.all().into_iter().map(|b| b.name).collect();
     stage.watch.mark();
-    say(format!(
+    print_line(format!(
         "\n   Delete and recreate schedule {} (onScheduleDelete: Delete).",
         set.schedule
     ));
     let took = stage.during("flapping", flap(&lab, seeded)).await?;
-    say(format!(
+    print_line(format!(
         "   Deleted and re-created twice within {}.",
         seconds(took)
     ));
@@ -239,13 +239,13 @@ pub async fn flap_held(stage: &mut Stage, seeded: &Seeded) -> Result<Wave> {
         fresh.len(),
         pruned.len()
     );
-    say(format!(
+    print_line(format!(
         "   All {total} deletions are held for approval ({}) because they reach the threshold of {}. \
          Each Snapshot has DeletionHeld=True, and none is in a delete Job.",
         seconds(held),
         names::DEFAULT_THRESHOLD
     ));
-    say(format!(
+    print_line(format!(
         "   Meanwhile policy {} (keepLatest: {}) kept working: {} backups, and {} snapshots pruned by \
          {} Job(s). The repository has {after} snapshots ({} + {} - {}).",
         KEEPS.0,

@@ -6,7 +6,7 @@ use std::process::{Child, Stdio};
 use anyhow::{Context as _, Result, ensure};
 
 use crate::cluster::{self, tools};
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::sh;
 
 const CLUSTER: &str = "registry";
@@ -74,7 +74,7 @@ pub fn run(workspace: &Path) -> Result<()> {
     let mut warned = false;
     sh::run_streaming("deploy", &mut deploy, |line| {
         warned |= line.contains("will not contain kopia");
-        say(line);
+        print_line(line);
     })?;
     ensure!(warned, "deploy did not warn that kopia is missing");
     sh::run(
@@ -82,7 +82,7 @@ pub fn run(workspace: &Path) -> Result<()> {
         running.kubectl(["apply", "-f"]).arg(workspace.join("examples")),
     )?;
     let wait = "wait -n holdfast-example kopiasnap --all --for=condition=Ready --timeout=5m";
-    say(sh::run(
+    print_line(sh::run(
         "wait for the backup",
         &mut running.kubectl(wait.split(' ')),
     )?);

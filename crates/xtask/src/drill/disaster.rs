@@ -15,7 +15,7 @@ use super::kopia::Kopia;
 use super::s3::{self, S3};
 use super::site::Site;
 use super::{Context, condition, eventually, items, name, parse, text};
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::{deploy, image};
 
 const NS: &str = "bank";
@@ -82,7 +82,7 @@ fn apply_in_random_order(context: &Context, site: &Site<'_>) -> Result<()> {
         )
     });
     for object in objects {
-        say(format!("applying {} {}", text(&object["kind"]), name(&object)));
+        print_line(format!("applying {} {}", text(&object["kind"]), name(&object)));
         site.apply(&[object])?;
         // Let the operator react to each incomplete set.
         std::thread::sleep(Duration::from_secs(2));
@@ -147,7 +147,7 @@ fn check_database(site: &Site<'_>, committed: u64) -> Result<()> {
         restored >= committed,
         "only {restored} of {committed} committed transactions were restored"
     );
-    say(format!(
+    print_line(format!(
         "the balances agree after {restored} transactions; {committed} preceded the backup"
     ));
     Ok(())

@@ -19,7 +19,7 @@ use serde_json::Value;
 
 pub use self::faults::soak::MINUTES as SOAK_MINUTES;
 pub use self::faults::upgrade_unavailable;
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::{deploy, paths};
 
 /// Environment variable with the directory of Kopiur setups, one subdirectory of manifests each.
@@ -99,7 +99,7 @@ fn eventually<T>(expectation: &str, mut check: impl FnMut() -> Result<T>) -> Res
     loop {
         match check() {
             Ok(value) => {
-                say(format!("ok ({} s): {expectation}", started.elapsed().as_secs()));
+                print_line(format!("ok ({} s): {expectation}", started.elapsed().as_secs()));
                 return Ok(value);
             }
             Err(error) if started.elapsed() > TIMEOUT => {

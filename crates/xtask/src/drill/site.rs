@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Context, eventually, items, text};
 use crate::cluster::{self, ClusterGuard, Running};
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::{deploy, sh};
 
 /// The backup resources that users write.
@@ -200,7 +200,7 @@ impl<'a> Site<'a> {
             .context
             .workspace
             .join(format!("target/{}.log", self.running.paths.name));
-        say(format!("saving the cluster's state to {}", file.display()));
+        print_line(format!("saving the cluster's state to {}", file.display()));
         Ok(fs::write(file, state)?)
     }
 }
@@ -208,7 +208,7 @@ impl<'a> Site<'a> {
 impl Drop for Site<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.save_state() {
-            say(format!("cannot save the cluster's state: {error:#}"));
+            print_line(format!("cannot save the cluster's state: {error:#}"));
         }
     }
 }

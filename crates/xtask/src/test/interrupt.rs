@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::Cleanup;
-use crate::progress::say;
+use crate::progress::print_line;
 
 /// Handles the signals on a background thread.
 pub fn watch(workspace: PathBuf, clusters: Vec<String>) {
@@ -23,7 +23,7 @@ pub fn watch(workspace: PathBuf, clusters: Vec<String>) {
             std::io::Result::Ok(())
         });
         if received.is_ok() {
-            say("interrupted: cleaning up");
+            print_line("interrupted: cleaning up");
             drop(Cleanup(&workspace, &clusters));
             std::process::exit(130);
         }

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::report::Outcome;
 use super::{Context, results};
-use crate::progress::{Step, say};
+use crate::progress::{Step, print_line};
 use crate::{cluster, sh};
 
 const BINARIES: &str = "binaries.json";
@@ -166,7 +166,7 @@ fn seed(context: &Context) -> Option<(&'static str, &'static str)> {
 fn verify(mut outcome: Outcome, success: bool, filter: &[String], log: &Path) -> Outcome {
     let name = log.display().to_string();
     if outcome.failures().count() > 0 {
-        say(format!("the output of the failed tests is in {name}"));
+        print_line(format!("the output of the failed tests is in {name}"));
     } else if !success {
         outcome.check(
             &name,
@@ -216,7 +216,7 @@ fn run_logged(name: &str, log: &Path, command: &mut Command) -> Result<bool> {
             Some("Compiling" | "Checking" | "PASS") => {
                 step.note(line.trim().chars().take(100).collect::<String>())
             }
-            Some("FAIL") => say(&line),
+            Some("FAIL") => print_line(&line),
             Some(_) | None => {}
         }
     }

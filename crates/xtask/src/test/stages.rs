@@ -9,7 +9,7 @@ use super::runner::{self, Env, Runner};
 use super::{CLUSTER, Cleanup, Context, chart, control_planes};
 use crate::demo::EngineName;
 use crate::drill::{self, Drill};
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::{bench, checks, cluster, demo, deploy, generate, image, paths, sh};
 
 /// A named group of tests or checks.
@@ -309,7 +309,7 @@ fn install(context: &Context) -> Result<Outcome> {
         if sh::available("go") {
             cluster::csi::enable(&mut running)?;
         } else {
-            say("Go is not installed, so the tests that need a CSI driver will be skipped");
+            print_line("Go is not installed, so the tests that need a CSI driver will be skipped");
         }
         image::load(&running, &deploy::build_testkit(workspace, "localhost")?)?;
     }
@@ -388,14 +388,14 @@ fn demo_kopia(context: &Context) -> Result<Outcome> {
     if !demo::has_kopia() {
         return Ok(Outcome::skip("demo-kopia", NO_KOPIA));
     }
-    let args = demo_args(context).first_act_on(EngineName::Kopia, 250);
+    let args = demo_args(context).deletion_only(EngineName::Kopia, 250);
     Ok(Outcome::of("demo-kopia", demo::run(&args)))
 }
 
 fn demo_args(context: &Context) -> demo::Args {
     match context.args.external() {
-        Some((kubeconfig, prefix)) => demo::Args::elsewhere(kubeconfig.clone(), prefix.clone()),
-        None => demo::Args::here(CLUSTER),
+        Some((kubeconfig, prefix)) => demo::Args::external(kubeconfig.clone(), prefix.clone()),
+        None => demo::Args::local(CLUSTER),
     }
 }
 

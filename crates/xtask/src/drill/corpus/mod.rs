@@ -20,7 +20,7 @@ use self::setup::{Setup, address, fields, namespace};
 use super::site::{KINDS, Site};
 use super::{CORPUS, Context, condition, eventually, items, name, text};
 use crate::deploy;
-use crate::progress::say;
+use crate::progress::print_line;
 
 const MIN_SETUPS: usize = 10;
 const CONCURRENT_SETUPS: usize = 4;
@@ -55,7 +55,7 @@ pub fn run(context: &Context, only: &[String]) -> Result<()> {
         let mut failures = Vec::new();
         while let Some(setup) = selected.get(next.fetch_add(1, Ordering::Relaxed)) {
             let result = exercise(&site, &environment, setup).map_err(|error| format!("{error:#}"));
-            say(format!(
+            print_line(format!(
                 "setup {}: {}",
                 setup.name,
                 result.as_ref().err().map_or("passed", String::as_str)
@@ -74,7 +74,7 @@ pub fn run(context: &Context, only: &[String]) -> Result<()> {
         }
     });
     ensure!(failures.is_empty(), "failed:\n{}", failures.join("\n"));
-    say(format!(
+    print_line(format!(
         "{} setups are valid; {} were backed up and restored",
         setups.len(),
         selected.len()
@@ -139,7 +139,7 @@ fn invalid_objects(site: &Site<'_>, setups: &[Setup]) -> Result<Vec<String>> {
         }
     }
     invalid.dedup();
-    say(format!(
+    print_line(format!(
         "{} objects applied; reported as invalid: {invalid:#?}",
         objects.len()
     ));

@@ -19,7 +19,7 @@ use crate::bench::audit::Recording;
 use crate::bench::etcd::Etcd;
 use crate::cluster::{self, Process};
 use crate::drill::{eventually, name, text};
-use crate::progress::say;
+use crate::progress::print_line;
 use crate::{deploy, sh};
 
 /// Longer than the retries of the Restic engine's S3 client.
@@ -262,6 +262,6 @@ fn break_storage(env: &Environment<'_>, mode: Mode, repositories: usize) -> Resu
         Ok(())
     })?;
     sleep(OUTAGE);
-    say(format!("{} distinct requests failed", env.proxy.affected().len()));
+    print_line(format!("{} distinct requests failed", env.proxy.affected().len()));
     Ok(())
 }

@@ -12,7 +12,7 @@ use super::repository::Repository;
 use super::workload::{APP, HELD, REPOSITORIES, Workload, is_held, snapshot_id};
 use crate::bench::audit::Recording;
 use crate::drill::{condition, eventually, name, text};
-use crate::progress::say;
+use crate::progress::print_line;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -27,7 +27,7 @@ pub fn check(workload: &mut Workload<'_>) -> Result<()> {
         &deleted - &workload.approved,
         &workload.approved - &deleted
     );
-    say(
+    print_line(
         "ok: the engines' checks pass, every backup has the right data, only approved snapshots were deleted",
     );
     usage_matches(workload, stored.len())?;
@@ -67,7 +67,7 @@ fn usage_matches(workload: &Workload<'_>, count: usize) -> Result<()> {
         // Only a scan finds the snapshot of a Job that lost its result (docs/design.md 4.6).
         if Instant::now() > next_scan {
             next_scan += MINUTE;
-            say("usage differs from the recount; requesting catalog scans");
+            print_line("usage differs from the recount; requesting catalog scans");
             for name in REPOSITORIES {
                 site.request(namespace, &format!("kopiarepo/{name}"), names::SCAN_REQUESTED_AT)?;
             }

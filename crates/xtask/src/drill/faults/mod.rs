@@ -26,7 +26,7 @@ use super::{Context, items, name, text};
 use crate::bench::audit;
 use crate::cluster::{self, Process};
 use crate::deploy;
-use crate::progress::say;
+use crate::progress::print_line;
 
 const CLUSTER: &str = "drill-faults";
 
@@ -53,7 +53,7 @@ pub(super) fn run(context: &Context, named: &[Fault], keep: bool) -> Result<()> 
 fn can_upgrade(context: &Context) -> bool {
     let obstacle = upgrade_unavailable(&context.workspace);
     obstacle
-        .inspect(|reason| say(format!("SKIPPED Upgrade: {reason}")))
+        .inspect(|reason| print_line(format!("SKIPPED Upgrade: {reason}")))
         .is_none()
 }
 
@@ -155,7 +155,7 @@ impl<'a> Run<'a> {
     }
 
     fn round(&mut self, fault: Fault) {
-        say(format!("== {fault:?}"));
+        print_line(format!("== {fault:?}"));
         let (workload, started) = (&mut self.workload, Instant::now());
         let injected = workload
             .start_round()
@@ -173,9 +173,9 @@ impl<'a> Run<'a> {
 
     fn record(&mut self, check: &str, result: Result<()>) {
         let Err(error) = result else {
-            return say(format!("PASSED {check}"));
+            return print_line(format!("PASSED {check}"));
         };
-        say(format!("FAILED {check}: {error:#}"));
+        print_line(format!("FAILED {check}: {error:#}"));
         self.failures.push(format!("{check}: {error:#}"));
         let Workload { env, namespace, .. } = &self.workload;
         for output in [
@@ -187,7 +187,7 @@ impl<'a> Run<'a> {
                 &["logs", "deployment/holdfast-operator", "--all-pods", "--tail=30"],
             ),
         ] {
-            say(output.unwrap_or_else(|error| format!("{error:#}")));
+            print_line(output.unwrap_or_else(|error| format!("{error:#}")));
         }
     }
 

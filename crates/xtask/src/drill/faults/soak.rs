@@ -9,7 +9,7 @@ use clap::ValueEnum as _;
 use super::{Environment, Fault, Run, can_upgrade};
 use crate::bench::measure::proc_mebibytes;
 use crate::drill::Context;
-use crate::progress::say;
+use crate::progress::print_line;
 
 /// The default duration.
 pub const MINUTES: u64 = 30;
@@ -18,7 +18,7 @@ const MAX_GROWTH_MIB: f64 = 16.0;
 const MAX_GROWTH_DESCRIPTORS: f64 = 8.0;
 
 pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bool) -> Result<()> {
-    say(format!("soaking for {minutes} minutes with --seed {seed}"));
+    print_line(format!("soaking for {minutes} minutes with --seed {seed}"));
     let upgrade = can_upgrade(context);
     let env = Environment::start(context, upgrade, keep)?;
     let mut run = Run::start(&env, upgrade)?;
@@ -26,7 +26,7 @@ pub(in crate::drill) fn run(context: &Context, seed: u64, minutes: u64, keep: bo
     for fault in sequence(seed) {
         run.round(fault);
         let (mebibytes, open) = sample(&env)?;
-        say(format!(
+        print_line(format!(
             "operator after {} s: {mebibytes:.1} MiB, {open} file descriptors",
             started.elapsed().as_secs()
         ));

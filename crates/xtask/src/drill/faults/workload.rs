@@ -17,7 +17,7 @@ use super::Environment;
 use super::proxy::Mode;
 use super::repository::{KOPIA, only_file};
 use crate::drill::{condition, eventually, items, name, s3, text};
-use crate::progress::say;
+use crate::progress::print_line;
 
 const ACTIVE: [&str; 2] = ["restic", KOPIA];
 pub const HELD: &str = "held";
@@ -102,7 +102,7 @@ impl<'a> Workload<'a> {
     pub fn start_round(&mut self) -> Result<Round> {
         let (writing, deleting) = (ACTIVE[self.rounds % 2], ACTIVE[(self.rounds + 1) % 2]);
         self.rounds += 1;
-        say(format!(
+        print_line(format!(
             "backing up to {writing}, deleting from {deleting}, restoring from both"
         ));
         let wave = self.prepare_wave(deleting)?;
@@ -215,7 +215,7 @@ impl<'a> Workload<'a> {
             if status["phase"] == "Succeeded" {
                 self.seen.insert(snapshot_id(&status).to_owned());
             } else {
-                say(format!("backup {name} failed: {}", status["failure"]));
+                print_line(format!("backup {name} failed: {}", status["failure"]));
                 self.backups.remove(name);
                 failures.push(text(&status["failure"]["message"]).to_owned());
             }
