@@ -52,7 +52,7 @@ pub struct Related {
     /// The Snapshot's backup Job.
     pub mover: OwnMover,
     /// The namespace where the delete Job would run.
-    pub place: JobNamespace,
+    pub job_namespace: JobNamespace,
 }
 
 /// Facts about a pending Snapshot.
@@ -92,7 +92,7 @@ pub fn member(view: &SnapshotView, related: Related) -> MemberFacts {
         sharing: related.sharing,
         mover: related.mover,
         held: held(view),
-        place: related.place,
+        job_namespace: related.job_namespace,
         attempts: deletion.map_or(0, |d| d.attempts),
         next_attempt_at: deletion
             .and_then(|d| d.next_attempt_at)
@@ -259,7 +259,7 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
 
 /// The unique ID of the repository that holds the Snapshot's data, if it differs from the queue's.
 #[must_use]
-pub fn elsewhere<'a>(view: &'a SnapshotView, queue: &QueueKey) -> Option<&'a str> {
+pub fn other_unique_id<'a>(view: &'a SnapshotView, queue: &QueueKey) -> Option<&'a str> {
     let recorded = view.pinned_unique_id()?;
     match queue {
         QueueKey::Physical(id) if id != recorded => Some(recorded),
@@ -301,7 +301,7 @@ pub fn namespace(known: CachedNamespace) -> NamespaceState {
 
 /// The namespace in which a delete Job would run.
 #[must_use]
-pub fn place(name: &str, known: CachedNamespace) -> JobNamespace {
+pub fn job_namespace(name: &str, known: CachedNamespace) -> JobNamespace {
     match known {
         _ if name.is_empty() => JobNamespace::NotSet,
         CachedNamespace::Live => JobNamespace::Active,

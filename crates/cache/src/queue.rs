@@ -389,7 +389,7 @@ impl Sources<'_> {
         let own = view.key();
         let cache = self.cache;
         let repository = self.resolution(view);
-        let place = match &repository {
+        let job_namespace = match &repository {
             Resolution::Resolved(key) => key.namespace().unwrap_or(self.operator_namespace),
             Resolution::Gone | Resolution::Unreadable => "",
         };
@@ -408,7 +408,7 @@ impl Sources<'_> {
             namespace: facts::namespace(self.uncached.namespace(cache, &own.namespace)),
             sharing,
             mover: self.mover(view),
-            place: facts::place(place, self.uncached.namespace(cache, place)),
+            job_namespace: facts::job_namespace(job_namespace, self.uncached.namespace(cache, job_namespace)),
             repository,
         };
         facts::member(view, related)
@@ -437,7 +437,7 @@ impl Sources<'_> {
             {
                 Resolution::Gone
             }
-            ResolvedTo::Repository(key) => match facts::elsewhere(view, self.key) {
+            ResolvedTo::Repository(key) => match facts::other_unique_id(view, self.key) {
                 // The object now points to different storage, where a missing ID proves nothing. A key
                 // outside this queue makes the deletion wait (`docs/design.md` 3.3 rule 8).
                 Some(unique_id) => Resolution::Resolved(RepositoryKey::ClusterRepository {

@@ -50,7 +50,7 @@ fn facts_of(view: &SnapshotView) -> MemberFacts {
         repository: Resolution::Unreadable,
         sharing: Sharing::Alone,
         mover: OwnMover::None,
-        place: JobNamespace::Active,
+        job_namespace: JobNamespace::Active,
     };
     facts::member(view, related)
 }
@@ -146,10 +146,16 @@ fn uncached_namespace_is_unknown() {
         facts::namespace(CachedNamespace::Absent),
         NamespaceState::Unreadable
     );
-    assert_eq!(facts::place("ns", CachedNamespace::Absent), JobNamespace::Unknown);
-    assert_eq!(facts::place("", CachedNamespace::Live), JobNamespace::NotSet);
     assert_eq!(
-        facts::place("ns", CachedNamespace::Terminating),
+        facts::job_namespace("ns", CachedNamespace::Absent),
+        JobNamespace::Unknown
+    );
+    assert_eq!(
+        facts::job_namespace("", CachedNamespace::Live),
+        JobNamespace::NotSet
+    );
+    assert_eq!(
+        facts::job_namespace("ns", CachedNamespace::Terminating),
         JobNamespace::Terminating
     );
 }
@@ -158,12 +164,18 @@ fn uncached_namespace_is_unknown() {
 fn a_snapshot_of_another_physical_repository_is_elsewhere() {
     let taken = view(|_| {});
     assert_eq!(
-        facts::elsewhere(&taken, &QueueKey::Physical("two".into())),
+        facts::other_unique_id(&taken, &QueueKey::Physical("two".into())),
         Some("one")
     );
-    assert_eq!(facts::elsewhere(&taken, &QueueKey::Physical("one".into())), None);
+    assert_eq!(
+        facts::other_unique_id(&taken, &QueueKey::Physical("one".into())),
+        None
+    );
     let silent = view(|s| s["status"]["resolved"]["uniqueId"] = Value::Null);
-    assert_eq!(facts::elsewhere(&silent, &QueueKey::Physical("two".into())), None);
+    assert_eq!(
+        facts::other_unique_id(&silent, &QueueKey::Physical("two".into())),
+        None
+    );
 }
 
 #[test]

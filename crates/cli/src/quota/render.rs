@@ -156,7 +156,7 @@ fn details(namespace: &Namespace, style: Style) -> String {
     if !namespace.frees.is_empty() {
         text.push_str(&format!("\n{}\n", style.strong("How to free quota")));
         for suggestion in &namespace.frees {
-            text.push_str(&frees(suggestion, style));
+            text.push_str(&render_suggestion(suggestion, style));
         }
     }
     text
@@ -194,7 +194,7 @@ pub fn largest(items: &[Item]) -> String {
     format!("{}\n", table.trim_fmt())
 }
 
-fn frees(suggestion: &Suggestion, style: Style) -> String {
+fn render_suggestion(suggestion: &Suggestion, style: Style) -> String {
     let unknown = if suggestion.unreported > 0 {
         format!(" and {} of unknown size", suggestion.unreported)
     } else {

@@ -157,7 +157,7 @@ fn facts(
             Sharing::Unknown => "unknown".into(),
         },
     );
-    let place = match member.place {
+    let job_namespace = match member.job_namespace {
         JobNamespace::Active => "",
         JobNamespace::Terminating => ", the namespace of its delete Jobs is being deleted",
         JobNamespace::Unknown => ", the namespace of its delete Jobs cannot be read",
@@ -167,7 +167,7 @@ fn facts(
         "repository",
         match &member.repository {
             Resolution::Resolved(key) => format!(
-                "{key}{}{place}",
+                "{key}{}{job_namespace}",
                 if member.pin.is_some() {
                     ""
                 } else {

@@ -232,7 +232,7 @@ pub struct MemberFacts {
     /// The `DeletionHeld` condition, which also latches a hold.
     pub held: HeldCondition,
     /// State of the delete Job's namespace. Used only if the repository is resolved.
-    pub place: JobNamespace,
+    pub job_namespace: JobNamespace,
     /// `status.deletion.attempts`: the number of failed attempts.
     pub attempts: u32,
     /// `status.deletion.nextAttemptAt`.

@@ -119,7 +119,7 @@ fn namespace(member: &MemberFacts, context: &Context) -> Option<(Verdict, Rule)>
     match &member.repository {
         // Without a repository there is no Job namespace; rule 8 handles this.
         Resolution::Gone | Resolution::Unreadable => None,
-        Resolution::Resolved(_) => match member.place {
+        Resolution::Resolved(_) => match member.job_namespace {
             JobNamespace::Active => None,
             JobNamespace::Terminating | JobNamespace::NotSet => {
                 Some((Verdict::Orphan(OrphanReason::NoPlaceToRun), Rule::Namespace))
@@ -238,7 +238,10 @@ pub fn could_be_destructive(member: &MemberFacts, context: &Context) -> bool {
         || matches!(member.sharing, Sharing::WithLive(_))
         || member.repository == Resolution::Gone
         || (matches!(member.repository, Resolution::Resolved(_))
-            && matches!(member.place, JobNamespace::Terminating | JobNamespace::NotSet));
+            && matches!(
+                member.job_namespace,
+                JobNamespace::Terminating | JobNamespace::NotSet
+            ));
     if certain {
         return false;
     }

@@ -76,7 +76,7 @@ pub struct Found<'a> {
     /// The snapshot's source.
     pub identity: Identity<'a>,
     /// The journal entry.
-    pub remembered: JournalEntry,
+    pub journal_entry: JournalEntry,
     /// The snapshot is pinned in the repository.
     pub pinned: bool,
     /// The data was retained while the adopting policy existed. Adoption would let retention prune data that
@@ -221,7 +221,7 @@ fn check_conflicts(found: &Found<'_>, adopter: &Adopter<'_>) -> Option<SkipReaso
 
 /// Applies the stricter of the previous and the new deletion policy, and preserves any pin.
 fn adopt_with(found: &Found<'_>, given: Policy) -> Adoption {
-    match found.remembered {
+    match found.journal_entry {
         JournalEntry::Unreadable => Adoption::Leave(SkipReason::Unknown),
         JournalEntry::Nothing => Adoption::Adopt {
             policy: retain_if_unknown(given),

@@ -34,7 +34,7 @@ pub fn pruned_at(records: &[Pruned], name: &str, created_at: Timestamp) -> Optio
 
 /// Returns the unexpired records plus the names in `pruning`, newest last.
 #[must_use]
-pub fn remember(known: &[Pruned], pruning: &[String], now: Timestamp) -> Vec<Pruned> {
+pub fn record_prunes(known: &[Pruned], pruning: &[String], now: Timestamp) -> Vec<Pruned> {
     let is_new = |name: &String| {
         !known
             .iter()

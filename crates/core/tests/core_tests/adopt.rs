@@ -14,7 +14,7 @@ const FOUND: Found<'static> = Found {
     tagged: Tagged::ThisCluster,
     recorded: Recorded::Free,
     identity: IDENTITY,
-    remembered: JournalEntry::Nothing,
+    journal_entry: JournalEntry::Nothing,
     pinned: false,
     retained: false,
     taken_since: false,
@@ -33,7 +33,7 @@ const POLICIES: [Policy; 4] = [Policy::Delete, Policy::Retain, Policy::Orphan, P
 
 fn released(policy: Policy, pinned: bool) -> Found<'static> {
     Found {
-        remembered: JournalEntry::Released { policy, pinned },
+        journal_entry: JournalEntry::Released { policy, pinned },
         ..FOUND
     }
 }
@@ -179,7 +179,7 @@ fn adoption_preserves_retain_policy_and_pin() {
 
 #[test]
 fn adoption_preserves_repository_pin() {
-    for remembered in [
+    for journal_entry in [
         JournalEntry::Nothing,
         JournalEntry::Released {
             policy: Policy::Delete,
@@ -187,7 +187,7 @@ fn adoption_preserves_repository_pin() {
         },
     ] {
         let found = Found {
-            remembered,
+            journal_entry,
             pinned: true,
             ..FOUND
         };
@@ -233,7 +233,7 @@ fn contested_identity_is_not_adopted() {
 #[test]
 fn unknown_input_prevents_adoption() {
     let unread = Found {
-        remembered: JournalEntry::Unreadable,
+        journal_entry: JournalEntry::Unreadable,
         ..FOUND
     };
     assert_eq!(adopt(&unread, &ADOPTER), Adoption::Leave(SkipReason::Unknown));
@@ -261,7 +261,7 @@ fn no_input_combination_adopts_unsafely() {
             ..IDENTITY
         },
     ];
-    let remembered = POLICIES
+    let journal_entry = POLICIES
         .iter()
         .flat_map(|policy| {
             [false, true].map(|pinned| JournalEntry::Released {
@@ -271,7 +271,7 @@ fn no_input_combination_adopts_unsafely() {
         })
         .chain([JournalEntry::Nothing, JournalEntry::Unreadable]);
     let (mut all, mut adopted) = (0, 0);
-    for remembered in remembered {
+    for journal_entry in journal_entry {
         for tagged in [Tagged::ThisCluster, Tagged::OtherCluster, Tagged::Untagged] {
             for recorded in [
                 Recorded::Free,
@@ -290,7 +290,7 @@ fn no_input_combination_adopts_unsafely() {
                                 tagged,
                                 recorded,
                                 identity,
-                                remembered,
+                                journal_entry,
                                 pinned: false,
                                 retained,
                                 taken_since: false,
@@ -310,7 +310,7 @@ fn no_input_combination_adopts_unsafely() {
                             tagged,
                             recorded,
                             identity,
-                            remembered,
+                            journal_entry,
                             pinned: false,
                             retained: false,
                             taken_since: false,
@@ -334,7 +334,7 @@ fn no_input_combination_adopts_unsafely() {
                         assert_eq!(identity, own);
                         assert!(!shared || grants_hostname || identity.hostname == "app");
                         assert_ne!(becomes, Policy::Unknown);
-                        match remembered {
+                        match journal_entry {
                             JournalEntry::Unreadable => panic!("adopted although the journal is unreadable"),
                             JournalEntry::Nothing => assert!(!pinned),
                             JournalEntry::Released {

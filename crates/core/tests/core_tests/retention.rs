@@ -3,7 +3,7 @@
 use holdfast_core::backoff::{MEMBER, REPOSITORY};
 use holdfast_core::retention::history::{FailedRun, beyond_limit};
 use holdfast_core::retention::pruned_by::is_left_over;
-use holdfast_core::retention::recreated::{MAX_RECORDS, Pruned, pruned_at, remember};
+use holdfast_core::retention::recreated::{MAX_RECORDS, Pruned, pruned_at, record_prunes};
 use holdfast_core::retention::{Completed, Keep, Retained, retain};
 use jiff::{SignedDuration, Timestamp};
 use proptest::prelude::*;
@@ -233,7 +233,7 @@ fn stale_prune_annotation_is_detected() {
 #[test]
 fn recreated_name_is_detected_for_one_day() {
     let pruned = at("2026-01-10T12:00:00");
-    let records = remember(&[], &["before".to_owned()], pruned);
+    let records = record_prunes(&[], &["before".to_owned()], pruned);
     let recreated = |name: &str, created: &str| pruned_at(&records, name, at(created));
     assert_eq!(recreated("before", "2026-01-10T12:03:00"), Some(pruned));
     assert_eq!(
@@ -252,14 +252,14 @@ fn recreated_name_is_detected_for_one_day() {
         None,
         "created before the prune"
     );
-    let later = remember(&records, &["next".to_owned()], at("2026-01-10T13:00:00"));
+    let later = record_prunes(&records, &["next".to_owned()], at("2026-01-10T13:00:00"));
     assert_eq!(later.len(), 2);
     assert_eq!(
-        remember(&later, &["next".to_owned()], at("2026-01-10T14:00:00")),
+        record_prunes(&later, &["next".to_owned()], at("2026-01-10T14:00:00")),
         later,
         "nothing is written twice"
     );
-    assert_eq!(remember(&later, &[], at("2026-01-12T00:00:00")), []);
+    assert_eq!(record_prunes(&later, &[], at("2026-01-12T00:00:00")), []);
 }
 
 #[test]
@@ -268,9 +268,9 @@ fn pruned_name_records_are_bounded_and_keep_newest() {
         (from..from + count).map(|n| format!("s{n}")).collect()
     };
     let now = at("2026-01-10T12:00:00");
-    let many = remember(&[], &names(0, MAX_RECORDS + 50), now);
+    let many = record_prunes(&[], &names(0, MAX_RECORDS + 50), now);
     assert_eq!(many.len(), MAX_RECORDS);
-    let more = remember(&many, &names(1_000, 30), now);
+    let more = record_prunes(&many, &names(1_000, 30), now);
     assert_eq!(more.len(), MAX_RECORDS);
     let known = |name: &String| more.iter().any(|record: &Pruned| record.name == *name);
     assert!(names(1_000, 30).iter().all(known));

@@ -165,7 +165,7 @@ fn member(index: usize, cache: &Cache, schedule: Schedule, at: u8) -> MemberFact
         } else {
             HeldCondition::NotHeld
         },
-        place: JobNamespace::Active,
+        job_namespace: JobNamespace::Active,
         attempts: u32::from(object.tried),
         next_attempt_at: (object.next_attempt > 0).then(|| time(object.next_attempt)),
         isolated: false,

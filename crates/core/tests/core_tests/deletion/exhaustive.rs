@@ -105,10 +105,10 @@ fn remaining_combinations(
 ) {
     for cascade in CASCADES {
         for &owner in owners {
-            for place in JOB_NAMESPACES {
+            for job_namespace in JOB_NAMESPACES {
                 for namespace_state in NAMESPACES {
-                    (m.cascade, m.owner, m.place, m.namespace_state) =
-                        (cascade, owner, place, namespace_state);
+                    (m.cascade, m.owner, m.job_namespace, m.namespace_state) =
+                        (cascade, owner, job_namespace, namespace_state);
                     for on_namespace_delete in ON_NAMESPACE_DELETE {
                         for latched in [false, true] {
                             let in_queue = matches!(m.repository, Resolution::Resolved(_));
@@ -138,7 +138,7 @@ fn a_guard_applies(m: &MemberFacts, c: &Context) -> bool {
         m.skip,
         m.snapshot.is_none(),
         torn_down && !opted_in,
-        m.place != JobNamespace::Active,
+        m.job_namespace != JobNamespace::Active,
         m.policy != Policy::Delete,
         fresh && m.pruned_by == PrunedBy::ReplacedRun,
         fresh && m.pruned_by == PrunedBy::PolicyCascade && !opted_in,

@@ -515,7 +515,7 @@ fn case_48_completed_replaced_run_keeps_snapshot() {
 
 #[test]
 fn case_80_unusable_job_namespace_orphans_and_unreadable_waits() {
-    for (place, verdict) in [
+    for (job_namespace, verdict) in [
         (
             JobNamespace::Terminating,
             Verdict::Orphan(OrphanReason::NoPlaceToRun),
@@ -526,14 +526,14 @@ fn case_80_unusable_job_namespace_orphans_and_unreadable_waits() {
     ] {
         assert_eq!(
             verdict_alone(MemberFacts {
-                place,
+                job_namespace,
                 ..member("a", 100)
             }),
             verdict
         );
     }
     let plan = decide(&queue(vec![MemberFacts {
-        place: JobNamespace::Unknown,
+        job_namespace: JobNamespace::Unknown,
         ..member("a", 100)
     }]));
     assert_eq!(plan.wake_at, Some(t(1015)));

@@ -257,7 +257,7 @@ fn orphan_message_gives_cause() {
             "set onNamespaceDelete: Delete",
         ),
         (
-            message_for(|m| m.place = JobNamespace::Terminating),
+            message_for(|m| m.job_namespace = JobNamespace::Terminating),
             "cannot create a delete Job",
         ),
         (

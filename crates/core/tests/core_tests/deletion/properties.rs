@@ -85,7 +85,7 @@ fn any_member() -> impl Strategy<Value = MemberFacts> {
     );
     (request, inputs, state).prop_map(|(request, inputs, state)| {
         let (at, skip, pruned_by, skew, reannotated, id) = request;
-        let (policy, cascade, owner, namespace_state, pin, mover, place, sharing) = inputs;
+        let (policy, cascade, owner, namespace_state, pin, mover, job_namespace, sharing) = inputs;
         let (held, resolution, attempts, next_attempt_at, snapshot, first_seen) = state;
         let resolved = pin.clone().unwrap_or_else(nas);
         MemberFacts {
@@ -117,7 +117,7 @@ fn any_member() -> impl Strategy<Value = MemberFacts> {
             sharing,
             mover,
             held,
-            place,
+            job_namespace,
             attempts,
             next_attempt_at,
             ..member("x", 0)
@@ -368,7 +368,7 @@ proptest! {
             prop_assert_eq!(&m.repository, &Resolution::Resolved(batch.repository.clone()));
             prop_assert!(m.pin.is_some() || batch.members.len() == 1);
             prop_assert!(m.namespace_state != NamespaceState::Unreadable && m.owner != Owner::Unknown);
-            prop_assert!(m.snapshot.as_ref().unwrap().source.is_some() && m.place == JobNamespace::Active);
+            prop_assert!(m.snapshot.as_ref().unwrap().source.is_some() && m.job_namespace == JobNamespace::Active);
             prop_assert!(m.next_attempt_at.is_none_or(|at| at <= now()));
             let fresh = m.reannotated
                 || m.pruned_at.is_some_and(|p| (p.as_second() - m.deleted_at.as_second()).abs() <= 60);
@@ -446,7 +446,7 @@ proptest! {
             1 => m.owner = Owner::Unknown,
             2 => m.mover = OwnMover::Unknown,
             3 => m.sharing = Sharing::Unknown,
-            4 => m.place = JobNamespace::Unknown,
+            4 => m.job_namespace = JobNamespace::Unknown,
             _ => m.policy = Policy::Unknown,
         }
         let after = decide(&uncertain);

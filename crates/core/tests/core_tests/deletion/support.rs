@@ -74,7 +74,7 @@ pub fn member(name: &str, at: i64) -> MemberFacts {
         sharing: Sharing::Alone,
         mover: OwnMover::None,
         held: HeldCondition::NotHeld,
-        place: JobNamespace::Active,
+        job_namespace: JobNamespace::Active,
         attempts: 0,
         next_attempt_at: None,
         isolated: false,

@@ -132,7 +132,7 @@ fn baseline(uid: &str, at: i64) -> MemberFacts {
         sharing: Sharing::Alone,
         mover: OwnMover::None,
         held: HeldCondition::NotHeld,
-        place: JobNamespace::Active,
+        job_namespace: JobNamespace::Active,
         attempts: 0,
         next_attempt_at: None,
         isolated: false,
@@ -272,7 +272,7 @@ fn member(at: impl Fn(Axis) -> usize) -> MemberFacts {
             HeldCondition::Held { since: t(DELETED) },
             HeldCondition::Unreadable,
         ][at(Axis::Held)],
-        place: [
+        job_namespace: [
             JobNamespace::Active,
             JobNamespace::Terminating,
             JobNamespace::Unknown,

@@ -81,8 +81,8 @@ pub const BUGS: &[Bug] = &[
         },
     ),
     ("a terminating Job namespace waits", Rule::Namespace, |l, s, n| {
-        with_members(l, s, n, |m| match m.place {
-            JobNamespace::Terminating => m.place = JobNamespace::Unknown,
+        with_members(l, s, n, |m| match m.job_namespace {
+            JobNamespace::Terminating => m.job_namespace = JobNamespace::Unknown,
             JobNamespace::Active | JobNamespace::Unknown | JobNamespace::NotSet => {}
         })
     }),

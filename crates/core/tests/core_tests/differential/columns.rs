@@ -236,7 +236,7 @@ impl Columns {
                 (None, OwnMover::Unknown) => Run::Unknown,
             },
             namespace_effect,
-            placement: match (&member.repository, member.place) {
+            placement: match (&member.repository, member.job_namespace) {
                 (Resolution::Gone | Resolution::Unreadable, _) | (_, JobNamespace::Active) => {
                     JobPlacement::Active
                 }

@@ -164,7 +164,7 @@ async fn record_pruned_names(
     let retention = policy.status.as_ref().and_then(|s| s.retention.clone());
     let known = retention.unwrap_or_default().pruned_names.into_iter();
     let known: Vec<_> = known.map(|PrunedName { name, at }| Pruned { name, at }).collect();
-    let updated = recreated::remember(&known, &names, ctx.clock.now());
+    let updated = recreated::record_prunes(&known, &names, ctx.clock.now());
     if !names.is_empty() && updated != known {
         let updated = updated
             .into_iter()

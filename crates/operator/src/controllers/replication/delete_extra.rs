@@ -58,7 +58,7 @@ pub fn obstacle(ctx: &Context, source: &RepositoryView) -> Option<String> {
 }
 
 /// Stores Holdfast's recent deletions and returns all that the copy may still lack. `None` without `deleteExtra`.
-pub async fn remember(
+pub async fn record_deletions(
     ctx: &Context,
     replication: &RepositoryReplication,
     source: &RepositoryView,

@@ -70,7 +70,7 @@ async fn advance(
     job: Option<&MoverJob>,
 ) -> Checked<Activity> {
     let source = source::resolve(ctx, replication)?;
-    let rules = delete_extra::remember(ctx, replication, &source).await?;
+    let rules = delete_extra::record_deletions(ctx, replication, &source).await?;
     let facts = observe::facts(ctx, replication, &source, job, rules.is_some());
     let step = decide(&facts, ctx.clock.now());
     act::apply(ctx, replication, &source, job, rules, step).await

@@ -191,12 +191,16 @@ const REPOSITORY: Column = Column {
 const JOB_NAMESPACE: Column = Column {
     name: "namespace for the Job",
     values: &[
-        ("fine", |s| s.change(|m| m.place = JobNamespace::Active)),
+        ("fine", |s| s.change(|m| m.job_namespace = JobNamespace::Active)),
         ("terminating", |s| {
-            s.change(|m| m.place = JobNamespace::Terminating)
+            s.change(|m| m.job_namespace = JobNamespace::Terminating)
         }),
-        ("not set", |s| s.change(|m| m.place = JobNamespace::NotSet)),
-        ("not readable", |s| s.change(|m| m.place = JobNamespace::Unknown)),
+        ("not set", |s| {
+            s.change(|m| m.job_namespace = JobNamespace::NotSet)
+        }),
+        ("not readable", |s| {
+            s.change(|m| m.job_namespace = JobNamespace::Unknown)
+        }),
     ],
 };
 

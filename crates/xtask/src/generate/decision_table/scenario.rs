@@ -125,7 +125,7 @@ fn snapshot(uid: &str) -> MemberFacts {
         sharing: Sharing::Alone,
         mover: OwnMover::None,
         held: HeldCondition::NotHeld,
-        place: JobNamespace::Active,
+        job_namespace: JobNamespace::Active,
         attempts: 0,
         next_attempt_at: None,
         isolated: false,

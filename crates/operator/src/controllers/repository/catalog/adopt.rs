@@ -222,7 +222,7 @@ fn evaluate(
 ) -> Adoption {
     let tagged = tagged(inputs, listed);
     let entry = inputs.journal.get(listed);
-    let remembered = if inputs.incomplete {
+    let journal_entry = if inputs.incomplete {
         JournalEntry::Unreadable
     } else {
         entry
@@ -240,7 +240,7 @@ fn evaluate(
             Recorded::Free
         },
         identity: identity(&listed.source),
-        remembered,
+        journal_entry,
         pinned: listed.pinned,
         taken_since: taken_since(adopter, listed),
         retained: deleted_under_policy(
