@@ -44,7 +44,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- fail "leaderElection.renewDeadlineSeconds must be less than leaderElection.leaseDurationSeconds: otherwise two leaders could write at once" }}
 {{- end }}
 {{- if ge (mul 2 (int .retryPeriodSeconds)) (int .renewDeadlineSeconds) }}
-{{- fail "leaderElection.retryPeriodSeconds must be less than half of leaderElection.renewDeadlineSeconds: otherwise one slow request costs the lease" }}
+{{- fail "leaderElection.retryPeriodSeconds must be less than half of leaderElection.renewDeadlineSeconds: otherwise one slow request makes the leader lose its Lease" }}
 {{- end }}
 {{- end }}
 {{- end }}
