@@ -26,11 +26,11 @@ pub fn clean(paths: &ClusterPaths) -> Result<()> {
     let mut left = processes::end(&ours, Duration::from_secs(1));
     // A shim may start a container while being killed, so repeat until none is left.
     for _ in 0..5 {
-        let strays = processes::strays(paths);
-        if strays.is_empty() {
+        let untracked = processes::untracked(paths);
+        if untracked.is_empty() {
             break;
         }
-        left.extend(processes::end(&strays, Duration::ZERO));
+        left.extend(processes::end(&untracked, Duration::ZERO));
     }
     if let Some(keeper) = state.and_then(|state| state.keeper) {
         left.extend(processes::end(&[keeper], Duration::ZERO));
@@ -68,7 +68,7 @@ fn remove_dir(dir: &Path) -> Result<()> {
     }
 }
 
-/// The ids of the containers that the cluster's containerd has, or had when it ended.
+/// The IDs of the cluster's containers, also if containerd has exited.
 pub fn container_ids(paths: &ClusterPaths) -> BTreeSet<String> {
     let tasks = paths.run.join("containerd/io.containerd.runtime.v2.task/k8s.io");
     fs::read_dir(tasks)
