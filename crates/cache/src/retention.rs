@@ -325,11 +325,11 @@ fn identity_held(policy: &SnapshotPolicy, resolved: &Resolved) -> Option<String>
         }
     };
     Some(format!(
-        "The requested identity {}@{} differs from {}@{}, which this policy's snapshots use. Backups \
-         keep the existing identity, because a change starts a separate history: restores from this \
-         policy would not find older snapshots, and the next backup would read all files. To change \
-         it: kubectl -n {} annotate snapshotpolicy/{} {}=\"$(date -u +%FT%TZ)\" --overwrite. To keep \
-         it, set spec.identity to the existing identity.",
+        "The requested snapshot identity (username@hostname) {}@{} differs from {}@{}, which this policy's \
+         snapshots use. Backups keep the existing identity, because a change starts a separate history: \
+         restores from this policy would not find older snapshots, and the next backup would read all \
+         files. To change it: kubectl -n {} annotate snapshotpolicy/{} {}=\"$(date -u +%FT%TZ)\" \
+         --overwrite. To keep it, set spec.identity to the existing identity.",
         requested.username,
         requested.hostname,
         named.username,

@@ -223,17 +223,17 @@ reasons! {
         MadeAgainAfterPrune: "Retention pruned a Snapshot with this name and it was recreated, probably by a GitOps \
          controller. The backup does not run ([details](../retention.md#snapshots-managed-by-gitops)). \
          Remove the Snapshot from the applied manifests.",
-        SourceUnreadable: "The backup pod's user cannot read the file named in the condition message. See [mover \
-         permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).",
+        SourceUnreadable: "The backup pod's user cannot read the file named in the condition message. See \
+            [backup pod permissions](../movers.md#privileged-movers) and [`errorHandling`](../sources.md).",
         InvalidPassword: "The repository password is wrong.",
         RepositoryNotInitialized: "The storage location no longer contains a repository.",
         RepositoryReplaced: "The storage location now contains a different repository. Nothing was written.",
         OperationFailed: "The backup engine (kopia or restic) failed. See the condition message and the Job's log.",
-        InvalidWork: "The backup pod rejected its job spec. Check that the operator and mover images have the same \
-         version.",
+        InvalidWork: "The backup pod rejected its job spec. Check that the Helm values image.operator and \
+            image.mover have the same version.",
         Unknown: "The backup pod reported an unrecognized failure class. Upgrade Holdfast.",
-        UnexpectedResult: "The backup pod returned the result of a different operation. Check that the operator and \
-         mover images have the same version.",
+        UnexpectedResult: "The backup pod returned the result of a different operation. Check that the \
+            Helm values image.operator and image.mover have the same version.",
         MoverLeftNoResult: "The backup pod exited without a result, for example because it ran out of memory or lost its \
          node; see the condition message. Any data that it wrote remains in the repository.",
     }
@@ -242,12 +242,13 @@ reasons! {
 reasons! {
     /// Condition reason of a BackupStore.
     StoreReason {
-        Listed: "The last listing of the store completed and its results are recorded.",
-        ReleaseWaits: "The last listing completed, but it would free a large amount of quota, which needs an \
-         administrator's approval.",
-        Suspended: "`spec.suspend` is set, so the store is not listed.",
+        Listed: "The last listing of the BackupStore's bucket completed and its results are recorded.",
+        ReleaseWaits: "The last bucket listing completed, but it would free a large amount of quota, which \
+            needs an administrator's approval.",
+        Suspended: "`spec.suspend` is set, so the BackupStore's bucket is not listed.",
         BadSpec: "The BackupStore's spec is invalid; the condition message has the error.",
         SecretUnusable: "The Secret with the credentials or certificates is missing or lacks a required key.",
-        ListingFailed: "Listing the store failed, and the partial results were discarded. The operator retries.",
+        ListingFailed: "Listing the BackupStore's bucket failed, and the partial results were discarded. \
+            The operator retries.",
     }
 }

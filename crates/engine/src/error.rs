@@ -4,8 +4,8 @@
 use std::fmt;
 use std::path::Path;
 
-pub(crate) const TARGET_ADVICE: &str = "Check that the target volume has free space and is writable by the mover's user, \
-    or restore into an empty volume";
+pub(crate) const TARGET_ADVICE: &str = "Check that the target volume has free space and is writable by the \
+    Job's user, or restore into an empty volume";
 pub(crate) const DAMAGED_ADVICE: &str = "The repository is damaged: restore a different snapshot, or set \
     spec.options.ignoreErrors to recover the readable files";
 
@@ -57,7 +57,7 @@ impl EngineError {
             ErrorClass::Unreachable,
             format!("cannot read the repository directory {}", root.display()),
             cause,
-            "Check that the volume is mounted and readable for the mover's user",
+            "Check that the volume is mounted and readable for the Job's user",
         )
     }
 

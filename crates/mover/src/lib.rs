@@ -116,9 +116,9 @@ fn work() -> ExitCode {
         unique_id: None,
         error: Some(Failure {
             class: FailureClass::OperationFailed,
-            message:
-                "the mover panicked and its result is unknown. Please report this bug with the pod's log"
-                    .to_owned(),
+            message: "the Job's process panicked and its result is unknown. Please report this bug with the \
+                 pod's log"
+                .to_owned(),
         }),
         result: OperationResult::None,
     });

@@ -31,7 +31,7 @@ pub(crate) fn run(
     let now = read_back(&repository.list()?, &found, item)?;
     if !has_requested_state(&now, item) {
         return Err(failed(format!(
-            "the engine reported success, but snapshot {} is still {}; the operation is retried",
+            "the backup engine reported success, but snapshot {} is still {}; the operation is retried",
             now.id,
             if now.pinned { "pinned" } else { "not pinned" }
         )));
@@ -75,8 +75,8 @@ fn find(
         Action::AlreadyGone => None,
         Action::Keep(ResultCode::OtherCluster) => {
             return Err(failed(format!(
-                "snapshot {id} belongs to another cluster and was not changed; pin it from that \
-                 cluster or with the engine's CLI"
+                "snapshot {id} belongs to another cluster and was not changed; pin it from that cluster or \
+                 with the kopia or restic CLI"
             )));
         }
         Action::Keep(

@@ -111,8 +111,8 @@ impl ResultsClient {
             if started.elapsed() + backoff > self.timeout {
                 let seconds = self.timeout.as_secs();
                 return Err(format!(
-                    "cannot post chunk {number} of the snapshot list within {seconds} s: {why}. Check \
-                     that the operator is running and that NetworkPolicies let mover pods reach it"
+                    "cannot post chunk {number} of the snapshot list within {seconds} s: {why}. Check that \
+                     the operator is running and that NetworkPolicies let the Job's pod reach it"
                 ));
             }
             log(&format!("posting chunk {number} failed ({why}); retrying"));

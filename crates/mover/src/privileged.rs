@@ -23,7 +23,7 @@ pub(crate) fn switch_user(settings: &Settings) -> Result<(), Failure> {
     };
     become_user(user).map_err(|cause| {
         let message = format!(
-            "cannot switch to user {user}, the owner of the repository's files: {cause}. The mover \
+            "cannot switch to user {user}, the owner of the repository's files: {cause}. The Job's \
              container must start as root with the SETUID capability"
         );
         failure(FailureClass::OperationFailed, message)

@@ -121,8 +121,8 @@ fn check_copy(replica: &Replica<'_>, listing: &Listing, expected: &[SnapshotInfo
         },
     };
     let message = format!(
-        "the copy is incomplete ({problem}). A concurrent backup can cause this once. If it persists, \
-         replicate to an empty destination"
+        "the repository's copy is incomplete ({problem}). A concurrent backup can cause this once. If it \
+         persists, replicate to an empty destination"
     );
     Err(failure(FailureClass::OperationFailed, message).into())
 }

@@ -249,8 +249,8 @@ fn is_repository(names: &[OsString], to: &Path) -> bool {
 fn prepare(to: &Path, item: &RestoreItem) -> Result<Prepared, Failed> {
     let unwritable = |cause: &io::Error| {
         let message = format!(
-            "cannot write to the target {}: {cause}. Check that the volume is mounted and writable by \
-             the mover's user",
+            "cannot write to the target {}: {cause}. Check that the volume is mounted and writable by the \
+             Job's user",
             to.display()
         );
         Failed::from(failure(FailureClass::OperationFailed, message))

@@ -60,8 +60,8 @@ pub(crate) fn run(
     }
     if let Some(id) = listing.unreadable.first() {
         let message = format!(
-            "the metadata of snapshot {id} is unreadable, and it may belong to this source. Restore it from \
-             a copy of the repository, or remove it with the engine's CLI"
+            "the metadata of snapshot {id} is unreadable, and it may belong to this source. Restore it \
+             from a copy of the repository, or remove it with the kopia or restic CLI"
         );
         return Err(failure(FailureClass::OperationFailed, message).into());
     }

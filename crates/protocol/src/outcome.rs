@@ -239,7 +239,7 @@ pub struct TakenSnapshot {
 #[derive(Debug, thiserror::Error)]
 pub enum OutcomeError {
     /// The text is empty, truncated or not an outcome.
-    #[error("the mover left no readable result ({0})")]
+    #[error("the Job left no readable result ({0})")]
     Malformed(String),
 }
 

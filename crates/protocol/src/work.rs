@@ -420,12 +420,15 @@ pub struct ResultsEndpoint {
 #[derive(Debug, thiserror::Error)]
 pub enum SpecError {
     /// Not JSON of the expected shape; the field is in the text.
-    #[error("cannot parse the job spec: {0}; use operator and mover images from the same release")]
+    #[error(
+        "cannot parse the job spec: {0}; set the Helm values image.operator and image.mover to the \
+        same release"
+    )]
     Malformed(#[from] serde_json::Error),
     /// Unsupported protocol version.
     #[error(
-        "the job spec has version {found} but this mover supports {}; use operator and mover images \
-         from the same release",
+        "the job spec has version {found} but the Job's image supports {}; set the Helm values \
+         image.operator and image.mover to the same release",
         crate::VERSION
     )]
     Version {

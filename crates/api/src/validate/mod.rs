@@ -241,7 +241,7 @@ impl Violations {
     fn check_duration(&mut self, path: &str, text: Option<&str>) {
         let reported = self.0.iter().any(|violation| violation.0.starts_with(path));
         if !reported && text.is_some_and(|text| duration(text).is_none()) {
-            self.add(format!("{path} is too large"));
+            self.add(format!("{path} is too large: use a shorter duration"));
         }
     }
 

@@ -676,7 +676,10 @@ fn overflowing_durations_are_rejected() {
         "spec.parameters.epoch.minDuration",
     ] {
         let spec = serde_json::from_value(with(&base, path, json!("99999999999999999999h"))).unwrap();
-        assert_eq!(repository(&spec), [Violation(format!("{path} is too large"))]);
+        assert_eq!(
+            repository(&spec),
+            [Violation(format!("{path} is too large: use a shorter duration"))]
+        );
     }
 }
 

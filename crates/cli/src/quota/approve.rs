@@ -131,7 +131,8 @@ async fn preview(connection: &Connection, store: &BackupStore, pending: &Pending
         list::<Artifact>(&Api::all(connection.client.clone())).await,
         scope(store),
     ) else {
-        return "Cannot list the affected Artifacts. The totals below come from the BackupStore's status.\n"
+        return "Cannot list the affected quota records (Artifacts). The totals below come from the \
+            BackupStore's status.\n"
             .to_owned();
     };
     let ledger = Ledger::of(artifacts.iter().map(convert::record));
@@ -145,8 +146,8 @@ async fn preview(connection: &Connection, store: &BackupStore, pending: &Pending
                 .collect();
             render::largest(&items)
         }
-        None => "The set of missing artifacts has changed. This approval covers only the set in the \
-         BackupStore's status.\n"
+        None => "The set of backups missing from the bucket has changed. This approval covers only the set \
+            in the BackupStore's status.\n"
             .to_owned(),
     }
 }
@@ -154,9 +155,9 @@ async fn preview(connection: &Connection, store: &BackupStore, pending: &Pending
 /// The confirmation prompt.
 pub fn prompt_text(store: &str, pending: &PendingRelease, now: Timestamp) -> String {
     format!(
-        "The bucket of BackupStore {store} no longer contains {} ({}) ({}, since {}). Approving stops \
-         counting the missing data against quota. If the endpoint, prefix or credentials are wrong, \
-         answer no and fix the BackupStore.",
+        "The bucket of BackupStore {store} no longer contains the data of {} ({}) ({}, since {}). \
+         Approving stops counting the missing data against quota. If the endpoint, prefix or credentials \
+         are wrong, answer no and fix the BackupStore.",
         artifacts(pending.records),
         bytes(pending.bytes),
         pending.reason,

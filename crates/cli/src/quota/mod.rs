@@ -77,11 +77,11 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     }
 }
 
-/// `1 artifact`, `2 artifacts`.
+/// `1 quota record`, `2 quota records`.
 fn artifacts(count: impl Into<u64>) -> String {
     match count.into() {
-        1 => "1 artifact".to_owned(),
-        count => format!("{count} artifacts"),
+        1 => "1 quota record".to_owned(),
+        count => format!("{count} quota records"),
     }
 }
 

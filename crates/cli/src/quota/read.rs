@@ -79,8 +79,8 @@ impl Cluster {
             Ok(all) => Ok(Some(all)),
             Err(error) if RequestInfo::forbidden(&error) => {
                 self.notes.push(
-                    "showing only the totals from ResourceQuota status; details require permission to \
-                     list artifacts, which the ClusterRole holdfast-accountant grants"
+                    "showing only the totals from ResourceQuota status; details require permission to list \
+                     artifacts (quota records), which the ClusterRole holdfast-accountant grants"
                         .to_owned(),
                 );
                 Ok(None)

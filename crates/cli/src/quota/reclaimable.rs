@@ -55,8 +55,9 @@ impl Remedy {
                  held deletions free no quota until they are approved"
             }
             Self::DeleteFromRepository => {
-                "retained or orphaned snapshots: delete them with kopia or restic and request a catalog scan, \
-                 or write the artifacts off"
+                "retained or orphaned snapshots: delete them with kopia or restic and change the \
+                 repository's catalog-scan-requested-at annotation to recount, or exclude the data from \
+                 the quota with `kubectl holdfast quota write-off`"
             }
             Self::ShortenRetention => {
                 "bucket directories with backup data and WAL that restores may need: shorten the driver's \
@@ -64,23 +65,26 @@ impl Remedy {
             }
             Self::DeleteBytesAndWriteOff => {
                 "no Backup references the data, and Holdfast cannot detect its deletion: delete it with \
-                 the driver's tools if it still exists, then write the artifacts off"
+                 the driver's tools if it still exists, then exclude the data from the quota with \
+                 `kubectl holdfast quota write-off`"
             }
             Self::DeleteBackupsAndWriteOff => {
                 "Holdfast cannot detect the deletion of this data: delete the Backups, delete any \
-                 remaining data with the driver's tools, then write the artifacts off"
+                 remaining data with the driver's tools, then exclude the data from the quota with \
+                 `kubectl holdfast quota write-off`"
             }
             Self::WaitForDriver => {
                 "the backup driver is deleting the data; quota is freed once the deletion is confirmed"
             }
             Self::LookAtDriver => {
-                "the backup driver failed to delete the data or did not confirm the deletion: check \
-                 the driver, delete the data, then write the artifacts off"
+                "the backup driver failed to delete the data or did not confirm the deletion: check the \
+                 driver, delete the data, then exclude the data from the quota with `kubectl holdfast \
+                 quota write-off`"
             }
             Self::DeleteBytes => {
-                "the Backups are deleted but the driver keeps their data: delete the data from the \
-                 bucket (quota is freed after two complete listings; a large release needs approval), \
-                 or write the artifacts off"
+                "the Backups are deleted but the driver keeps their data: delete the data from the bucket \
+                 (quota is freed after two complete listings; freeing a large amount needs approval), or \
+                 exclude the data from the quota with `kubectl holdfast quota write-off`"
             }
             Self::DeleteBackups => "delete the Backups; the backup driver then deletes their data",
             Self::DeleteBackupsAndBytes => {

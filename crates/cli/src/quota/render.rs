@@ -33,8 +33,8 @@ pub fn text(report: &Report, only: Option<&str>, now: Timestamp, style: Style) -
     }
     for store in report.stores.iter().filter(|store| store.waiting_records > 0) {
         text.push_str(&format!(
-            "\n{} the bucket of BackupStore {} no longer contains {} ({}). An administrator must \
-             approve freeing this quota:\n    {}\n",
+            "\n{} the bucket of BackupStore {} no longer contains the data of {} ({}). An administrator \
+             must approve freeing this quota:\n    {}\n",
             style.waits("waiting:"),
             store.name,
             artifacts(store.waiting_records),
@@ -127,7 +127,7 @@ fn details(namespace: &Namespace, style: Style) -> String {
             "inherited from deleted namespaces (included above)",
             bytes(parts.stranded),
         ),
-        ("artifacts of unknown size", parts.unreported.to_string()),
+        ("backups of unknown size", parts.unreported.to_string()),
         (
             "running backups (not included in usage)",
             parts.in_flight.to_string(),

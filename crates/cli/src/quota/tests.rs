@@ -298,7 +298,7 @@ fn write_off_accepts_only_unreferenced_artifacts() {
     assert_eq!(plan.already, [("etcd-4".to_owned(), State::Released)]);
     let prompt_text = write_off::prompt_text(&plan.write);
     for part in [
-        "2 artifacts",
+        "2 quota records",
         "30.0 MiB and 1 of unknown size",
         "tenant-a",
         "not deleted",
@@ -313,7 +313,7 @@ fn write_off_accepts_only_unreferenced_artifacts() {
         plan.rejected
     );
     assert!(
-        plan.rejected[1].contains("Artifact etcd-9 not found"),
+        plan.rejected[1].contains("quota record etcd-9 not found"),
         "{:?}",
         plan.rejected
     );
@@ -344,7 +344,7 @@ fn missing_permission_error_names_verb_resource_and_role() {
         plural: "artifacts",
         subresource: Some("status"),
     };
-    let text = permissions::missing("write off the Artifact", "etcd-2", permission);
+    let text = permissions::missing("write off the quota record", "etcd-2", permission);
     assert!(
         text.contains("the verb patch on artifacts.ledger.backups.cozystack.io/status etcd-2"),
         "{text}"
@@ -363,7 +363,7 @@ fn approval_prompt_explains_consequences() {
     };
     let text = approve::prompt_text("shared", &pending, at(60));
     for part in [
-        "12 artifacts (2.0 KiB)",
+        "12 quota records (2.0 KiB)",
         "ManyRecords, since 60 s ago",
         "answer no",
     ] {

@@ -126,7 +126,7 @@ pub fn plan(ledger: &Ledger, requested: &[String], username: &str, now: Timestam
         match write_off(ledger, name, username, now) {
             WriteOff::Done(Change::Write(record)) => plan.write.push(*record),
             WriteOff::Done(Change::Remove { name, .. }) => plan.rejected.push(format!(
-                "internal error: the write-off would delete Artifact {name}"
+                "internal error: the write-off would delete the quota record (Artifact) {name}"
             )),
             WriteOff::Already(state) => plan.already.push((name.clone(), state)),
             WriteOff::Rejected(message) => plan.rejected.push(message),
@@ -163,7 +163,8 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     });
     plan.rejected.extend(without_status.map(|object| {
         format!(
-            "Artifact {} has no status yet: try again in a moment",
+            "the quota record (Artifact) {} has no status yet, so it cannot be excluded from the quota: \
+             try again in a moment",
             object.metadata.name.as_deref().unwrap_or_default()
         )
     }));
@@ -178,7 +179,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
         for record in &plan.write {
             permissions::require_permissions(
                 connection,
-                "write off the Artifact",
+                "write off the quota record",
                 &record.name,
                 &PERMISSIONS,
             )
@@ -288,7 +289,7 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
         object.and_then(|object| object.status.as_ref()),
     ) else {
         return Err(anyhow!(
-            "the Artifact has no status or resourceVersion; run the command again"
+            "the quota record (Artifact) has no status or resourceVersion; run the command again"
         ));
     };
     let Some(status) = merge_patch(before, &written_off_status(before, record)) else {
@@ -311,7 +312,8 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
     {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 409 => Err(anyhow!(
-            "the Artifact changed after it was displayed; review it and run the command again"
+            "the quota record (Artifact) changed after it was displayed; review it and run the command \
+             again"
         )),
         Err(error) => Err(requested.failed(error)),
     }
@@ -319,7 +321,7 @@ async fn write(api: &Api<Artifact>, object: Option<&Artifact>, record: &Record) 
 
 fn after(output: &JsonOutput, style: Style) -> String {
     if output.written_off.is_empty() && output.already.is_empty() {
-        return "No Artifact matches the selectors.\n".to_owned();
+        return "No quota record (Artifact) matches the selectors.\n".to_owned();
     }
     let mut text = String::new();
     if !output.written_off.is_empty() {

@@ -73,7 +73,8 @@ pub fn mass_deletion(keys: AnnotationKeys<'_>, repository: &RepositoryPlan) -> O
         return Some(match threshold {
             0 => "Mass-deletion protection is disabled: the threshold is 0.".to_owned(),
             _ => format!(
-                "{} pending deletions, threshold {threshold}; nothing is held.",
+                "{} pending deletions, threshold {threshold}; nothing is held for approval by \
+                 mass-deletion protection.",
                 repository.count
             ),
         });
@@ -225,7 +226,7 @@ fn orphaned(keys: AnnotationKeys<'_>, reason: OrphanReason) -> String {
 /// Condition and event message for a deleted Snapshot whose data is retained.
 #[must_use]
 pub fn retained(member: &MemberFacts, reason: RetainReason) -> String {
-    let next_step = "The next catalog scan of the repository lists it as origin: discovered";
+    let next_step = "The next repository scan lists it as a Snapshot with origin: discovered";
     match reason {
         RetainReason::ScheduleDelete => {
             let schedule = match member.owner {

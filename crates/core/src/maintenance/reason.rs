@@ -250,7 +250,7 @@ impl Reason {
                  repository's DeletedSnapshotsReappeared condition."
             }
             Self::SecondLookDue => {
-                "A scan is about to verify that recently deleted snapshots have not reappeared. \
+                "A repository scan is about to verify that recently deleted snapshots have not reappeared. \
                  Maintenance that reclaims space waits a few minutes for the scan."
             }
             Self::DeletionsRunning => {

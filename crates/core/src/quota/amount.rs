@@ -17,7 +17,7 @@ pub enum AmountError {
     #[error("{0:?} is negative: a limit must be zero or greater")]
     Negative(String),
     /// The value is not an integer.
-    #[error("{0:?} is not a whole number of bytes or artifacts: use a value without a fraction")]
+    #[error("{0:?} is not a whole number of bytes or backups: use a value without a fraction")]
     Fraction(String),
     /// The value exceeds the maximum of a ResourceQuota.
     #[error("{0:?} is too large for a ResourceQuota: use at most 8Pi")]

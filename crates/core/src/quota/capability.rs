@@ -162,8 +162,8 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::Listing,
         },
         deadline_seconds: None,
-        evidence: "deleting a Backup keeps the data; the archive name is generated in the pod and never \
-         recorded; nothing is pruned",
+        evidence: "the Altinity driver keeps the data when a Backup is deleted; the archive name is \
+            generated in the pod and never recorded; nothing is pruned",
     },
     BuiltIn {
         kind: "CNPG",
@@ -176,8 +176,8 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::OperatorCr,
         },
         deadline_seconds: Some(30 * 60),
-        evidence: "deleting a Backup deletes only the CNPG Backup object; base backups and WAL stay until the \
-         retention window prunes them; WAL archiving is continuous",
+        evidence: "the CNPG driver deletes only its own Backup object when a Backup is deleted; base \
+            backups and WAL stay until the retention window prunes them; WAL archiving is continuous",
     },
     BuiltIn {
         kind: "Etcd",
@@ -190,7 +190,8 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::Listing,
         },
         deadline_seconds: Some(20 * 60),
-        evidence: "deleting a Backup keeps the data; the agent reports size and checksum; nothing is pruned",
+        evidence: "the Etcd driver keeps the data when a Backup is deleted; its agent reports size and \
+            checksum; nothing is pruned",
     },
     BuiltIn {
         kind: "FoundationDB",
@@ -203,8 +204,8 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::No,
         },
         deadline_seconds: Some(45 * 60),
-        evidence: "deleting a Backup keeps the data; the agent streams continuously; each run starts a new \
-                   stream, unless the strategy sets a fixed backup name",
+        evidence: "the FoundationDB driver keeps the data when a Backup is deleted; its agent streams \
+            continuously; each run starts a new stream, unless the strategy sets a fixed backup name",
     },
     BuiltIn {
         kind: "Job",
@@ -217,8 +218,8 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::No,
         },
         deadline_seconds: None,
-        evidence: "deleting a Backup keeps the data; the script's output is not recorded, nor whether it \
-         overwrites earlier output",
+        evidence: "the Job driver keeps the data when a Backup is deleted; the backup script's output is \
+            not recorded, nor whether it overwrites earlier output",
     },
     BuiltIn {
         kind: "MariaDB",
@@ -231,8 +232,8 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::Listing,
         },
         deadline_seconds: Some(30 * 60),
-        evidence: "deleting a Backup keeps the data; the next run prunes by age (default 30 days); each run \
-         writes one file, whose name is not recorded",
+        evidence: "the MariaDB driver keeps the data when a Backup is deleted; its next backup run prunes \
+            old files by age (default 30 days); each run writes one file, whose name is not recorded",
     },
     BuiltIn {
         kind: "MongoDB",
@@ -245,8 +246,8 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::OperatorCr,
         },
         deadline_seconds: Some(30 * 60),
-        evidence: "deleting a Backup keeps the data; on-demand backups are never pruned; oplog archiving is \
-         continuous",
+        evidence: "the MongoDB driver keeps the data when a Backup is deleted; on-demand backups are never \
+            pruned; oplog archiving is continuous",
     },
     BuiltIn {
         kind: "Velero",
@@ -259,26 +260,30 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::OperatorCr,
         },
         deadline_seconds: None,
-        evidence: "deleting a Backup creates a DeleteBackupRequest, which may fail permanently; a shared \
-         repository frees space only during later maintenance; DataUploads report sizes",
+        evidence: "when a Backup is deleted, the Velero driver creates a DeleteBackupRequest, which may \
+            fail permanently; a shared repository frees space only during later maintenance; DataUploads \
+            report sizes",
     },
     BuiltIn {
         kind: "Kafka",
         capabilities: CLEANUP_JOB,
         deadline_seconds: None,
-        evidence: "each run writes its own object; deleting a Backup runs a cleanup Job, which can be skipped",
+        evidence: "the backup driver writes one bucket object per backup; deleting a Backup runs a cleanup \
+            Job, which can be skipped",
     },
     BuiltIn {
         kind: "Rabbitmq",
         capabilities: CLEANUP_JOB,
         deadline_seconds: None,
-        evidence: "each run writes its own object; deleting a Backup runs a cleanup Job, which can be skipped",
+        evidence: "the backup driver writes one bucket object per backup; deleting a Backup runs a cleanup \
+            Job, which can be skipped",
     },
     BuiltIn {
         kind: "Redis",
         capabilities: CLEANUP_JOB,
         deadline_seconds: None,
-        evidence: "each run writes its own object; deleting a Backup runs a cleanup Job, which can be skipped",
+        evidence: "the backup driver writes one bucket object per backup; deleting a Backup runs a cleanup \
+            Job, which can be skipped",
     },
     BuiltIn {
         kind: "Bucket",
@@ -291,7 +296,7 @@ pub const KNOWN_DRIVERS: &[BuiltIn] = &[
             enumerable: Enumerable::No,
         },
         deadline_seconds: None,
-        evidence: "deleting a Backup keeps the data",
+        evidence: "the Bucket driver keeps the data when a Backup is deleted",
     },
 ];
 

@@ -112,11 +112,12 @@ impl Reason {
             Self::BackupSeen => "the data is referenced by a Backup and counts against the quota",
             Self::SnapshotSeen => "the data belongs to a Snapshot and counts against the quota",
             Self::SnapshotRetained => {
-                "no Snapshot manages the data, but it counts against the quota until a catalog scan shows \
-                 that it is no longer in the repository"
+                "no Snapshot manages the data, but it counts against the quota until a repository scan \
+                 shows that it is no longer there"
             }
             Self::ChargedElsewhere => {
-                "another Artifact counts this snapshot, usually because pinning changed its ID"
+                "another quota record (Artifact) counts this snapshot against the quota, usually because \
+                 pinning changed its ID"
             }
             Self::DeletionRequested => {
                 "the last Backup was deleted; the data counts against the quota until the backup \
@@ -160,14 +161,18 @@ impl Reason {
                  data, then free the quota with `kubectl holdfast quota write-off`"
             }
             Self::FailedRun => {
-                "the BackupJob failed or timed out after it started and may have left data; it counts \
-                 as a backup until a BackupStore lists its storage, and then only its bytes count"
+                "the BackupJob failed or timed out after it started and may have left data; it counts as \
+                 one backup against the namespace's backup quota until a BackupStore lists the bucket; \
+                 then only the bytes found count"
             }
             Self::MeasuredPrefix => {
                 "this bucket directory holds data that no Backup names by key, such as WAL; it counts \
-                 against the size limit and may be needed by current backups"
+                 against the quota's size limit and may be needed by current backups"
             }
-            Self::Superseded => "any data of this BackupJob is now counted by other Artifacts",
+            Self::Superseded => {
+                "any data of this BackupJob is now counted against the quota by other quota records \
+                 (Artifacts)"
+            }
             Self::Reappeared => {
                 "a bucket listing found data that was considered deleted, so it counts against the quota \
              again"
@@ -180,8 +185,8 @@ impl Reason {
             }
             Self::WrittenOff => "an administrator excluded this data from the quota",
             Self::NewerVersion => {
-                "this Artifact was written by a newer version of Holdfast; it counts against the quota \
-             and is not modified"
+                "this quota record was written by a newer version of Holdfast; it counts against the quota \
+                 and is not modified"
             }
         }
     }

@@ -433,7 +433,7 @@ pub enum WriteOff {
 pub fn write_off(ledger: &Ledger, name: &str, user: &str, now: Timestamp) -> WriteOff {
     let Some(record) = ledger.get(name) else {
         return WriteOff::Rejected(format!(
-            "Artifact {name} not found: check the name with `kubectl get artifacts`"
+            "quota record {name} not found: check the name with `kubectl get artifacts`"
         ));
     };
     match record.state {
@@ -447,16 +447,16 @@ pub fn write_off(ledger: &Ledger, name: &str, user: &str, now: Timestamp) -> Wri
         }))),
         State::Released | State::WrittenOff => WriteOff::Already(record.state),
         State::Attributed if record.is_snapshot() => WriteOff::Rejected(format!(
-            "Artifact {name} is still referenced by a Snapshot: delete the Snapshot first"
+            "quota record {name} is still referenced by a Snapshot: delete the Snapshot first"
         )),
         State::Attributed => WriteOff::Rejected(format!(
-            "Artifact {name} is still referenced by a Backup: delete the Backup first"
+            "quota record {name} is still referenced by a Backup: delete the Backup first"
         )),
         State::InFlight => WriteOff::Rejected(format!(
-            "Artifact {name} tracks a running backup: wait until the backup finishes"
+            "quota record {name} tracks a running backup: wait until the backup finishes"
         )),
         State::Unknown => WriteOff::Rejected(format!(
-            "Artifact {name} was written by a newer version of Holdfast: upgrade Holdfast"
+            "quota record {name} was written by a newer version of Holdfast: upgrade Holdfast"
         )),
     }
 }

@@ -348,13 +348,14 @@ impl Reason {
             Self::AmbiguousIdentity => (
                 "AmbiguousIdentity",
                 Failed,
-                "The identity has snapshots of several paths. Name one in `spec.source.identity.sourcePath`.",
+                "The source identity (username and hostname) has snapshots of several paths. Name one in \
+                 `spec.source.identity.sourcePath`.",
             ),
             Self::IdentityNotAllowed => (
                 "IdentityNotAllowed",
                 Failed,
-                "The identity belongs to another namespace. In a ClusterRepository, the hostname \
-                 identifies the namespace that owns a snapshot.",
+                "The source identity (username and hostname) belongs to another namespace. In a \
+                 ClusterRepository, the hostname identifies the namespace that owns a snapshot.",
             ),
             Self::TargetExists => (
                 "TargetExists",

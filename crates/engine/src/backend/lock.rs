@@ -9,7 +9,7 @@ use std::path::Path;
 /// without lock support.
 pub(crate) fn creation(context: &str, at: &Path) -> Result<File, EngineError> {
     let unwritable = |cause: io::Error| {
-        let advice = "Check that the volume is mounted and writable for the mover's user";
+        let advice = "Check that the volume is mounted and writable for the Job's user";
         EngineError::new(ErrorClass::Unreachable, context, cause, advice)
     };
     fs::create_dir_all(at).map_err(unwritable)?;

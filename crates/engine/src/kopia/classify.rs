@@ -164,11 +164,10 @@ fn advice(class: ErrorClass) -> &'static str {
         }
         ErrorClass::CredentialsRefused => auth::ADVICE,
         ErrorClass::Unreachable => {
-            "Check that the storage is mounted or reachable, writable for the mover's user and not full"
+            "Check that the storage is mounted or reachable, writable for the Job's user and not full"
         }
         ErrorClass::SourceUnreadable => {
-            "No snapshot was saved. Check that the source volume is mounted and readable by the \
-             mover's user"
+            "No snapshot was saved. Check that the source volume is mounted and readable by the Job's user"
         }
         ErrorClass::TargetUnwritable => TARGET_ADVICE,
         ErrorClass::Damaged => DAMAGED_ADVICE,

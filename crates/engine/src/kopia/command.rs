@@ -51,7 +51,8 @@ pub(super) fn find() -> Result<PathBuf, EngineError> {
             ErrorClass::Failed,
             "cannot run kopia",
             why,
-            "Use this release's mover image, or set KOPIA_BIN to the kopia binary",
+            "Set the Helm value image.mover to this Holdfast release's image, or set KOPIA_BIN to the \
+             kopia binary",
         )
     };
     if let Some(configured) = env::var_os(BINARY_VARIABLE).filter(|name| !name.is_empty()) {
@@ -190,7 +191,7 @@ impl Session {
         cache: Option<PathBuf>,
     ) -> Result<Self, EngineError> {
         let failed = |cause: io::Error| {
-            let advice = "The mover needs a writable temporary directory";
+            let advice = "Check that the Job's pod has a writable temporary directory";
             EngineError::new(ErrorClass::Failed, "cannot run kopia", cause, advice)
         };
         let home = tempfile::Builder::new().prefix("holdfast-kopia-").tempdir();
@@ -298,7 +299,8 @@ impl Session {
     /// may have taken effect.
     pub(super) fn run(&self, call: &Call<'_>) -> Result<Output, EngineError> {
         let run_error = |cause: io::Error| {
-            let advice = "Use this release's mover image, or set KOPIA_BIN to the kopia binary";
+            let advice = "Set the Helm value image.mover to this Holdfast release's image, or set \
+                KOPIA_BIN to the kopia binary";
             let why = format!("cannot run {} ({cause})", self.binary.display());
             EngineError::new(ErrorClass::Failed, call.context, why, advice)
         };

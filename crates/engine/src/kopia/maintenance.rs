@@ -72,7 +72,8 @@ pub(super) fn total(stdout: &str) -> Option<u64> {
 
 pub(super) fn unexpected_output(context: &str, command: &str) -> EngineError {
     let why = format!("unexpected output from `kopia {command}`");
-    let advice = "Use the kopia version of this release's mover image";
+    let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to this \
+        Holdfast release's image";
     EngineError::new(ErrorClass::Failed, context, why, advice)
 }
 
@@ -161,7 +162,8 @@ impl Connection {
         let (wanted, info) = (maintainer.unwrap_or(CLIENT_NAME), self.info(CONTEXT)?);
         if info.owner != wanted {
             let why = format!("the maintenance owner is {}, not {wanted}", info.owner);
-            let advice = "Stop maintenance on the other client, then take over ownership";
+            let advice = "Stop maintenance on the other client, then set spec.ownership.takeoverPolicy: \
+                Force on the Maintenance";
             return Err(EngineError::new(ErrorClass::Failed, CONTEXT, why, advice));
         }
         self.check_no_foreign_objects(CONTEXT, info.list_parallelism)?;

@@ -345,7 +345,8 @@ impl Connection {
         let status: Status = output::parse(context, &result.stdout)?;
         if status.unique_id.is_empty() {
             let why = "kopia reported no unique id";
-            let advice = "Use the kopia version of this release's mover image";
+            let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
+                this Holdfast release's image";
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         }
         Ok(status)
@@ -418,7 +419,7 @@ impl Connection {
         Err(EngineError::new(
             ErrorClass::Unreachable,
             context,
-            format!("the indexes are empty although {packs} packs exist"),
+            format!("the repository's indexes are empty although {packs} data files (packs) exist"),
             "Check that the storage is fully mounted, or restore the index directory `x` from a copy",
         ))
     }
@@ -431,8 +432,8 @@ impl Connection {
     ) -> Result<SnapshotInfo, EngineError> {
         let context = format!("the backup for {} failed", request.snapshot_uid);
         let unreadable = |why: String| {
-            let advice = "No snapshot was saved. Check that the source volume is mounted and readable by the \
-                 mover's user";
+            let advice = "No snapshot was saved. Check that the source volume is mounted and readable by \
+                the Job's user";
             EngineError::new(ErrorClass::SourceUnreadable, &context, why, advice)
         };
         let displayed = request.read_from.display();
@@ -471,7 +472,8 @@ impl Connection {
                 "kopia returned a snapshot that does not match the request ({})",
                 created.id
             );
-            let advice = "Use the kopia version of this release's mover image";
+            let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
+                this Holdfast release's image";
             return Err(EngineError::new(ErrorClass::Failed, &context, why, advice));
         }
         self.read_back(&context, source, &created.id)

@@ -186,7 +186,8 @@ pub(super) fn parse<T: DeserializeOwned>(context: &str, stdout: &[u8]) -> Result
             ErrorClass::Failed,
             context,
             why,
-            "Use the kopia version of this release's mover image",
+            "The Job's kopia version may be unsupported: set the Helm value image.mover to this Holdfast \
+             release's image",
         )
     })
 }
@@ -201,7 +202,8 @@ pub(super) fn listing(context: &str, stdout: &[u8], stderr: &str) -> Result<List
     for row in parse::<Vec<Value>>(context, stdout)? {
         let Some(id) = row.get("id").and_then(Value::as_str).map(str::to_owned) else {
             let why = "a listed snapshot has no id";
-            let advice = "Use the kopia version of this release's mover image";
+            let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to \
+                this Holdfast release's image";
             return Err(EngineError::new(ErrorClass::Failed, context, why, advice));
         };
         match serde_json::from_value::<Manifest>(row) {

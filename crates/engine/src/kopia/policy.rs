@@ -233,7 +233,8 @@ fn effective(
         policies.len(),
         sources.len()
     );
-    let advice = "Use the kopia version of this release's mover image";
+    let advice = "The Job's kopia version may be unsupported: set the Helm value image.mover to this \
+        Holdfast release's image";
     Err(EngineError::new(ErrorClass::Failed, context, why, advice))
 }
 

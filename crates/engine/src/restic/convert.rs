@@ -64,8 +64,8 @@ pub(super) fn failed(context: &str, error: &RusticError) -> EngineError {
     let advice = if class == ErrorClass::CredentialsRefused {
         auth::ADVICE
     } else {
-        "Check that the repository's bucket exists, or that its volume is mounted, writable by the \
-         mover's user and not full"
+        "Check that the repository's bucket exists, or that its volume is mounted, writable by the Job's \
+         user and not full"
     };
     EngineError::new(class, context, reason(error), advice)
 }

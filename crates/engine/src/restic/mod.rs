@@ -116,7 +116,7 @@ impl Engine for Restic {
                 return Err(EngineError::new(
                     ErrorClass::Failed,
                     CONTEXT,
-                    "it has no key files",
+                    "the repository has no key files",
                     "Restore the `keys` directory from a copy of the repository",
                 ));
             }
@@ -273,8 +273,8 @@ impl Connection {
                 ErrorClass::SourceUnreadable,
                 &context,
                 why,
-                "No snapshot was saved. Check that the source volume is mounted and readable by the \
-                 mover's user",
+                "No snapshot was saved. Check that the source volume is mounted and readable by the Job's \
+                 user",
             )
         };
         let displayed = request.read_from.display();

@@ -89,7 +89,7 @@ fn classify(operation: &Operation) -> (&'static str, Option<lock::Operation>) {
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
     /// The mover's input exceeds the size limit of its pod annotation. Holds the size in bytes.
-    #[error("the mover input is {0} bytes, but the limit is {WORK_LIMIT}; reduce the batch size")]
+    #[error("the Job's input is {0} bytes, but the limit is {WORK_LIMIT}; reduce the batch size")]
     TooLarge(usize),
     /// Serialization failed.
     #[error("cannot serialize the Job: {0}")]

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 /// Message for a result that does not belong to the requested operation.
 pub const UNEXPECTED_RESULT: &str = "The Job returned a result for a different operation. Check that the \
-    operator and mover images have the same version.";
+    Helm values image.operator and image.mover have the same version.";
 
 /// A pod that takes longer to start is reported.
 const USUAL_STARTUP: SignedDuration = SignedDuration::from_secs(20);

@@ -88,7 +88,8 @@ impl CsiCopy {
         };
         if source["spec"]["volumeMode"] == "Block" {
             let message = format!(
-                "PVC {} is a raw block volume, which cannot be backed up.",
+                "PVC {} is a raw block volume, which cannot be backed up. Use a PVC with volumeMode: \
+                 Filesystem.",
                 self.pvc
             );
             return Err(blocked(Reason::CopyMethodUnsupported, message));

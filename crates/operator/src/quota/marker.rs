@@ -127,17 +127,18 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
     match integrity {
         Integrity::FirstStart | Integrity::Intact => {}
         Integrity::Interrupted => {
-            let note = "Holdfast stopped before it had created an Artifact for every existing Backup, and \
-                        continues now. Backups that had no Artifact and were deleted in the meantime do not \
-                        count against the backup quota. Configure a BackupStore to charge any data they left";
+            let note = "Holdfast stopped before it had created a quota record (Artifact) for every \
+                existing Backup, and continues now. Backups that had no record and were deleted in the \
+                meantime do not count against the backup quota. Configure a BackupStore to charge any \
+                data they left";
             report_loss(ctx, uid, "FirstStartInterrupted", note).await;
         }
         Integrity::PartlyLost { missing } => {
             let note = format!(
-                "{missing} Artifact objects were deleted while Holdfast had no leader, so backup \
-                 quota usage may be too low. Existing Backups are counted again, but data left by \
-                 deleted Backups is not. Check the audit log for deletions of artifacts; routine \
-                 cleanup just before the last leader stopped can also cause this warning"
+                "{missing} quota records (Artifact objects) were deleted while Holdfast had no leader, so \
+                 backup quota usage may be too low. Existing Backups are counted again, but data left by \
+                 deleted Backups is not. Check the audit log for deletions of artifacts; routine cleanup \
+                 just before the last leader stopped can also cause this warning"
             );
             ctx.metrics.quota.missing(missing);
             report_loss(ctx, uid, "RecordsMissing", &note).await;
@@ -145,9 +146,9 @@ pub async fn compare(ctx: &QuotaContext) -> Result<Integrity, Error> {
         }
         Integrity::Lost { records } => {
             let note = format!(
-                "All {records} Artifact objects were lost, so backup quota usage may be too low. \
-                 Existing Backups are counted again, but data left by deleted Backups is not. Check \
-                 the audit log for deletions of artifacts or their CRD"
+                "All {records} quota records (Artifact objects) were lost, so backup quota usage may be \
+                 too low. Existing Backups are counted again, but data left by deleted Backups is not. \
+                 Check the audit log for deletions of artifacts or their CRD"
             );
             ctx.metrics.quota.rebuilt();
             report_loss(ctx, uid, "LedgerRebuilt", &note).await;

@@ -341,7 +341,7 @@ impl Rejection {
     fn no_token() -> Self {
         Self(
             StatusCode::UNAUTHORIZED,
-            "no token: send `Authorization: Bearer` with the mover's projected token".into(),
+            "no token: send `Authorization: Bearer` with the Job's projected ServiceAccount token".into(),
         )
     }
 

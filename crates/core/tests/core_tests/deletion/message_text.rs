@@ -183,7 +183,7 @@ fn repository_without_hold_reports_count_or_disabled() {
     let message_for = |queue: &DeletionQueue| mass_deletion(KEYS, &decide(queue).repositories[0]);
     assert_eq!(
         message_for(&queue(members(4, 0))).as_deref(),
-        Some("4 pending deletions, threshold 10; nothing is held.")
+        Some("4 pending deletions, threshold 10; nothing is held for approval by mass-deletion protection.")
     );
     assert_eq!(
         message_for(&queue_with_threshold(0, members(4, 0))).as_deref(),

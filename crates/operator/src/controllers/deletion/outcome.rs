@@ -49,8 +49,8 @@ pub fn interpret(members: usize, unique_id: &str, output: &Output) -> JobOutcome
         return JobOutcome::Repository {
             reason: failure.map_or_else(|| "NoResult".to_owned(), |f| format!("{:?}", f.class)),
             message: error.unwrap_or_else(|| {
-                "The delete Job did not report one result per snapshot, so no deletion is confirmed. \
-                 Check that the operator and mover images have the same version."
+                "The delete Job did not report one result per snapshot, so no deletion is confirmed. Check \
+                 that the Helm values image.operator and image.mover have the same version."
                     .to_owned()
             }),
         };

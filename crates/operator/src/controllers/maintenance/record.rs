@@ -119,7 +119,7 @@ pub fn apply(
                     )
                 }
                 RunResult::NotOwner(owner) => {
-                    format!("Skipped: {owner} is the repository's maintenance owner.")
+                    format!("Maintenance was skipped: {owner} is the repository's maintenance owner.")
                 }
                 RunResult::Failed(_, cause) => cause.clone(),
             },

@@ -145,7 +145,7 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision,
             SOURCE_SHRANK,
             false,
             "NoExemption",
-            "No Snapshot is kept because of its size.",
+            "No drop in backup size exempts a Snapshot from retention.",
         );
     }
     if let Some(message) = &decision.identity_held {

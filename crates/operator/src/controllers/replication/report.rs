@@ -133,7 +133,12 @@ pub async fn write(
 ) -> Result<(), Error> {
     let mut status = replication.status.clone().unwrap_or_default();
     let (phase, state, reason, message): (_, _, &str, &str) = match (activity, &status.last_run) {
-        (Activity::Suspended, _) => ("Suspended", State::Suspended, "Suspended", "spec.suspend is set."),
+        (Activity::Suspended, _) => (
+            "Suspended",
+            State::Suspended,
+            "Suspended",
+            "Replication is paused because spec.suspend is set. Unset it to resume.",
+        ),
         (Activity::Blocked(Blocked { reason, message }), _) => match *reason {
             "InvalidSpec" | "InvalidSchedule" | "NamespaceNotAllowed" => {
                 ("Failed", State::Stalled, *reason, message)
@@ -145,7 +150,7 @@ pub async fn write(
             "Pending",
             State::Ready,
             "Scheduled",
-            "Waiting for the scheduled time.",
+            "Waiting for the first scheduled replication.",
         ),
         (Activity::Scheduled(_), Some(run)) if run.failures > 0 => {
             ("Failed", State::Stalled, &run.reason, &run.message)

@@ -82,7 +82,11 @@ async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> 
     };
     if let Some(earlier) = unresolved_error(view, reason) {
         reason = earlier;
-        message.insert_str(0, "The last connection was rejected and cannot be retried. ");
+        message.insert_str(
+            0,
+            "The last connection to the backup repository was rejected (see the condition's reason), and \
+             the Job that retries it cannot start until this error is fixed: ",
+        );
     }
     report::write(ctx, facts, reason, &message, now, |_| {}).await?;
     Ok(POLL)

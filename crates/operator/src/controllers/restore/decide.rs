@@ -242,8 +242,8 @@ fn query_result(facts: &Facts, query: &Query, job: &MoverJob, now: Timestamp) ->
     if !paths.is_empty() {
         let paths = paths.join(", ");
         let message = format!(
-            "The identity has snapshots of several paths: {paths}. Create a new Restore that sets \
-             spec.source.identity.sourcePath."
+            "The source identity (username and hostname) has snapshots of several paths: {paths}. Create a \
+             new Restore that sets spec.source.identity.sourcePath."
         );
         return Step::Fail(Reason::AmbiguousIdentity, message);
     }

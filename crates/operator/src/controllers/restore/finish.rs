@@ -138,7 +138,10 @@ pub async fn rebind(
         return end(ctx, facts, Reason::RestoreFailed, &message, now).await;
     };
     if reference.uid.as_deref() != Some(prime.uid.as_str()) {
-        let message = format!("The restored PersistentVolume {volume} is now bound to an unrelated PVC.");
+        let message = format!(
+            "The restored PersistentVolume {volume} is now bound to an unrelated PVC. \
+            Re-create the target PVC to restore again."
+        );
         return end(ctx, facts, Reason::PopulateHijacked, &message, now).await;
     }
     let patch = json!({ "spec": { "claimRef": {

@@ -162,7 +162,7 @@ fn report_flags(
                 kind,
                 false,
                 "Resolved",
-                "The problem is resolved.",
+                "The problem that this condition reported is resolved.",
                 generation,
                 now,
             );

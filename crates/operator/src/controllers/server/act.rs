@@ -37,7 +37,8 @@ pub async fn apply(ctx: &Context, view: &RepositoryView, plan: Plan<'_>) -> Resu
     let ui = Ui::new(ctx, view, namespace);
     let view = status::update(ctx, view, |status| status.server = Some(ui.status(server))).await?;
     if !plan.deploy {
-        let message = "spec.server is not applied. Set the Helm value features.kopiaUi.enabled: true.";
+        let message = "spec.server is not applied, because the kopia web UI is disabled. Set the Helm \
+            value features.kopiaUi.enabled: true.";
         report(ctx, &view, server, Some(Blocked::new("FeatureDisabled", message))).await?;
         return Ok(Next::Settled);
     }
@@ -65,7 +66,8 @@ async fn deploy(ui: &Ui<'_>, server: &Server) -> Checked<bool> {
     if view.unique_id().is_none() || view.spec.suspend || !view.spec_errors.is_empty() {
         return Err(blocked(
             "RepositoryNotReady",
-            "The repository is invalid, suspended or not connected yet.",
+            "Cannot start the web UI: the repository is invalid, suspended or not connected yet. Check its \
+             conditions.",
         ));
     }
     if let Some(name) = view.pvc_name()

@@ -82,7 +82,7 @@ pub async fn apply(
         Step::Done {
             status_restored: true,
         } => {
-            let (reason, message) = ("StatusFound", "The status has been restored.");
+            let (reason, message) = ("StatusFound", "The Snapshot's lost status has been restored.");
             update_conditions(ctx, view, now, |c| c.set(STATUS_LOST, false, reason, message)).await?;
         }
         Step::StatusLost => {

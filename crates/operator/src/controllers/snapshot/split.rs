@@ -65,7 +65,8 @@ pub async fn reconcile(ctx: &Context, view: &SnapshotView) -> Result<bool, Start
         .update(view, json!({ "spec": { "pvc": pvc, "repository": repository } }))
         .await?;
     let note = format!(
-        "This Snapshot backs up {first}. Created {} more with the label {}={}.",
+        "This Snapshot backs up {first}. Created {} more Snapshots for the policy's other sources and \
+         repositories, with the label {}={}.",
         others.len(),
         names::REQUESTED_BY_LABEL,
         view.uid()

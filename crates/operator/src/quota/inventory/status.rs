@@ -188,9 +188,9 @@ fn set_listed(status: &mut BackupStoreStatus, generation: Option<i64>, now: Time
         Some(pending) => (
             StoreReason::ReleaseWaits,
             format!(
-                "{} artifacts ({}) were missing from two consecutive bucket listings ({}) but \
-                 still count against quota. If the data was deleted on purpose, run `kubectl holdfast \
-                 quota approve`; otherwise check the BackupStore spec",
+                "{} backups ({}) were missing from two consecutive bucket listings ({}) but still count \
+                 against quota. If the data was deleted on purpose, run `kubectl holdfast quota approve`; \
+                 otherwise check the BackupStore spec",
                 pending.records,
                 holdfast_core::units::bytes(pending.bytes),
                 pending.reason

@@ -27,8 +27,9 @@ pub const WRITE_FAILED: &str = "Adoption of existing snapshots is paused: Snapsh
     retained, but their deletion policy and pin could not be saved in the holdfast-kept-* ConfigMaps. Check for a \
     ResourceQuota or admission webhook that rejects ConfigMaps in the operator's namespace.";
 const LOST: &str = "Adoption of existing snapshots is paused: holdfast-kept-* ConfigMaps in the operator's \
-    namespace, which store the deletion policy and pin of retained snapshots, were deleted or lost their label. \
-    Restore them and request a repository scan.";
+    namespace, which store the deletion policy and pin of retained snapshots, were deleted or lost their \
+    label. Restore them and request a scan by changing the repository's catalog-scan-requested-at \
+    annotation.";
 
 /// A repository's journal as read by one scan.
 pub struct Journal<'a> {

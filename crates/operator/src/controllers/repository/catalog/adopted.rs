@@ -148,7 +148,8 @@ pub fn status(
 ) -> Value {
     let status = recorded(repository, adoptee, generation, now);
     let message = format!(
-        "Found in the repository and adopted by SnapshotPolicy {}, which backs up the same source.",
+        "This snapshot was found in the repository and adopted by SnapshotPolicy {}, which backs up the \
+         same source.",
         ObjectKey::of(adoptee.policy.as_ref())
     );
     discovered::ready_patch(status, adoptee.listed, ADOPTED, &message, generation, now)

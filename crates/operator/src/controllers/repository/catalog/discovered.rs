@@ -87,15 +87,15 @@ pub fn status(
     let (reason, message) = match foreign {
         None => (
             DISCOVERED,
-            "Found in the repository with no other Snapshot object. Deleting this object does not \
-             delete the data."
+            "This snapshot was found in the repository with no other Snapshot object. Deleting this object \
+             does not delete the data."
                 .to_owned(),
         ),
         Some(other) => (
             OF_ANOTHER_CLUSTER,
             format!(
-                "Found in the repository; created by cluster {other}. Deleting this object does not \
-             delete the data."
+                "This snapshot was found in the repository; created by cluster {other}. Deleting this \
+                 object does not delete the data."
             ),
         ),
     };

@@ -172,9 +172,10 @@ async fn warn_unplaced(ctx: &Context, view: &RepositoryView, count: usize) {
     let before = view.status.catalog.as_ref().and_then(|c| c.unplaced_count);
     if count > 0 && before != i64::try_from(count).ok() && view.allowed.is_some() {
         let note = format!(
-            "{count} snapshots have no Snapshot object because the namespace named by their hostname does not \
-             exist or may not use this repository. Their data is kept. Create the namespace or add it to \
-             spec.allowedNamespaces, then request a scan."
+            "{count} snapshots have no Snapshot object because the namespace named by their hostname does \
+             not exist or may not use this repository. Their data is kept. Create the namespace or add it \
+             to spec.allowedNamespaces, then request a scan by changing the repository's \
+             catalog-scan-requested-at annotation."
         );
         ctx.events
             .warn(view, "DiscoveredSnapshotUnplaced", &note, "PlaceSnapshot")

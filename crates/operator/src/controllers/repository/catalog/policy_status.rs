@@ -90,17 +90,19 @@ fn reason_and_message(paused: &PauseReason) -> (&'static str, String) {
         PauseReason::NoStatus(key, _) => (
             conditions::STATUS_LOST,
             format!(
-                "Adoption of existing snapshots is paused: Snapshot {key} has no status, so its data \
-             could be adopted without its deletion policy and pin. Restore its status, or delete it \
-             with the skip-snapshot-cleanup annotation, then request a repository scan."
+                "Adoption of existing snapshots is paused: Snapshot {key} has no status, so its data could \
+                 be adopted without its deletion policy and pin. Restore its status, or delete it with \
+                 the skip-snapshot-cleanup annotation, then request a scan by changing the repository's \
+                 catalog-scan-requested-at annotation."
             ),
         ),
         PauseReason::Renamed(key) => (
             "SnapshotNotIdentified",
             format!(
                 "Adoption of existing snapshots is paused: Snapshot {key} has no start time and its ID is \
-             not in the repository, so its data may exist under a new ID. If the data is gone, delete \
-             the Snapshot, then request a repository scan."
+                 not in the repository, so its data may exist under a new ID. If the data is gone, delete \
+                 the Snapshot, then request a scan by changing the repository's catalog-scan-requested-at \
+                 annotation."
             ),
         ),
     }
