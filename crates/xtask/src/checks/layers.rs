@@ -29,6 +29,7 @@ const WIRING: &[&str] = &["worker", "watch"];
 const EXCEPTIONS: &[(&str, &str)] = &[
     ("context", "repository::lock::Locks"),
     ("context", "jobs::exec::HookRunner"),
+    ("context", "jobs::limits::WaitList"),
     ("settings", "quota::settings"),
     // Shared with the kubectl plugin, and independent of the cached objects.
     ("runtime", "cache::decode"),
