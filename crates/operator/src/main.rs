@@ -13,7 +13,7 @@ use holdfast_operator::runtime::endpoints::{self, Replica};
 use holdfast_operator::runtime::foreign;
 use holdfast_operator::runtime::leader::{self, Leadership};
 use holdfast_operator::runtime::lease_store::KubeLease;
-use holdfast_operator::runtime::{server, shutdown};
+use holdfast_operator::runtime::{server, shutdown, utf8};
 use holdfast_operator::settings::{LogFormat, Settings};
 use k8s_openapi::api::core::v1::{Namespace, Service};
 use kube::core::PartialObjectMeta;
@@ -43,6 +43,7 @@ async fn main() -> anyhow::Result<()> {
     let end = CancellationToken::new();
     let client = Client::try_default()
         .await
+        .map(utf8::lossy)
         .context("no access to a Kubernetes API server: run inside a cluster, or set KUBECONFIG")?;
     let cluster = cluster_uid(&client).await?;
     let election = settings.leader.settings()?;

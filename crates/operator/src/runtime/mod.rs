@@ -21,6 +21,7 @@ pub mod server;
 pub mod shutdown;
 pub mod snapshot_quota;
 pub mod tls;
+pub mod utf8;
 pub mod watch;
 pub mod worker;
 pub mod write;

@@ -1,4 +1,4 @@
-//! Tests that objects with timestamps that the operator cannot represent stop no other work, also after a restart.
+//! Tests that objects with out-of-range timestamps or invalid UTF-8 stop no other work, also after a restart.
 
 use super::{User, with};
 use anyhow::{Result, ensure};
@@ -35,12 +35,32 @@ async fn create_malformed_objects(outsider: &User) -> Result<()> {
     Ok(())
 }
 
+/// Creates a Lease with the byte 0xff in its `managedFields`. Without `--raw`, kubectl would replace the byte.
+async fn create_lease_with_invalid_utf8(outsider: &User) -> Result<String> {
+    let lease = json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": { "name": names::LEADER_LEASE, "managedFields": [{
+            "manager": "x", "operation": "Update", "apiVersion": "coordination.k8s.io/v1",
+            "fieldsType": "FieldsV1", "fieldsV1": { "f:metadata": { "f:labels": { "f:BYTE": {} } } },
+        }] },
+    });
+    let body = lease.to_string().replace("BYTE", r"$(printf '\377')");
+    let path = format!(
+        "/apis/coordination.k8s.io/v1/namespaces/{}/leases",
+        outsider.namespace
+    );
+    outsider
+        .run(&format!("create --raw {path} -f - <<END\n{body}\nEND"))
+        .await
+}
+
 #[tokio::test]
 async fn undecodable_objects_block_nothing_after_a_restart() -> Result<()> {
     with("decode", async |victim, tenant| {
         let (lab, outsider) = (&victim.lab, User::outsider(&victim.lab).await?);
         let (_, members) = victim.seeded("nightly", "Retain", 4).await?;
         create_malformed_objects(&outsider).await?;
+        create_lease_with_invalid_utf8(&outsider).await?;
         // Specs are bounded, so only a status can make a whole Snapshot undecodable.
         let (admin, broken) = (User::admin(lab, &victim.namespace), &members[0]);
         let status = format!("kopiasnap/{} --subresource=status", broken.name);
