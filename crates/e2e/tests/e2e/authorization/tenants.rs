@@ -66,6 +66,29 @@ async fn tenant_cannot_forge_mover_jobs_or_pods() -> Result<()> {
 }
 
 #[tokio::test]
+async fn tenant_cannot_postpone_the_deadline_of_a_pin_job() -> Result<()> {
+    with("pin-job", async |fixture| {
+        let tenant = user_with(fixture, "edit").await?;
+        let mut pin = fixture.mover_job("pin").await?;
+        pin["metadata"]["labels"][names::OP_LABEL] = json!(names::OP_PIN);
+        pin["spec"]["suspend"] = json!(false);
+        pin["spec"]["parallelism"] = json!(0);
+        pin["spec"]["activeDeadlineSeconds"] = json!(600);
+        fixture.operator.create(pin).await?;
+        for spec in [
+            json!({ "suspend": true }),
+            json!({ "activeDeadlineSeconds": null }),
+        ] {
+            let response = tenant.patch("Job", "pin", json!({ "spec": spec })).await;
+            rejected(&spec.to_string(), response, &["wait for this pin Job"])?;
+        }
+        allowed("a note", tenant.annotate("Job", "pin", "note", json!("x")).await)?;
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test]
 async fn operator_can_create_only_confined_jobs() -> Result<()> {
     with("confined", async |fixture| {
         let (operator, valid) = (fixture.operator.dry(), fixture.mover_job("mover").await?);

@@ -114,7 +114,7 @@ fn wanted() -> Vec<(&'static str, Vec<String>)> {
         ),
         (
             "holdfast-mover-jobs",
-            vec![operator.clone(), quoted(names::OP_LABEL)],
+            vec![operator.clone(), quoted(names::OP_LABEL), quoted(names::OP_PIN)],
         ),
         ("holdfast-mover-pods", vec![names::OP_LABEL.to_owned()]),
         (
