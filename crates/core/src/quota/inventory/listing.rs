@@ -234,14 +234,18 @@ impl Tenant {
                         .min(record.times.admitted_at.unwrap_or(started_at));
                 }
             } else if let Some(time) = record.backup_time().filter(|_| may_match_by_time(record, scope)) {
+                // A run without a Backup can be recorded a day after it started, so it also matches the window
+                // that opens at its start.
+                let first_window = record
+                    .times
+                    .started_at
+                    .and_then(|at| at.checked_add(UPLOAD_WINDOW - CLOCK_SKEW).ok())
+                    .filter(|at| *at < time);
                 for name in record.application.directory_names() {
-                    tenant
-                        .keyless
-                        .entry(name)
-                        .or_default()
-                        .entry(time)
-                        .or_default()
-                        .push(record.name.clone());
+                    let backups = tenant.keyless.entry(name).or_default();
+                    for at in std::iter::once(time).chain(first_window) {
+                        backups.entry(at).or_default().push(record.name.clone());
+                    }
                 }
             }
         }

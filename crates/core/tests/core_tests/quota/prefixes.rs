@@ -4,7 +4,9 @@ use crate::quota::support::*;
 use holdfast_core::quota::admission::{Decision, LedgerState, NameExists, Operation, Quota, Request, decide};
 use holdfast_core::quota::driver::{self, DriverFacts, DriverObject};
 use holdfast_core::quota::inventory::*;
-use holdfast_core::quota::runs::{Phase, RunEnd, RunFact, run_finished, run_seen};
+use holdfast_core::quota::runs::{
+    JobStart, Phase, RunEnd, RunFact, job_deleted, overdue, run_finished, run_seen,
+};
 use holdfast_core::quota::transitions::{BackupFact, WriteOff, write_off};
 use holdfast_core::quota::{Application, Ledger, floor};
 use jiff::SignedDuration;
@@ -480,6 +482,23 @@ fn run_without_backup_or_data_stops_counting_once_its_storage_is_listed() {
     assert_eq!(usage(&store.ledger), (0, 0, 4));
     store.list();
     assert_eq!(usage(&store.ledger), (0, 0, 1));
+}
+
+#[test]
+fn deleted_job_that_uploaded_data_still_counts_after_its_deadline() {
+    for kind in ["Altinity", "Job", "MariaDB"] {
+        let mut store = Store::new();
+        store.see_run("r", kind, Phase::Running);
+        let deleted = job_deleted(COZYSTACK_GROUP, &store.ledger, "job-r", JobStart::At(t(0)), t(0));
+        store.ledger.apply(&deleted.unwrap());
+        store.upload(NS, kind);
+        store.now = DAY;
+        let record = store.ledger.get("job-r").unwrap();
+        let changes = overdue(COZYSTACK_GROUP, &store.ledger, record, t(DAY));
+        apply(&mut store.ledger, changes);
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (0, 8 * MI, 1), "{kind}");
+    }
 }
 
 #[test]
