@@ -3,7 +3,7 @@
 //! Deleting data frees quota only if Holdfast can observe the deletion. Otherwise the advice includes a write-off.
 
 use holdfast_api::names::STRATEGY_GROUP;
-use holdfast_core::quota::{Deletion, Reason, Record, State};
+use holdfast_core::quota::{Deletion, Reason, Record, SizeSource, State};
 use serde::Serialize;
 
 /// Maximum number of artifact names per suggestion.
@@ -22,9 +22,9 @@ pub enum Remedy {
     DeleteBackups,
     /// The Backups and then the data must be deleted separately.
     DeleteBackupsAndBytes,
-    /// No Backup references the data, and no listing would notice its deletion.
+    /// No Backup references the data, and listings may not notice its deletion.
     DeleteBytesAndWriteOff,
-    /// Backups reference the data, and nothing would confirm its deletion.
+    /// Backups reference the data, and its deletion may go unconfirmed.
     DeleteBackupsAndWriteOff,
     /// A directory whose contents current backups may need.
     ShortenRetention,
@@ -63,11 +63,11 @@ impl Remedy {
                  retention or prune with its tools; later listings free the quota"
             }
             Self::DeleteBytesAndWriteOff => {
-                "no Backup references the data, and Holdfast cannot detect its deletion: delete it with \
+                "no Backup references the data, and Holdfast may not detect its deletion: delete it with \
                  the driver's tools if it still exists, then write the artifacts off"
             }
             Self::DeleteBackupsAndWriteOff => {
-                "Holdfast cannot detect the deletion of this data: delete the Backups, delete any \
+                "Holdfast may not detect the deletion of this data: delete the Backups, delete any \
                  remaining data with the driver's tools, then write the artifacts off"
             }
             Self::WaitForDriver => {
@@ -92,7 +92,9 @@ impl Remedy {
 
     /// The action that frees this record's quota; `None` if it is uncharged or cannot be freed.
     pub fn of(record: &Record) -> Option<Self> {
-        let listed = record.listing.as_ref().is_some_and(|listing| listing.found);
+        // A backup that is matched by time still counts while WAL or other backups from that time remain.
+        let listed = record.size.source != SizeSource::Prefix
+            && record.listing.as_ref().is_some_and(|listing| listing.found);
         let deletion = record.effective.capabilities.deletion;
         let driver_deletes = matches!(deletion, Deletion::Requested | Deletion::Confirmed);
         // Velero is the only driver whose deletion results the operator watches.

@@ -8,7 +8,7 @@ use holdfast_api::ledger::{Artifact, BackupStore, PendingRelease, convert};
 use holdfast_api::names;
 use holdfast_core::quota::inventory::{ListingAccumulator, evaluate};
 use holdfast_core::quota::transitions::{self, BackupRemoval, Evidence, WriteOff};
-use holdfast_core::quota::{Change, Ledger, Record, State, capability};
+use holdfast_core::quota::{Change, Ledger, Record, Size, State, capability};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ResourceQuota;
 use serde_json::{Value, json};
@@ -511,6 +511,18 @@ fn following_advice_frees_quota_with_every_driver() {
             }
             assert!(!ledger.get("x").unwrap().state.is_charged(), "{} {key}", row.kind);
         }
+    }
+}
+
+#[test]
+fn advice_for_backup_matched_by_time_includes_write_off() {
+    for (state, reason, expected) in [
+        ("Attributed", "BackupSeen", Remedy::DeleteBackupsAndWriteOff),
+        ("Retained", "NotPurged", Remedy::DeleteBytesAndWriteOff),
+    ] {
+        let mut record = convert::record(&artifact("x", "tenant-a", state, reason, None));
+        record.size = Size::IN_PREFIX;
+        assert_eq!(Remedy::of(&record), Some(expected));
     }
 }
 
