@@ -206,12 +206,14 @@ pub async fn suspend(ctx: &Context, job: &JobView) -> Result<(), Error> {
 
 /// Sets `ttlSecondsAfterFinished`, so that the log stays available for a while. Record the result first.
 pub async fn set_ttl(ctx: &Context, job: &JobView) -> Result<(), Error> {
-    set_ttl_or(ctx, job, DEFAULT_TTL_SECONDS).await
+    set_ttl_at_most(ctx, job, i32::MAX).await
 }
 
-pub(super) async fn set_ttl_or(ctx: &Context, job: &JobView, default: i32) -> Result<(), Error> {
+/// Like [`set_ttl`], but the TTL does not exceed `limit` seconds.
+pub(super) async fn set_ttl_at_most(ctx: &Context, job: &JobView, limit: i32) -> Result<(), Error> {
     let configured = job.annotation(names::KEEP_SECONDS).and_then(|s| s.parse().ok());
-    let mut change = json!({ "spec": { "ttlSecondsAfterFinished": configured.unwrap_or(default) } });
+    let seconds = configured.unwrap_or(DEFAULT_TTL_SECONDS).min(limit);
+    let mut change = json!({ "spec": { "ttlSecondsAfterFinished": seconds } });
     if stuck::ended_early(job) || !job.is_terminal() {
         // Makes the Job controller stop the pod and finish the Job.
         change["spec"]["activeDeadlineSeconds"] = json!(1);

@@ -188,6 +188,20 @@ async fn default_backup_reads_a_volume_snapshot() {
 }
 
 #[tokio::test]
+async fn only_a_failed_backup_holds_its_copy_for_a_long_ttl() {
+    for (result, expected) in [(crate::stuck_jobs::backup_result(), 10), (String::new(), 86_400)] {
+        let fixture = csi(json!({ "mover": { "ttlSecondsAfterFinished": 86_400 } }));
+        advance(&fixture).await;
+        fixture.end(&format!("{JOBS}/a"), &result, !result.is_empty());
+        advance(&fixture).await;
+        assert_eq!(
+            fixture.job_of("a").unwrap()["spec"]["ttlSecondsAfterFinished"],
+            expected
+        );
+    }
+}
+
+#[tokio::test]
 async fn classes_and_access_modes_can_be_overridden() {
     let staging = json!({ "storageClassName": "cheap", "accessModes": ["ReadOnlyMany"] });
     let fixture = csi(json!({ "volumeSnapshotClassName": "cheap", "staging": staging }));

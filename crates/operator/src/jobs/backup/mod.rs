@@ -149,8 +149,9 @@ pub async fn record(
         }
     }
     if Source::is_staged(view) && outcome.as_ref().is_ok_and(|taken| taken.files_failed == 0) {
-        // Kubernetes keeps the temporary PVC until the finished pod is deleted.
-        super::lifecycle::set_ttl_or(ctx, job, 10).await?;
+        // Kubernetes keeps the temporary PVC until the finished pod is deleted. With a TTL of a day, hourly
+        // backups would hold 24 copies of the volume.
+        super::lifecycle::set_ttl_at_most(ctx, job, 10).await?;
     } else {
         super::set_ttl(ctx, job).await?;
     }
