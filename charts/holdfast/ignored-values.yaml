@@ -1,10 +1,17 @@
 # Values of Kopiur's chart that are accepted but have no effect. NOTES.txt lists the ones a user sets.
 # Must match the "No effect" entries of values.schema.json, which templates cannot read.
+image.controller: use image.operator.
+image.digest: use image.operator.
+image.registry: use image.operator and image.mover.
+image.repository: use image.operator.
+image.tag: use image.operator.
+image.webhook: Holdfast has no separate webhook pod.
 installCRDs: use crds.enabled.
 leaderElection.enabled: leader election is always on.
 metrics.prometheusRule.enabled: use monitoring.prometheusRule.enabled.
 metrics.serviceMonitor.enabled: use monitoring.serviceMonitor.enabled.
 monitoring.prometheusRule.backupStaleAfterSeconds: the ScheduleStalled alert reports overdue backups.
+mover.image: use image.mover.
 observability.otlp: Holdfast does not export OpenTelemetry data.
 podDisruptionBudget.minAvailable: the budget always allows one unavailable pod.
 secretProjection.enabled: use features.credentialProjection.enabled.
@@ -12,6 +19,7 @@ webhook.affinity: Holdfast has no separate webhook pod.
 webhook.certManager.enabled: use webhook.tls.mode.
 webhook.enabled: the CRDs validate backup resources.
 webhook.failurePolicy: the quota webhook uses quota.failurePolicy.
+webhook.image: Holdfast has no separate webhook pod.
 webhook.nodeSelector: Holdfast has no separate webhook pod.
 webhook.podAnnotations: Holdfast has no separate webhook pod.
 webhook.podDisruptionBudget: Holdfast has no separate webhook pod.
@@ -23,6 +31,7 @@ webhook.resources: Holdfast has no separate webhook pod.
 webhook.securityContext: Holdfast has no separate webhook pod.
 webhook.serviceMonitor: Holdfast has no separate webhook pod.
 webhook.timeoutSeconds: the quota webhook has a fixed timeout.
+webhook.tls.secretName: the serving certificate has a fixed Secret name.
 webhook.tolerations: Holdfast has no separate webhook pod.
 webhook.topologySpreadConstraints: Holdfast has no separate webhook pod.
 workerThreads: the operator chooses its thread count.

@@ -75,6 +75,8 @@ monitoring:
     enabled: false
     labels:
       grafana_dashboard: "1"
+    label: ""
+    labelValue: ""
     folder: ""
     folderAnnotation: grafana_folder
     grafanaOperator:
@@ -90,6 +92,7 @@ monitoring:
     enabled: false
     labels: {}
     interval: 30s
+    scrapeTimeout: ""
 
 podDisruptionBudget:
   enabled: true

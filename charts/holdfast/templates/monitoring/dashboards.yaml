@@ -1,5 +1,9 @@
 {{- $dashboards := .Values.monitoring.dashboards }}
 {{- $operator := $dashboards.grafanaOperator | default dict }}
+{{- $labels := deepCopy ($dashboards.labels | default dict) }}
+{{- if or $dashboards.label $dashboards.labelValue }}
+{{- $_ := set $labels ($dashboards.label | default "grafana_dashboard") ($dashboards.labelValue | default "1") }}
+{{- end }}
 {{- if $dashboards.enabled }}
 {{- range $file, $name := dict "backup.json" "holdfast-dashboard-protect" "quota.json" "holdfast-dashboard-account" }}
 {{- if (index $.Values (trimSuffix ".json" $file)).enabled }}
@@ -11,8 +15,8 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" $ | nindent 4 }}
-    {{- if and $dashboards.labels (not $operator.enabled) }}
-    {{- toYaml $dashboards.labels | nindent 4 }}
+    {{- if and $labels (not $operator.enabled) }}
+    {{- toYaml $labels | nindent 4 }}
     {{- end }}
   {{- if and $dashboards.folder $dashboards.folderAnnotation }}
   annotations:

@@ -20,4 +20,7 @@ spec:
       # Keeps each metric's namespace label, which would otherwise become the operator's namespace.
       honorLabels: true
       interval: {{ .Values.monitoring.serviceMonitor.interval }}
+      {{- with .Values.monitoring.serviceMonitor.scrapeTimeout }}
+      scrapeTimeout: {{ . }}
+      {{- end }}
 {{- end }}

@@ -66,7 +66,11 @@ fn operator_settings(chart: &Chart) -> Result<()> {
 fn dashboards(chart: &Chart) -> Result<()> {
     let enabled =
         "crds.enabled=false,monitoring.dashboards.enabled=true,monitoring.dashboards.folder=Backups";
-    let sidecar = chart.render(&[enabled, "monitoring.dashboards.folderAnnotation=target"])?;
+    let sidecar = chart.render(&[
+        enabled,
+        "monitoring.dashboards.folderAnnotation=target",
+        "monitoring.dashboards.label=board,monitoring.dashboards.labelValue=backups",
+    ])?;
     ensure!(of_kind(&sidecar, "GrafanaDashboard").is_empty());
     let objects = chart.render(&[
         enabled,
@@ -85,7 +89,9 @@ fn dashboards(chart: &Chart) -> Result<()> {
         let config_map = find(&objects, "ConfigMap", name)?;
         ensure!(config_map["data"][key].is_string());
         ensure!(config_map["metadata"]["labels"]["grafana_dashboard"].is_null());
-        ensure!(find(&sidecar, "ConfigMap", name)?["metadata"]["annotations"]["target"] == "Backups");
+        let metadata = &find(&sidecar, "ConfigMap", name)?["metadata"];
+        ensure!(metadata["annotations"]["target"] == "Backups");
+        ensure!(metadata["labels"]["board"] == "backups");
     }
     Ok(())
 }

@@ -104,6 +104,7 @@ fn scrapes_the_metrics_service(chart: &Chart) -> Result<()> {
     let objects = chart.render(&[
         "monitoring.serviceMonitor.enabled=true",
         "monitoring.serviceMonitor.interval=15s",
+        "monitoring.serviceMonitor.scrapeTimeout=5s",
     ])?;
     let monitors = of_kind(&objects, "ServiceMonitor");
     let [monitor] = monitors.as_slice() else {
@@ -114,6 +115,7 @@ fn scrapes_the_metrics_service(chart: &Chart) -> Result<()> {
         endpoint["interval"] == "15s" && endpoint["path"] == "/metrics" && endpoint["honorLabels"] == true,
         "it scrapes {endpoint}"
     );
+    ensure!(endpoint["scrapeTimeout"] == "5s", "it scrapes {endpoint}");
     let labels = monitor["spec"]["selector"]["matchLabels"]
         .as_object()
         .context("no selector")?;
