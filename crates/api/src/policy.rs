@@ -158,7 +158,8 @@ pub struct PolicySource {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 32))]
     pub source_path_strategy: Option<String>,
-    /// Mount read-only (only `true` is supported yet).
+    /// If false, the kubelet applies the pod's fsGroup to the temporary copy, so that the backup can read every file.
+    /// The backup then records the changed groups and modes. Must be true with copyMethod Direct.
     #[serde(default = "crate::shared::default_true")]
     pub read_only: bool,
     /// Not supported yet.

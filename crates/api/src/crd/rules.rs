@@ -481,9 +481,10 @@ pub const POLICY: &[Rule] = with_mover!(
         "spec.sources[].pvc is required: name a PVC in this namespace",
     ),
     rule(
-        "spec.sources[]",
-        "self.readOnly",
-        "spec.sources[].readOnly: false is not supported by this release: sources are mounted read-only",
+        "spec",
+        "self.copyMethod != 'Direct' || self.sources.all(a, a.readOnly)",
+        "spec.sources[].readOnly: false would let fsGroup change the live volume: remove the field, or set \
+ copyMethod to Snapshot or Clone",
     ),
     rule(
         "spec.errorHandling",

@@ -46,6 +46,8 @@ pub struct Mover {
     pub scratch: Option<Value>,
     /// PVCs to mount read-only, each with its mount path.
     pub(super) sources: Vec<(String, String)>,
+    /// Whether the kubelet may apply the pod's fsGroup to `sources`. Only for temporary copies.
+    pub(super) fs_group_changes_sources: bool,
     /// Further volumes, each with its mount.
     pub(super) extra_volumes: Vec<(Value, Value)>,
     /// The Secret that mirrors credentials from other namespaces, if the Job needs one.
@@ -147,6 +149,7 @@ impl Mover {
             target: None,
             scratch: None,
             sources: Vec::new(),
+            fs_group_changes_sources: false,
             extra_volumes: Vec::new(),
             mirror: None,
             name,
@@ -379,8 +382,8 @@ impl Mover {
         }
         let mut volumes = vec![repository];
         for (n, (pvc, path)) in self.sources.iter().enumerate() {
-            // The volume must be read-only too, or the kubelet applies the pod's fsGroup to every file.
-            let pvc = json!({ "claimName": pvc, "readOnly": true });
+            // Unless the volume is read-only too, the kubelet applies the pod's fsGroup to every file.
+            let pvc = json!({ "claimName": pvc, "readOnly": !self.fs_group_changes_sources });
             let volume = json!({ "name": format!("source-{n}"), "persistentVolumeClaim": pvc });
             volumes.push(read_only(mount(volume, path)));
         }

@@ -18,7 +18,7 @@ use holdfast_protocol::SOURCE_DIR;
 pub enum Source {
     /// Mounts the workload's own PVC read-only.
     Direct(String),
-    /// Mounts a temporary copy read-only, which keeps the kubelet from changing owners and modes.
+    /// Mounts a temporary copy, by default read-only, which keeps the kubelet from changing groups and modes.
     Copy(CsiCopy),
 }
 
@@ -36,6 +36,7 @@ impl Source {
             method: policy.copy_method,
             snapshot_class: policy.volume_snapshot_class_name.clone(),
             options: policy.staging.clone().unwrap_or_default(),
+            read_only: policy.sources.first().is_none_or(|source| source.read_only),
         })
     }
 
@@ -86,6 +87,7 @@ impl Source {
                 let extra = copy.timeout().map_or(i64::MAX, |timeout| timeout.as_secs());
                 let seconds = mover.startup_seconds.unwrap_or(DEFAULT_STARTUP_SECONDS);
                 mover.startup_seconds = Some(seconds.saturating_add(extra));
+                mover.fs_group_changes_sources = !copy.read_only;
                 staging::name(&mover.owner)
             }
         };

@@ -30,6 +30,7 @@ pub struct CsiCopy {
     pub(super) method: CopyMethod,
     pub(super) snapshot_class: Option<String>,
     pub(super) options: Staging,
+    pub(super) read_only: bool,
 }
 
 /// The name of both the VolumeSnapshot and the temporary PVC.

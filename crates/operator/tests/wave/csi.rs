@@ -137,6 +137,28 @@ fn assert_no_leak(fixture: &Fixture) {
 }
 
 #[tokio::test]
+async fn writable_source_lets_fs_group_change_only_the_copy() {
+    let sources = json!([{ "pvc": { "name": "data" }, "readOnly": false }]);
+    let fixture = csi(json!({ "sources": sources }));
+    advance(&fixture).await;
+    let job = fixture.job_of("a").unwrap();
+    let pod = &job["spec"]["template"]["spec"];
+    let source = |list: &Value| {
+        let mut items = list.as_array().unwrap().iter();
+        items.find(|item| item["name"] == "source-0").cloned().unwrap()
+    };
+    assert_eq!(
+        source(&pod["volumes"])["persistentVolumeClaim"],
+        json!({ "claimName": NAME, "readOnly": false })
+    );
+    assert_eq!(source(&pod["containers"][0]["volumeMounts"])["readOnly"], true);
+
+    let direct = csi(json!({ "sources": sources, "copyMethod": "Direct" }));
+    advance(&direct).await;
+    assert_eq!(direct.job_of("a"), None);
+}
+
+#[tokio::test]
 async fn default_backup_reads_a_volume_snapshot() {
     let fixture = csi(json!({ "groupBy": "None" }));
     fixture.runs("a").await;
