@@ -1085,7 +1085,9 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     readOnly:
                       default: true
-                      description: Mount read-only (only `true` is supported yet).
+                      description: |-
+                        If false, the kubelet applies the pod's fsGroup to the temporary copy, so that the backup can read every file.
+                        The backup then records the changed groups and modes. Must be true with copyMethod Direct.
                       type: boolean
                     sourcePathOverride:
                       description: >-
@@ -1121,8 +1123,6 @@ spec:
                     rule: "!has(self.sourcePathStrategy) || self.sourcePathStrategy == 'PvcName'"
                   - message: "spec.sources[].pvc is required: name a PVC in this namespace"
                     rule: has(self.pvc)
-                  - message: "spec.sources[].readOnly: false is not supported by this release: sources are mounted read-only"
-                    rule: self.readOnly
                 maxItems: 100
                 minItems: 1
                 type: array
@@ -1351,6 +1351,8 @@ spec:
               rule: "!has(self.groupBy) || self.groupBy == 'None' || (self.groupBy == 'VolumeGroupSnapshot' && size(self.sources) == 1)"
             - message: "spec.credentialProjection.enabled requires a ClusterRepository, because a Repository's Secret is already in this namespace: remove the field"
               rule: "!has(self.credentialProjection) || !self.credentialProjection.enabled || (has(self.repository) && self.repository.kind == 'ClusterRepository') || (has(self.repositories) && self.repositories.exists(r, r.kind == 'ClusterRepository'))"
+            - message: "spec.sources[].readOnly: false would let fsGroup change the live volume: remove the field, or set copyMethod to Snapshot or Clone"
+              rule: self.copyMethod != 'Direct' || self.sources.all(a, a.readOnly)
           status:
             description: Observed state of a policy.
             nullable: true
