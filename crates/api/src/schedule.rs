@@ -72,7 +72,7 @@ pub struct ScheduleTimes {
     pub concurrency_policy: ConcurrencyPolicy,
     /// Skip a run that is more than this many seconds late. By default, one missed run is started late.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 0))]
+    #[schemars(range(min = 0, max = 2_147_483_647))]
     pub starting_deadline_seconds: Option<i64>,
 }
 

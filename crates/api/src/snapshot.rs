@@ -78,7 +78,7 @@ pub struct FailurePolicy {
     pub backoff_limit: Option<i32>,
     /// Seconds after which the Job is terminated. Defaults to 48 hours.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(range(min = 1))]
+    #[schemars(range(min = 1, max = 2_147_483_647))]
     pub active_deadline_seconds: Option<i64>,
     /// Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
     /// no limit for restores.

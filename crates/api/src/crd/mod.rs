@@ -277,12 +277,16 @@ fn shorten_descriptions(schema: &mut Value) {
 /// RFC 3339 before the year 9000. The API server's `date-time` format also accepts times that `jiff` cannot represent.
 const TIME_PATTERN: &str = r"^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$";
 
+/// Schema bounds are floating-point numbers, which are exact up to this value. Also the largest size in the ledger.
+const MAX_INT64: i64 = 1 << 53;
+
 /// Limits numbers and times to the range of their Rust types, so that an accepted spec can be decoded.
 fn bound_scalars(node: &mut Value) {
     let Value::Object(map) = node else { return };
     let bounds = match map.get("format").and_then(Value::as_str) {
         Some("uint32") => vec![("maximum", json!(u32::MAX))],
         Some("int32") => vec![("minimum", json!(i32::MIN)), ("maximum", json!(i32::MAX))],
+        Some("int64") => vec![("minimum", json!(-MAX_INT64)), ("maximum", json!(MAX_INT64))],
         Some("date-time") => vec![("pattern", json!(TIME_PATTERN))],
         _ => Vec::new(),
     };
@@ -340,6 +344,34 @@ mod tests {
         for crd in all() {
             walk(
                 &json!(crd.spec.versions[0].schema)["openAPIV3Schema"],
+                &crd.spec.names.kind,
+            );
+        }
+    }
+
+    #[test]
+    fn every_number_in_a_spec_is_bounded() {
+        fn walk(node: &Value, path: &str) {
+            let is_number = node["type"] == "integer" || node["type"] == "number";
+            // A CEL rule rejects every value of an unsupported field.
+            if is_number && node["description"] != "Not supported." {
+                assert!(node["minimum"].is_number(), "{path} needs a minimum");
+                assert!(node["maximum"].is_number(), "{path} needs a maximum");
+            }
+            for (name, child) in node["properties"].as_object().into_iter().flatten() {
+                walk(child, &format!("{path}.{name}"));
+            }
+            for child in [node.get("items"), node.get("additionalProperties")]
+                .into_iter()
+                .flatten()
+            {
+                walk(child, &format!("{path}[]"));
+            }
+        }
+        for crd in all() {
+            let schema = json!(crd.spec.versions[0].schema);
+            walk(
+                &schema["openAPIV3Schema"]["properties"]["spec"],
                 &crd.spec.names.kind,
             );
         }
