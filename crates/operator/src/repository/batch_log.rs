@@ -9,6 +9,7 @@ use crate::cache::keys::{ObjectKey, RepositoryKey};
 use crate::cache::naming::{name_repository, short_hash};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
+use crate::runtime::read;
 use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use holdfast_core::deletion::names::repository_label;
@@ -101,6 +102,7 @@ pub struct BatchLog(pub(super) Vec<Record>);
 impl BatchLog {
     /// Reads the log from the API server.
     pub async fn load(ctx: &Context, unique_id: &str) -> Result<Self, Error> {
+        // Fails on an undecodable ConfigMap, because skipping it would undercount recent deletions.
         let maps = api(ctx).list(&selector()).await?;
         let records = maps.iter().map(Record::parse);
         Ok(Self(records.filter(|r| r.unique_id == unique_id).collect()))
@@ -214,7 +216,7 @@ pub async fn set_reappeared(
 /// Deletes the records of all repositories that are older than [`TTL`].
 pub async fn expire(ctx: &Context, now: Timestamp) -> Result<(), Error> {
     let api = ctx.api::<PartialObjectMeta<ConfigMap>>(&ctx.settings.namespace);
-    for map in api.list(&selector()).await?.items {
+    for map in read::list(&api, &selector()).await? {
         let written = map
             .annotations()
             .get(names::WRITTEN_AT)

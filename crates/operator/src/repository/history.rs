@@ -6,6 +6,7 @@
 use crate::cache::retention::history::{Histories, History, key};
 use crate::cache::views::SnapshotView;
 use crate::context::{Context, Error};
+use crate::runtime::read;
 use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use holdfast_core::retention::mass::WINDOW;
@@ -79,10 +80,7 @@ pub async fn expire(ctx: &Context, now: Timestamp) -> Result<(), Error> {
     }
     let used: BTreeSet<String> = sources.iter().map(|key| name(key)).collect();
     let api = ctx.api::<PartialObjectMeta<ConfigMap>>(&ctx.settings.namespace);
-    for map in api
-        .list(&ListParams::default().labels(names::HISTORY_LABEL))
-        .await?
-    {
+    for map in read::list(&api, &ListParams::default().labels(names::HISTORY_LABEL)).await? {
         let written = map
             .annotations()
             .get(names::WRITTEN_AT)

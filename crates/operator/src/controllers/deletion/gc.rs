@@ -8,6 +8,7 @@ use crate::cache::keys::QueueKey;
 use crate::context::{Context, Error};
 use crate::repository::lease::DeletionLease;
 use crate::repository::{backups, batch_log, history, lock};
+use crate::runtime::read;
 use crate::runtime::write::{Namespaced, WriteError};
 use holdfast_api::names;
 use jiff::{SignedDuration, Timestamp};
@@ -41,7 +42,7 @@ pub async fn collect_garbage(ctx: &Context, now: Timestamp) -> Result<(), Error>
     }
     let api = ctx.api::<Lease>(&ctx.settings.namespace);
     let selector = format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY);
-    for object in api.list(&ListParams::default().labels(&selector)).await? {
+    for object in read::list(&api, &ListParams::default().labels(&selector)).await? {
         let renewed = object.spec.as_ref().and_then(|s| s.renew_time.as_ref());
         if renewed.is_some_and(|t| now.duration_since(t.0) > LEASE_TTL)
             && let Some(lease) = DeletionLease::from_object(object.clone())

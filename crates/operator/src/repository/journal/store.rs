@@ -64,6 +64,7 @@ pub async fn load(ctx: &Context, unique_id: &str) -> Result<Entries, Error> {
     let (api, mut maps) = (ctx.api::<ConfigMap>(&ctx.settings.namespace), Vec::new());
     for id in [unique_id, ""] {
         let selector = format!("{}={}", names::RETAINED_JOURNAL_LABEL, short_hash(id));
+        // Fails on an undecodable ConfigMap, because skipping it would lose the records of retained snapshots.
         maps.extend(api.list(&ListParams::default().labels(&selector)).await?);
     }
     Ok(Entries::parse(maps, unique_id))
