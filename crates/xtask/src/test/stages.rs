@@ -274,9 +274,11 @@ fn unit(context: &Context) -> Result<Outcome> {
         tools.push(cluster::restic()?);
         tools.extend(cluster::weed()?);
     }
-    context
-        .runner()?
-        .nextest(context, "unit", vec![("PATH", cluster::path_with(&tools)?)])
+    let mut env: Env = vec![("PATH", cluster::path_with(&tools)?)];
+    if context.args.full {
+        env.push(("HOLDFAST_DIFFERENTIAL_CASES", "20".into()));
+    }
+    context.runner()?.nextest(context, "unit", env)
 }
 
 fn exhaustive(context: &Context) -> Result<Outcome> {
