@@ -294,7 +294,8 @@ pub struct SnapshotPolicyStatus {
     /// Time the last successful backup finished. With several sources or repositories, the earliest such time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_successful_snapshot: Option<Timestamp>,
-    /// Time of the last successful verification.
+    /// Time of the last successful verification. With several sources or repositories, the earliest such time, and
+    /// unset until each has passed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_verified: Option<Timestamp>,
     /// Last quick verification.

@@ -115,6 +115,9 @@ pub struct VerificationSchedule {
 pub struct VerificationRun {
     /// Time the result was recorded.
     pub finished_at: Timestamp,
+    /// Time of the last successful run, which may be an earlier run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_success_at: Option<Timestamp>,
     /// UID of the Job.
     pub job_uid: String,
     /// Value of the `run-requested` annotation when the run started.

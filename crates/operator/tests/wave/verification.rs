@@ -142,6 +142,26 @@ async fn every_target_is_verified_and_keeps_its_own_result() {
     }
     reconcile(&fixture).await;
     assert!(fixture.server.under(JOBS).is_empty());
+
+    let status = || fixture.server.get(&policy_path()).unwrap()["status"].take();
+    assert!(status()["lastVerified"].is_null());
+    crate::targets::backups(&fixture, "far", "data", 1);
+    let run_all = async |request: &str, result: String| {
+        fixture.server.edit(&policy_path(), |policy| {
+            policy["metadata"]["annotations"][names::RUN_REQUESTED] = json!(request);
+        });
+        for _ in 0..4 {
+            run(&fixture, &result).await;
+        }
+    };
+    run_all("pass", checked(1, &[])).await;
+    let time = |value: &Value| value.as_str().unwrap().parse::<Timestamp>().unwrap();
+    let passed = status();
+    let runs = passed["verifications"].as_object().unwrap().values();
+    let oldest = runs.map(|entry| time(&entry["finishedAt"])).min().unwrap();
+    assert_eq!(time(&passed["lastVerified"]), oldest);
+    run_all("fail", checked(0, &[])).await;
+    assert_eq!(time(&status()["lastVerified"]), oldest);
 }
 
 #[tokio::test]

@@ -60,6 +60,10 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         .or(damage.clone().map(|text| (DAMAGED, text)));
     let run = VerificationRun {
         finished_at: now,
+        last_success_at: match warning {
+            None => Some(now),
+            Some(_) => last.and_then(|run| run.last_success_at),
+        },
         job_uid: job.job.uid().to_owned(),
         request: job.job.annotation(names::RUN_REQUESTED).map(str::to_owned),
         damage,
@@ -69,9 +73,6 @@ pub async fn record(ctx: &Context, policy: &Arc<SnapshotPolicy>, job: &MoverJob)
         _ if !target.is_whole_policy() => _ = status.verifications.insert(run_key(&target, mode), run),
         Mode::Quick => status.quick_verification = Some(run),
         Mode::Deep => status.deep_verification = Some(run),
-    }
-    if warning.is_none() {
-        status.last_verified = Some(now);
     }
     write(ctx, policy, status, None).await?;
     if let Some((reason, message)) = warning {
@@ -153,14 +154,21 @@ pub async fn write(
 ) -> Result<(), Error> {
     let spec = policy.spec.verification.clone().unwrap_or_default();
     let modes = [spec.quick.map(|_| Mode::Quick), spec.deep.map(|_| Mode::Deep)];
-    let (mut runs, mut keys) = (Vec::new(), Vec::new());
+    let (mut runs, mut keys, mut successes) = (Vec::new(), Vec::new(), Vec::new());
     for target in targets::of(policy) {
+        let last_success = |mode| run_in(&status, &target, mode)?.last_success_at;
+        successes.push(last_success(Mode::Quick).max(last_success(Mode::Deep)));
         keys.extend([Mode::Quick, Mode::Deep].map(|mode| run_key(&target, mode)));
         runs.extend(
             modes
                 .iter()
                 .filter_map(|mode| run_in(&status, &target, (*mode)?).cloned()),
         );
+    }
+    // A time that Kopiur recorded is kept until the first run.
+    if !runs.is_empty() {
+        // `None` sorts first, so a target that has never passed clears the time.
+        status.last_verified = successes.into_iter().min().flatten();
     }
     status.verifications.retain(|key, _| keys.contains(key));
     let damage = runs.iter().find_map(|run| run.damage.clone());
