@@ -387,7 +387,12 @@ async fn back_up_with_fault(at: usize, fault: Handling, result: &str) -> usize {
     assert_eq!(snapshot(&fixture)["status"]["phase"], phase, "{fault:?} at {at}");
     assert_eq!(fixture.server.writes(&Method::POST, "/volumesnapshots").len(), 1);
     assert_no_leak(&fixture);
-    assert!(fixture.job_of("a").unwrap()["spec"]["ttlSecondsAfterFinished"].is_number());
+    let ttl = fixture.job_of("a").unwrap()["spec"]["ttlSecondsAfterFinished"].take();
+    assert_eq!(
+        ttl,
+        if result.is_empty() { 3_600 } else { 10 },
+        "{fault:?} at {at}"
+    );
     writes.load(Ordering::SeqCst)
 }
 

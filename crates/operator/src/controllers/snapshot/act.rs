@@ -74,6 +74,8 @@ pub async fn apply(
         Step::RejectRecreated(at) => update(ctx, view, |s| set_recreated(s, view, at, now)).await?,
         Step::Done { .. } if Source::is_staged(view) && view.phase() != Some(SnapshotPhase::Unknown) => {
             backup::cleanup(ctx, view).await?;
+            // The Job's TTL depends on `status.staged`.
+            backup::expire_job(ctx, view).await?;
             update(ctx, view, |status| status.staged = None).await?;
         }
         Step::Done {

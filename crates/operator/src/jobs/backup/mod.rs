@@ -73,10 +73,27 @@ pub async fn expire_job(ctx: &Context, view: &SnapshotView) -> Result<(), Error>
             && is_left(&job)
             && owner.owns(&job)
         {
-            super::set_ttl(ctx, &job).await?;
+            let recorded = view.status.as_ref().and_then(|status| status.stats.as_ref());
+            set_job_ttl(ctx, view, &job, recorded).await?;
         }
     }
     Ok(())
+}
+
+/// Sets the TTL of a backup Job whose result is recorded. `stats` is `None` if the backup failed.
+async fn set_job_ttl(
+    ctx: &Context,
+    view: &SnapshotView,
+    job: &JobView,
+    stats: Option<&Stats>,
+) -> Result<(), Error> {
+    if Source::is_staged(view) && stats.is_some_and(|stats| stats.files_failed == 0) {
+        // Kubernetes keeps the temporary PVC until the finished pod is deleted. With a TTL of a day, hourly
+        // backups would hold 24 copies of the volume.
+        super::lifecycle::set_ttl_at_most(ctx, job, 10).await
+    } else {
+        super::set_ttl(ctx, job).await
+    }
 }
 
 /// Fails a backup that has no Job.
@@ -148,13 +165,7 @@ pub async fn record(
             return Ok(());
         }
     }
-    if Source::is_staged(view) && outcome.as_ref().is_ok_and(|taken| taken.files_failed == 0) {
-        // Kubernetes keeps the temporary PVC until the finished pod is deleted. With a TTL of a day, hourly
-        // backups would hold 24 copies of the volume.
-        super::lifecycle::set_ttl_at_most(ctx, job, 10).await?;
-    } else {
-        super::set_ttl(ctx, job).await?;
-    }
+    set_job_ttl(ctx, view, job, outcome.as_ref().ok().map(stats).as_ref()).await?;
     publish_result(ctx, view, &outcome).await;
     Ok(())
 }
