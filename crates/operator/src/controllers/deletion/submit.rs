@@ -216,7 +216,8 @@ impl Reconciler<'_> {
         Ok(current.justifications() == submission.justifications())
     }
 
-    /// A stalled watch makes every assignment conflict. Reports the deletions that it hides, or else returns the conflict.
+    /// A stalled watch makes every assignment conflict. Returns the conflict if the cache catches up. Otherwise
+    /// reports the deletions that the watch hides, and requeues.
     async fn diagnose_conflict(
         &mut self,
         outdated: &SnapshotView,
@@ -224,11 +225,16 @@ impl Reconciler<'_> {
     ) -> Result<(), Error> {
         let ctx = self.ctx;
         let version = || ctx.cache.snapshot(&outdated.key())?.resource_version();
-        if !wait_until(2, || version() != outdated.metadata.resource_version).await {
-            preflight::read_snapshots(ctx, self.key, &[], uncached).await?;
+        if wait_until(2, || version() != outdated.metadata.resource_version).await {
+            return Err(Error::Conflict);
         }
-        self.report_stale_cache(uncached.unseen_deletion.as_ref().ok_or(Error::Conflict)?)
-            .await
+        preflight::read_snapshots(ctx, self.key, &[], uncached).await?;
+        // A conflict is retried almost immediately, which would repeat the list of all Snapshots.
+        self.requeue_after(BLOCKED_DELAY);
+        match &uncached.unseen_deletion {
+            Some(deletion) => self.report_stale_cache(deletion).await,
+            None => Ok(()),
+        }
     }
 
     /// Fills the Job up to its size limit. Also returns the updates that cancel unjustified prunes.
