@@ -27,7 +27,7 @@ pub struct Scan<'a> {
     /// When the listing Job was created.
     pub started: Timestamp,
     pub listing: &'a [ListedSnapshot],
-    /// Every Snapshot object of the cluster.
+    /// The Snapshot objects that may refer to this repository or to a listed snapshot.
     pub snapshots: &'a [Arc<SnapshotView>],
     /// IDs that a delete Job may have deleted since the scan started.
     pub in_flight: &'a HashSet<String>,
