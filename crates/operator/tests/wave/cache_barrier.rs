@@ -1,6 +1,7 @@
 //! Tests that a delete Job is based on current Snapshots although the operator does not list them.
 
 use crate::fixture::{Fixture, snapshot_path};
+use holdfast_operator::runtime::queue::Next;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -64,5 +65,17 @@ async fn late_deletion_of_the_only_kept_snapshot_stops_the_prune() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         fixture.server.resume_snapshot_watch();
     });
+    assert_eq!(fixture.job(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn conflict_during_a_stalled_watch_delays_the_next_attempt() {
+    let fixture = Fixture::new(10);
+    fixture.snapshot("a", json!({}));
+    fixture.server.stall_snapshot_watch();
+    fixture.server.edit(&snapshot_path("a"), |a| {
+        a["metadata"]["labels"]["edited"] = json!("true")
+    });
+    assert_eq!(fixture.reconcile().await, Next::After(Duration::from_secs(5)));
     assert_eq!(fixture.job(), None);
 }
