@@ -238,6 +238,19 @@ impl Scope {
         Some(format!("{}{VELERO_BACKUPS}{base}*", self.prefix))
     }
 
+    /// Whether the store charges a namespace for its Velero repository and also lists Velero's metadata, which
+    /// shows the backups that the repository holds. A bucket with a single owner does not qualify, because the
+    /// tenant could forge the metadata.
+    fn charges_velero_repository(&self, namespace: &str) -> bool {
+        let blob = format!("velero/kopia/{namespace}/blob");
+        let owner = blob
+            .strip_prefix(&self.prefix)
+            .and_then(|key| self.layout.namespace_of(key));
+        owner == Some(namespace)
+            && self.layout.namespace.is_none()
+            && VELERO_BACKUPS.starts_with(&self.prefix)
+    }
+
     /// The objects or directories in this scope that belong to a backup or run.
     pub(super) fn keys(&self, record: &Record) -> Vec<String> {
         let Some(at) = record.location() else {
@@ -246,11 +259,14 @@ impl Scope {
         if self.contains(at) {
             return vec![at.key.clone()];
         }
-        let prefix = &self.prefix;
-        match at.place.split_once("://").filter(|_| self.layout.cozystack) {
-            Some(("velero", _)) => vec![format!("{prefix}{VELERO_BACKUPS}{}", at.key)],
+        let (prefix, preset) = (&self.prefix, self.layout.cozystack);
+        match at.place.split_once("://") {
+            Some(("velero", _)) if preset => vec![format!("{prefix}{VELERO_BACKUPS}{}", at.key)],
+            Some(("velero", _)) if self.charges_velero_repository(record.namespace()) => {
+                vec![format!("{VELERO_BACKUPS}{}", at.key)]
+            }
             // FoundationDB: `blobstore://BUCKET/NAME` or `blobstore://HOST/NAME?bucket=BUCKET`.
-            Some(("blobstore", host)) => {
+            Some(("blobstore", host)) if preset => {
                 let (name, query) = at.key.split_once('?').unwrap_or((&at.key, ""));
                 let bucket = query.split('&').find_map(|pair| pair.strip_prefix("bucket="));
                 if self.place.strip_prefix("s3://") != Some(bucket.unwrap_or(host)) {

@@ -570,6 +570,27 @@ fn velero_upload_size_counts_exactly_until_a_listing_charges_the_repository() {
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "a late report adds nothing");
 }
 
+#[test]
+fn velero_upload_size_is_replaced_without_the_preset_only_if_the_repository_is_charged() {
+    for (prefix, path, replaced) in [
+        ("", "velero/kopia/{namespace}/{artifact...}", true),
+        ("velero/", "{any}/{namespace}/{artifact...}", true),
+        ("", "{namespace}/{application}/{artifact...}", false),
+    ] {
+        let mut store = Store::new();
+        store.scope.prefix = prefix.into();
+        store.scope.layout = Layout::parse(path, None).unwrap();
+        let fact = store.back_up(NS, "Velero");
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{path}");
+        assert_eq!(
+            record_of(&store.ledger, &fact).listing.is_some(),
+            replaced,
+            "{path}"
+        );
+    }
+}
+
 /// Daily backups with 30-day driver retention under a count limit of 60. No Backup object is ever deleted.
 fn simulate_retention(tenants: usize, days: i64) {
     let quotas = [Quota {
