@@ -14,11 +14,14 @@ use super::identity::{ArtifactId, Identity, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
 use super::references::References;
-use super::transitions::{RELEASED_TTL, released};
+use super::transitions::{BackupFact, RELEASED_TTL, released};
 use jiff::{SignedDuration, Timestamp};
 
 /// The deadline of a run whose driver has none.
 pub const DEFAULT_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
+
+/// The drivers that find their object by the BackupJob's name, so that a recreated job resumes the earlier run.
+const RESUMING_DRIVERS: [&str; 6] = ["CNPG", "Etcd", "FoundationDB", "MariaDB", "MongoDB", "Velero"];
 
 /// Phase of a BackupJob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -143,6 +146,37 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
         (Some(run), None) if *run == seen => Vec::new(),
         (_, None) => vec![Change::Write(Box::new(seen))],
     }
+}
+
+/// Ends the runs that have a Backup's name and are not newer than the Backup. The Backup covers the newest run.
+/// Returns the changes that charge earlier runs with data of their own, and the removals of the covered runs.
+pub(super) fn settle(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> (Vec<Change>, Vec<Change>) {
+    let created = |run: &Record| run.job.as_ref().and_then(|job| job.created_at);
+    let mut runs: Vec<&Record> = ledger
+        .runs_named(&backup.namespace, &backup.name)
+        .filter(|run| created(run).is_none_or(|at| at <= backup.created_at))
+        .collect();
+    runs.sort_by_key(|run| (created(run), run.reason != Reason::JobDeleted));
+    let (mut charges, mut covered) = (Vec::new(), Vec::new());
+    covered.extend(runs.pop().map(|run| remove(run, RemoveReason::Recorded)));
+    for run in runs {
+        let overwritten = run.effective.capabilities.identity == IdentityKind::Shared
+            && *run.application == backup.application;
+        let same_data = run.subject.strategy() == Some(&backup.strategy)
+            && (overwritten || RESUMING_DRIVERS.contains(&backup.strategy.kind.as_str()));
+        if same_data || run.times.started_at.is_none() {
+            covered.push(remove(run, RemoveReason::Recorded));
+        } else {
+            charges.extend(charge_without_backup(
+                ledger,
+                run,
+                Some(run),
+                RunData::MayOverwrite,
+                now,
+            ));
+        }
+    }
+    (charges, covered)
 }
 
 /// The run's record, updated from the observation.

@@ -73,7 +73,8 @@ impl BackupFact {
 pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Change> {
     let identity = fact.identity();
     let name = identity.record_name();
-    let mut changes = Vec::new();
+    // Earlier runs are charged first: once the Backup is recorded, every run of its name looks settled.
+    let (mut changes, settled) = super::runs::settle(ledger, fact, now);
     if let Some(record) = updated_record(ledger, fact, identity, &name, now)
         && ledger.get(&name) != Some(&record)
     {
@@ -90,15 +91,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
             now,
         ))));
     }
-    for run in ledger.runs_named(&fact.namespace, &fact.name) {
-        let created = run.job.as_ref().and_then(|job| job.created_at);
-        if created.is_none_or(|created| created <= fact.created_at) {
-            changes.push(Change::Remove {
-                name: run.name.clone(),
-                reason: RemoveReason::Recorded,
-            });
-        }
-    }
+    changes.extend(settled);
     changes
 }
 

@@ -293,6 +293,36 @@ fn backup_replaces_run_of_deleted_job() {
 }
 
 #[test]
+fn backup_of_recreated_job_does_not_cover_earlier_run_unless_the_driver_resumes_it() {
+    for (kind, count) in [("Altinity", 2), ("Job", 2), ("CNPG", 1), ("Velero", 1)] {
+        // The operator crashes after this many writes.
+        for written in 0..=4 {
+            let mut ledger = Ledger::default();
+            seen(&mut ledger, &run("r", kind), 0);
+            ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::At(t(0)), t(1)).unwrap());
+            let mut again = run("r", kind);
+            again.job.uid = "job-again".into();
+            again.job.created_at = Some(t(2));
+            seen(&mut ledger, &again, 2);
+            let mut fact = backup("r", GI);
+            fact.created_at = t(3);
+            fact.strategy = strategy(kind);
+            fact.effective = effective(kind);
+            let mut changes = backup_seen(&ledger, &fact, t(3));
+            changes.truncate(written);
+            apply(&mut ledger, changes);
+            seen(&mut ledger, &again, 4);
+            observe(&mut ledger, &fact, 4);
+            assert_eq!(
+                (usage(&ledger), in_flight(&ledger)),
+                ((GI, 0, count), 0),
+                "{kind} {written}"
+            );
+        }
+    }
+}
+
+#[test]
 fn started_run_is_charged_after_job_deletion_with_every_driver() {
     for row in KNOWN_DRIVERS {
         let mut ledger = Ledger::default();
