@@ -498,7 +498,9 @@ fn following_advice_frees_quota_with_every_driver() {
                 needs_write_off
             );
             if row.kind == "Velero" {
-                ledger.apply(&transitions::purge(&ledger, "x", Evidence::Succeeded, now(2)).unwrap());
+                apply(&mut ledger, |ledger| {
+                    Vec::from_iter(transitions::purge(ledger, "x", Evidence::Succeeded, now(2)))
+                });
             }
             for second in [3, 4] {
                 list_bucket(&mut ledger, "unrelated", now(second));

@@ -371,7 +371,8 @@ pub enum Evidence {
     Failed,
 }
 
-/// Applies deletion evidence. Only records whose deletion was requested are affected.
+/// Applies deletion evidence. Only records whose deletion was requested are affected. A driver's report does not
+/// release data that a listing has found, because later listings decide.
 #[must_use]
 pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) -> Option<Change> {
     let record = ledger.get(name)?;
@@ -385,6 +386,7 @@ pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) ->
     }
     let proven = match (evidence, record.effective.capabilities.deletion) {
         (Evidence::ReadBack, _) => Some(Reason::ReadBack),
+        (Evidence::Succeeded | Evidence::DriverRecordGone, _) if record.listing.is_some() => return None,
         (Evidence::Succeeded | Evidence::DriverRecordGone, Deletion::Requested) => Some(Reason::PurgeProven),
         // A driver that declares `confirmed` must provide verification.
         (

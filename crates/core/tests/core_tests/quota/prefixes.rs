@@ -7,7 +7,7 @@ use holdfast_core::quota::inventory::*;
 use holdfast_core::quota::runs::{
     JobStart, Phase, RunEnd, RunFact, job_deleted, overdue, run_finished, run_seen,
 };
-use holdfast_core::quota::transitions::{BackupFact, WriteOff, write_off};
+use holdfast_core::quota::transitions::{BackupFact, Evidence, WriteOff, purge, write_off};
 use holdfast_core::quota::{Application, Ledger, floor};
 use jiff::SignedDuration;
 use proptest::prelude::*;
@@ -372,6 +372,21 @@ fn velero_expiry_frees_quota_only_after_successful_deletion_of_unlisted_data() {
     }
     store.list();
     assert!(!frees(&store, driver::Request::Succeeded, gone));
+}
+
+#[test]
+fn confirmed_velero_deletion_of_listed_data_waits_for_listings() {
+    let mut store = Store::new();
+    let fact = store.back_up(NS, "Velero");
+    store.back_up(NS, "Velero");
+    store.list();
+    let name = delete(&mut store.ledger, &fact, store.now).name;
+    for evidence in [Evidence::Succeeded, Evidence::DriverRecordGone] {
+        assert_eq!(purge(&store.ledger, &name, evidence, t(store.now)), None);
+    }
+    store.objects.retain(|key, _| !key.contains(&fact.name));
+    assert_eq!(store.list_twice(), None);
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
 }
 
 #[test]

@@ -160,6 +160,9 @@ impl Simulation {
             self.proofs += 1;
         }
         let change = purge(&self.ledger, name, evidence, t(self.now));
+        if evidence == Evidence::Succeeded && record.listing.is_some() {
+            assert_eq!(change, None, "listings decide for listed data");
+        }
         if record.state != State::PendingPurge && record.reason.as_str().starts_with("Purge") {
             // A late success also deletes the data.
             if let (Some(_), Some(at)) = (&change, record.subject.identity().and_then(|i| i.location())) {
