@@ -85,12 +85,15 @@ pub fn evidence(record: &Record, facts: DriverFacts) -> Option<Evidence> {
     }
 }
 
-/// Releases a backup that its driver pruned while the Backup object remains. This takes a successful deletion
-/// request, not just a missing driver object. For data that a listing has found, the listing decides instead.
+/// Releases a backup that its driver pruned while the Backup object remains, or that never had a Backup object.
+/// This takes a successful deletion request, not just a missing driver object. For data that a listing has found,
+/// the listing decides instead.
 #[must_use]
 pub fn pruned(record: &Record, facts: DriverFacts, now: Timestamp) -> Option<Change> {
     let deleted = facts.request == Request::Succeeded && matches!(facts.driver_object, DriverObject::Gone(_));
-    (deleted && record.state == State::Attributed && record.listing.is_none())
+    let prunable = record.state == State::Attributed
+        || matches!(record.reason, Reason::NoBackupRecorded | Reason::FailedRun);
+    (deleted && prunable && record.listing.is_none())
         .then(|| Change::Write(Box::new(released(record, Reason::PurgeProven, now))))
 }
 

@@ -10,7 +10,7 @@
 //! them in either order (`docs/design.md` 4.1).
 
 use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
-use super::identity::{ArtifactId, Identity, StrategyKind};
+use super::identity::{ArtifactId, Identity, Location, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
 use super::references::References;
@@ -387,6 +387,40 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
         RunEnd::Completed => charge_without_backup(ledger, run, Some(run), RunData::Separate, now),
         RunEnd::Failed => end_failed(ledger, run, RemoveReason::RunOver, now),
     }
+}
+
+/// Moves the charge from [`run_finished`] to the location of the driver's object, so that the driver's deletion
+/// of that object frees the quota. `uploaded` is the size in bytes that the driver reports.
+#[must_use]
+pub fn locate(ledger: &Ledger, changes: Vec<Change>, at: &Location, uploaded: Option<i64>) -> Vec<Change> {
+    let relocate = |change: Change| {
+        let Change::Write(record) = &change else {
+            return Some(change);
+        };
+        let Some(identity) = record.subject.identity() else {
+            return Some(change);
+        };
+        let identity = Identity {
+            artifact_id: ArtifactId::At(at.clone()),
+            ..identity.clone()
+        };
+        let name = identity.record_name();
+        if let Some(existing) = ledger.get(&name) {
+            return (!existing.state.is_charged()).then_some(change);
+        }
+        Some(Change::Write(Box::new(Record {
+            name,
+            subject: Subject::Artifact(identity),
+            size: Size::reported(uploaded).map_or(Size::UNKNOWN, |bytes| Size::UNKNOWN.with_reported(bytes)),
+            // Keeps the reported size until a listing charges the objects written up to this time.
+            times: Times {
+                last_backup_at: record.times.recorded_at,
+                ..record.times
+            },
+            ..Record::clone(record)
+        })))
+    };
+    changes.into_iter().filter_map(relocate).collect()
 }
 
 /// UIDs of recorded runs whose BackupJob is missing from a complete list.

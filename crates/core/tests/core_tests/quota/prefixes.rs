@@ -5,7 +5,7 @@ use holdfast_core::quota::admission::{Decision, LedgerState, NameExists, Operati
 use holdfast_core::quota::driver::{self, DriverFacts, DriverObject};
 use holdfast_core::quota::inventory::*;
 use holdfast_core::quota::runs::{
-    JobStart, Phase, RunEnd, RunFact, job_deleted, overdue, run_finished, run_seen,
+    JobStart, Phase, RunEnd, RunFact, job_deleted, locate, overdue, run_finished, run_seen,
 };
 use holdfast_core::quota::transitions::{BackupFact, Evidence, WriteOff, purge, write_off};
 use holdfast_core::quota::{Application, Ledger, floor};
@@ -387,6 +387,39 @@ fn confirmed_velero_deletion_of_listed_data_waits_for_listings() {
     store.objects.retain(|key, _| !key.contains(&fact.name));
     assert_eq!(store.list_twice(), None);
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+}
+
+#[test]
+fn abandoned_velero_run_is_charged_its_uploads_until_it_expires_or_is_listed() {
+    for (end, listed_count) in [(RunEnd::Completed, 1), (RunEnd::Failed, 0)] {
+        let mut store = Store::new();
+        store.see_run("r", "Velero", Phase::Running);
+        let fact = store.upload(NS, "Velero");
+        let at = fact.identity().location().unwrap().clone();
+        // The operator crashes after the first write, and decides again.
+        for written in [1, 2] {
+            let changes = run_finished(&store.ledger, "job-r", end, t(store.now));
+            let mut changes = locate(&store.ledger, changes, &at, Some(GI));
+            changes.truncate(written);
+            apply(&mut store.ledger, changes);
+        }
+        assert_eq!(
+            (usage(&store.ledger), store.ledger.len()),
+            ((0, GI, 1), 1),
+            "{end:?}"
+        );
+
+        let expired = DriverFacts {
+            request: driver::Request::Succeeded,
+            driver_object: DriverObject::Gone(t(DAY)),
+        };
+        let mut unlisted = store.ledger.clone();
+        unlisted.apply(&driver::pruned(&record_of(&store.ledger, &fact), expired, t(DAY)).unwrap());
+        assert_eq!(usage(&unlisted), (0, 0, 0), "{end:?}");
+
+        store.list();
+        assert_eq!(usage(&store.ledger), (0, 8 * MI, listed_count), "{end:?}");
+    }
 }
 
 #[test]

@@ -258,6 +258,12 @@ impl Cache {
         self.read().driver_run(namespace, job)
     }
 
+    /// The location of a BackupJob's Velero Backup; `None` unless there is exactly one.
+    #[must_use]
+    pub fn run_location(&self, namespace: &str, job: &str) -> Option<Location> {
+        self.read().run_location(namespace, job)
+    }
+
     /// The installed strategy kinds.
     #[must_use]
     pub fn strategy_kinds(&self) -> Vec<StrategyKind> {

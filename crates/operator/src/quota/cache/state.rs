@@ -698,6 +698,17 @@ impl State {
         })
     }
 
+    pub(super) fn run_location(&self, namespace: &str, job: &str) -> Option<Location> {
+        // Runs rarely outlive their BackupJob, so a scan is cheaper than an index.
+        let job = Some((namespace.to_owned(), job.to_owned()));
+        let mut of_job = self.velero_backups.values().filter(|view| view.job == job);
+        let view = of_job.next()?;
+        of_job
+            .next()
+            .is_none()
+            .then(|| location(VELERO, &view.namespace, &view.name))
+    }
+
     pub(super) fn forget_location(&mut self, at: &Location) {
         self.requests.remove(at);
         self.gone.remove(at);

@@ -118,6 +118,19 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
         JobStart::Never if state == RunState::Running => JobStart::Unknown,
         start @ (JobStart::Unknown | JobStart::Never | JobStart::At(_)) => start,
     };
+    let finish = |end: RunEnd| {
+        let at = run
+            .as_ref()
+            .and_then(|(namespace, job)| ctx.cache.run_location(namespace, &job.name));
+        let uploaded = at.as_ref().and_then(|at| ctx.cache.uploaded_bytes(at));
+        ctx.ledger.decide(|ledger| {
+            let changes = runs::run_finished(ledger, uid, end, now);
+            match &at {
+                Some(at) => runs::locate(ledger, changes, at, uploaded),
+                None => changes,
+            }
+        })
+    };
     let steps = match (state, &run) {
         (RunState::Completed, Some((namespace, job))) => {
             // The Backup watch may lag behind the watches of BackupJobs and driver objects.
@@ -126,12 +139,9 @@ async fn deleted_job(ctx: &QuotaContext, uid: &str, now: Timestamp) -> Result<Ne
             {
                 return Ok(Next::After(BACKUP_REQUEUE));
             }
-            ctx.ledger
-                .decide(|ledger| runs::run_finished(ledger, uid, RunEnd::Completed, now))
+            finish(RunEnd::Completed)
         }
-        (RunState::Failed, _) => ctx
-            .ledger
-            .decide(|ledger| runs::run_finished(ledger, uid, RunEnd::Failed, now)),
+        (RunState::Failed, _) => finish(RunEnd::Failed),
         (RunState::Completed | RunState::Unobserved | RunState::Running, _) => ctx.ledger.decide(|ledger| {
             let change = runs::job_deleted(COZYSTACK_GROUP, ledger, uid, job_start, now);
             change.into_iter().collect()
