@@ -10,15 +10,18 @@
 //! them in either order (`docs/design.md` 4.1).
 
 use super::capability::{EffectiveCapabilities, IdentityKind, built_in};
-use super::identity::{ArtifactId, Identity, StrategyKind};
+use super::identity::{ArtifactId, Identity, Location, StrategyKind};
 use super::ledger::{Change, Ledger};
 use super::record::{Application, JobEntry, Reason, Record, RemoveReason, Size, State, Subject, Times};
 use super::references::References;
-use super::transitions::{RELEASED_TTL, released};
+use super::transitions::{BackupFact, RELEASED_TTL, released};
 use jiff::{SignedDuration, Timestamp};
 
 /// The deadline of a run whose driver has none.
 pub const DEFAULT_DEADLINE: SignedDuration = SignedDuration::from_hours(24);
+
+/// The drivers that find their object by the BackupJob's name, so that a recreated job resumes the earlier run.
+const RESUMING_DRIVERS: [&str; 6] = ["CNPG", "Etcd", "FoundationDB", "MariaDB", "MongoDB", "Velero"];
 
 /// Phase of a BackupJob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -143,6 +146,37 @@ pub fn run_seen(group: StrategyGroup<'_>, ledger: &Ledger, fact: &RunFact, now: 
         (Some(run), None) if *run == seen => Vec::new(),
         (_, None) => vec![Change::Write(Box::new(seen))],
     }
+}
+
+/// Ends the runs that have a Backup's name and are not newer than the Backup. The Backup covers the newest run.
+/// Returns the changes that charge earlier runs with data of their own, and the removals of the covered runs.
+pub(super) fn settle(ledger: &Ledger, backup: &BackupFact, now: Timestamp) -> (Vec<Change>, Vec<Change>) {
+    let created = |run: &Record| run.job.as_ref().and_then(|job| job.created_at);
+    let mut runs: Vec<&Record> = ledger
+        .runs_named(&backup.namespace, &backup.name)
+        .filter(|run| created(run).is_none_or(|at| at <= backup.created_at))
+        .collect();
+    runs.sort_by_key(|run| (created(run), run.reason != Reason::JobDeleted));
+    let (mut charges, mut covered) = (Vec::new(), Vec::new());
+    covered.extend(runs.pop().map(|run| remove(run, RemoveReason::Recorded)));
+    for run in runs {
+        let overwritten = run.effective.capabilities.identity == IdentityKind::Shared
+            && *run.application == backup.application;
+        let same_data = run.subject.strategy() == Some(&backup.strategy)
+            && (overwritten || RESUMING_DRIVERS.contains(&backup.strategy.kind.as_str()));
+        if same_data || run.times.started_at.is_none() {
+            covered.push(remove(run, RemoveReason::Recorded));
+        } else {
+            charges.extend(charge_without_backup(
+                ledger,
+                run,
+                Some(run),
+                RunData::MayOverwrite,
+                now,
+            ));
+        }
+    }
+    (charges, covered)
 }
 
 /// The run's record, updated from the observation.
@@ -353,6 +387,40 @@ pub fn run_finished(ledger: &Ledger, job_uid: &str, end: RunEnd, now: Timestamp)
         RunEnd::Completed => charge_without_backup(ledger, run, Some(run), RunData::Separate, now),
         RunEnd::Failed => end_failed(ledger, run, RemoveReason::RunOver, now),
     }
+}
+
+/// Moves the charge from [`run_finished`] to the location of the driver's object, so that the driver's deletion
+/// of that object frees the quota. `uploaded` is the size in bytes that the driver reports.
+#[must_use]
+pub fn locate(ledger: &Ledger, changes: Vec<Change>, at: &Location, uploaded: Option<i64>) -> Vec<Change> {
+    let relocate = |change: Change| {
+        let Change::Write(record) = &change else {
+            return Some(change);
+        };
+        let Some(identity) = record.subject.identity() else {
+            return Some(change);
+        };
+        let identity = Identity {
+            artifact_id: ArtifactId::At(at.clone()),
+            ..identity.clone()
+        };
+        let name = identity.record_name();
+        if let Some(existing) = ledger.get(&name) {
+            return (!existing.state.is_charged()).then_some(change);
+        }
+        Some(Change::Write(Box::new(Record {
+            name,
+            subject: Subject::Artifact(identity),
+            size: Size::reported(uploaded).map_or(Size::UNKNOWN, |bytes| Size::UNKNOWN.with_reported(bytes)),
+            // Keeps the reported size until a listing charges the objects written up to this time.
+            times: Times {
+                last_backup_at: record.times.recorded_at,
+                ..record.times
+            },
+            ..Record::clone(record)
+        })))
+    };
+    changes.into_iter().filter_map(relocate).collect()
 }
 
 /// UIDs of recorded runs whose BackupJob is missing from a complete list.

@@ -73,7 +73,8 @@ impl BackupFact {
 pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Change> {
     let identity = fact.identity();
     let name = identity.record_name();
-    let mut changes = Vec::new();
+    // Earlier runs are charged first: once the Backup is recorded, every run of its name looks settled.
+    let (mut changes, settled) = super::runs::settle(ledger, fact, now);
     if let Some(record) = updated_record(ledger, fact, identity, &name, now)
         && ledger.get(&name) != Some(&record)
     {
@@ -90,15 +91,7 @@ pub fn backup_seen(ledger: &Ledger, fact: &BackupFact, now: Timestamp) -> Vec<Ch
             now,
         ))));
     }
-    for run in ledger.runs_named(&fact.namespace, &fact.name) {
-        let created = run.job.as_ref().and_then(|job| job.created_at);
-        if created.is_none_or(|created| created <= fact.created_at) {
-            changes.push(Change::Remove {
-                name: run.name.clone(),
-                reason: RemoveReason::Recorded,
-            });
-        }
-    }
+    changes.extend(settled);
     changes
 }
 
@@ -378,7 +371,8 @@ pub enum Evidence {
     Failed,
 }
 
-/// Applies deletion evidence. Only records whose deletion was requested are affected.
+/// Applies deletion evidence. Only records whose deletion was requested are affected. A driver's report does not
+/// release data that a listing has found, because later listings decide.
 #[must_use]
 pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) -> Option<Change> {
     let record = ledger.get(name)?;
@@ -392,6 +386,7 @@ pub fn purge(ledger: &Ledger, name: &str, evidence: Evidence, now: Timestamp) ->
     }
     let proven = match (evidence, record.effective.capabilities.deletion) {
         (Evidence::ReadBack, _) => Some(Reason::ReadBack),
+        (Evidence::Succeeded | Evidence::DriverRecordGone, _) if record.listing.is_some() => return None,
         (Evidence::Succeeded | Evidence::DriverRecordGone, Deletion::Requested) => Some(Reason::PurgeProven),
         // A driver that declares `confirmed` must provide verification.
         (

@@ -5,9 +5,9 @@ use holdfast_core::quota::admission::{Decision, LedgerState, NameExists, Operati
 use holdfast_core::quota::driver::{self, DriverFacts, DriverObject};
 use holdfast_core::quota::inventory::*;
 use holdfast_core::quota::runs::{
-    JobStart, Phase, RunEnd, RunFact, job_deleted, overdue, run_finished, run_seen,
+    JobStart, Phase, RunEnd, RunFact, job_deleted, locate, overdue, run_finished, run_seen,
 };
-use holdfast_core::quota::transitions::{BackupFact, WriteOff, write_off};
+use holdfast_core::quota::transitions::{BackupFact, Evidence, WriteOff, purge, write_off};
 use holdfast_core::quota::{Application, Ledger, floor};
 use jiff::SignedDuration;
 use proptest::prelude::*;
@@ -375,6 +375,54 @@ fn velero_expiry_frees_quota_only_after_successful_deletion_of_unlisted_data() {
 }
 
 #[test]
+fn confirmed_velero_deletion_of_listed_data_waits_for_listings() {
+    let mut store = Store::new();
+    let fact = store.back_up(NS, "Velero");
+    store.back_up(NS, "Velero");
+    store.list();
+    let name = delete(&mut store.ledger, &fact, store.now).name;
+    for evidence in [Evidence::Succeeded, Evidence::DriverRecordGone] {
+        assert_eq!(purge(&store.ledger, &name, evidence, t(store.now)), None);
+    }
+    store.objects.retain(|key, _| !key.contains(&fact.name));
+    assert_eq!(store.list_twice(), None);
+    assert_eq!(usage(&store.ledger), (8 * MI, 0, 1));
+}
+
+#[test]
+fn abandoned_velero_run_is_charged_its_uploads_until_it_expires_or_is_listed() {
+    for (end, listed_count) in [(RunEnd::Completed, 1), (RunEnd::Failed, 0)] {
+        let mut store = Store::new();
+        store.see_run("r", "Velero", Phase::Running);
+        let fact = store.upload(NS, "Velero");
+        let at = fact.identity().location().unwrap().clone();
+        // The operator crashes after the first write, and decides again.
+        for written in [1, 2] {
+            let changes = run_finished(&store.ledger, "job-r", end, t(store.now));
+            let mut changes = locate(&store.ledger, changes, &at, Some(GI));
+            changes.truncate(written);
+            apply(&mut store.ledger, changes);
+        }
+        assert_eq!(
+            (usage(&store.ledger), store.ledger.len()),
+            ((0, GI, 1), 1),
+            "{end:?}"
+        );
+
+        let expired = DriverFacts {
+            request: driver::Request::Succeeded,
+            driver_object: DriverObject::Gone(t(DAY)),
+        };
+        let mut unlisted = store.ledger.clone();
+        unlisted.apply(&driver::pruned(&record_of(&store.ledger, &fact), expired, t(DAY)).unwrap());
+        assert_eq!(usage(&unlisted), (0, 0, 0), "{end:?}");
+
+        store.list();
+        assert_eq!(usage(&store.ledger), (0, 8 * MI, listed_count), "{end:?}");
+    }
+}
+
+#[test]
 fn floor_is_due_one_period_after_last_run_for_drivers_that_need_a_run_to_prune() {
     let mut store = Store::new();
     let due = |store: &Store, kind, days: i64, at| {
@@ -568,6 +616,27 @@ fn velero_upload_size_counts_exactly_until_a_listing_charges_the_repository() {
         store.now,
     );
     assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "a late report adds nothing");
+}
+
+#[test]
+fn velero_upload_size_is_replaced_without_the_preset_only_if_the_repository_is_charged() {
+    for (prefix, path, replaced) in [
+        ("", "velero/kopia/{namespace}/{artifact...}", true),
+        ("velero/", "{any}/{namespace}/{artifact...}", true),
+        ("", "{namespace}/{application}/{artifact...}", false),
+    ] {
+        let mut store = Store::new();
+        store.scope.prefix = prefix.into();
+        store.scope.layout = Layout::parse(path, None).unwrap();
+        let fact = store.back_up(NS, "Velero");
+        store.list_twice();
+        assert_eq!(usage(&store.ledger), (8 * MI, 0, 1), "{path}");
+        assert_eq!(
+            record_of(&store.ledger, &fact).listing.is_some(),
+            replaced,
+            "{path}"
+        );
+    }
 }
 
 /// Daily backups with 30-day driver retention under a count limit of 60. No Backup object is ever deleted.
