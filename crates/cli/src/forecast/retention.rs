@@ -32,30 +32,37 @@ pub struct Args {
     /// The policy, as NAME or snapshotpolicy/NAME.
     #[arg(value_name = "POLICY")]
     policy: String,
-    #[command(flatten)]
-    edit: Edit,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
     output: Output,
     /// Namespace of the operator.
     #[arg(long, value_name = "NAMESPACE", default_value = holdfast_api::names::OPERATOR_NAMESPACE)]
     operator_namespace: String,
+    // Last, because its help heading also applies to the flags that follow.
+    #[command(flatten)]
+    edit: Edit,
 }
 
 /// Counts to try instead of those of the policy.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Simulate replacing spec.retention with these values")]
 pub struct Edit {
+    /// Keep the N newest backups.
     #[arg(long, value_name = "N")]
     keep_latest: Option<u32>,
+    /// Keep the newest backup of each of N hours.
     #[arg(long, value_name = "N")]
     keep_hourly: Option<u32>,
+    /// Keep the newest backup of each of N days.
     #[arg(long, value_name = "N")]
     keep_daily: Option<u32>,
+    /// Keep the newest backup of each of N weeks.
     #[arg(long, value_name = "N")]
     keep_weekly: Option<u32>,
+    /// Keep the newest backup of each of N months.
     #[arg(long, value_name = "N")]
     keep_monthly: Option<u32>,
+    /// Keep the newest backup of each of N years.
     #[arg(long, value_name = "N")]
     keep_annual: Option<u32>,
 }
