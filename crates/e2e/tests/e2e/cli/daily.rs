@@ -39,6 +39,11 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
     tenant
         .expect("backup data --dry-run=server -o yaml", 0, "kind: Snapshot")
         .await?;
+    tenant
+        .expect("backup -l !absent --dry-run", 0, "created (dry run)")
+        .await?;
+    tenant.expect("backup -l absent", 1, "with labels absent").await?;
+    admin.expect("snapshots --as nobody", 3, "may not list").await?;
     assert!(scenario.snapshots().await?.is_empty());
     tenant
         .expect("backup data --name first --timeout 4m", 0, "KiB")
