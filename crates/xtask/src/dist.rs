@@ -57,6 +57,37 @@ pub fn run(args: &Args) -> Result<()> {
     Ok(())
 }
 
+/// Builds the release files and uses them as a user would: checks the sums, renders the chart and runs the plugin.
+pub fn selftest(workspace: &Path) -> Result<()> {
+    const PREFIX: &str = "registry.example/team";
+    run(&Args {
+        image_prefix: Some(PREFIX.to_owned()),
+    })?;
+    let out = workspace.join("target/dist");
+    let shell = |action: &str, script: &str| sh::run(action, cmd("sh", ["-ec", script]).current_dir(&out));
+    let sums = shell("verify the checksums", "sha256sum --check SHA256SUMS")?;
+    ensure!(
+        sums.lines().count() == 4,
+        "expected two images, the chart and the plugin: {sums}"
+    );
+    let mut template = cmd(
+        cluster::helm(workspace)?,
+        ["template", "--kube-version", cluster::DEFAULT_MINOR],
+    );
+    let manifests = sh::run(
+        "render the packaged chart",
+        template.arg(out.join(format!("holdfast-{VERSION}.tgz"))),
+    )?;
+    for name in deploy::PACKAGES {
+        let image = format!("{PREFIX}/{name}:{VERSION}");
+        ensure!(manifests.contains(&image), "the chart does not use {image}");
+    }
+    let unpacked = tempfile::tempdir()?;
+    let directory = unpacked.path().display();
+    let script = format!("tar -xzf {PLUGIN}-*.tar.gz -C {directory}; {directory}/{PLUGIN} --help");
+    shell("run the packaged plugin", &script).map(drop)
+}
+
 fn package_chart(workspace: &Path, prefix: Option<&str>, out: &Path) -> Result<()> {
     let staging = tempfile::tempdir()?;
     let chart = staging.path().join("holdfast");

@@ -91,6 +91,7 @@ pub const STAGES: &[Stage] = &[
     stage("demo",           Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    demo),
     stage("demo-kopia",     Tier::Full,    Needs::Holdfast,   Phase::Exclusive,    demo_kopia),
     stage("registry",       Tier::Full,    Needs::OwnCluster, Phase::Last,         registry),
+    stage("dist",           Tier::Full,    Needs::Source,     Phase::Last,         dist),
     stage("two-clusters",   Tier::Full,    Needs::OwnCluster, Phase::Last,         two_clusters),
     stage("disaster",       Tier::Full,    Needs::OwnCluster, Phase::Last,         disaster),
     stage("migration",      Tier::Full,    Needs::OwnCluster, Phase::Last,         migration),
@@ -260,6 +261,10 @@ fn publishing(context: &Context) -> Result<Outcome> {
 
 fn registry(context: &Context) -> Result<Outcome> {
     Ok(Outcome::of("registry", deploy::selftest::run(&context.workspace)))
+}
+
+fn dist(context: &Context) -> Result<Outcome> {
+    Ok(Outcome::of("dist", crate::dist::selftest(&context.workspace)))
 }
 
 fn build(context: &Context) -> Result<Outcome> {

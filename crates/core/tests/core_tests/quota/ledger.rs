@@ -71,7 +71,7 @@ fn write_off_rejects_referenced_running_and_missing_artifacts() {
     for (name, expected) in [
         (name.as_str(), "delete the Backup first"),
         ("job-r", "running backup"),
-        ("x", "Artifact x not found"),
+        ("x", "quota record x not found"),
     ] {
         let WriteOff::Rejected(message) = write_off(&ledger, name, "jane", t(1)) else {
             panic!("{name}")
