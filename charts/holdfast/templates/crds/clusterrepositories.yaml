@@ -712,6 +712,7 @@ spec:
                       activeDeadlineSeconds:
                         description: Seconds after which the Job is terminated. Defaults to 48 hours.
                         format: int64
+                        maximum: 2147483647.0
                         minimum: 1.0
                         nullable: true
                         type: integer
@@ -822,6 +823,8 @@ spec:
                           fsGroup:
                             description: A special supplemental group that applies to all containers in a pod.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           fsGroupChangePolicy:
                             description: >-
@@ -834,6 +837,8 @@ spec:
                           runAsGroup:
                             description: The GID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
                             description: Indicates that the container must run as a non-root user.
@@ -841,6 +846,8 @@ spec:
                           runAsUser:
                             description: The UID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           seLinuxChangePolicy:
                             description: >-
@@ -883,6 +890,8 @@ spec:
                               addition to the container's primary GID and fsGroup (if specified).
                             items:
                               format: int64
+                              maximum: 9007199254740992.0
+                              minimum: -9007199254740992.0
                               type: integer
                             maxItems: 32
                             type: array
@@ -1009,6 +1018,8 @@ spec:
                           runAsGroup:
                             description: The GID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
                             description: Indicates that the container must run as a non-root user.
@@ -1016,6 +1027,8 @@ spec:
                           runAsUser:
                             description: The UID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           seLinuxOptions:
                             description: The SELinux context to be applied to the container.
@@ -1098,6 +1111,8 @@ spec:
                                 TolerationSeconds represents the period of time the toleration (which must be
                                 of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                               format: int64
+                              maximum: 9007199254740992.0
+                              minimum: -9007199254740992.0
                               type: integer
                             value:
                               description: Value is the taint value the toleration matches to.
@@ -1316,6 +1331,8 @@ spec:
                       fsGroup:
                         description: A special supplemental group that applies to all containers in a pod.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
                         description: >-
@@ -1328,6 +1345,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -1335,6 +1354,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
                         description: >-
@@ -1377,6 +1398,8 @@ spec:
                           addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         maxItems: 32
                         type: array
@@ -1526,6 +1549,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -1533,6 +1558,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
                         description: The SELinux context to be applied to the container.
@@ -1614,6 +1641,7 @@ spec:
                       downloadBytesPerSecond:
                         description: Average download limit in bytes per second. Unlimited by default.
                         format: int64
+                        maximum: 9007199254740992.0
                         minimum: 1.0
                         nullable: true
                         type: integer
@@ -1623,6 +1651,7 @@ spec:
                       uploadBytesPerSecond:
                         description: Average upload limit in bytes per second. Unlimited by default.
                         format: int64
+                        maximum: 9007199254740992.0
                         minimum: 1.0
                         nullable: true
                         type: integer
@@ -1656,6 +1685,8 @@ spec:
                             TolerationSeconds represents the period of time the toleration (which must be
                             of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
@@ -1894,6 +1925,8 @@ spec:
                       fsGroup:
                         description: A special supplemental group that applies to all containers in a pod.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
                         description: >-
@@ -1906,6 +1939,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -1913,6 +1948,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
                         description: >-
@@ -1955,6 +1992,8 @@ spec:
                           addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         maxItems: 32
                         type: array
@@ -2080,6 +2119,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -2087,6 +2128,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
                         description: The SELinux context to be applied to the container.

@@ -63,6 +63,7 @@ spec:
                   activeDeadlineSeconds:
                     description: Seconds after which the Job is terminated. Defaults to 48 hours.
                     format: int64
+                    maximum: 2147483647.0
                     minimum: 1.0
                     nullable: true
                     type: integer
@@ -181,6 +182,8 @@ spec:
                       fsGroup:
                         description: A special supplemental group that applies to all containers in a pod.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
                         description: >-
@@ -193,6 +196,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -200,6 +205,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
                         description: >-
@@ -242,6 +249,8 @@ spec:
                           addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         maxItems: 32
                         type: array
@@ -381,6 +390,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -388,6 +399,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
                         description: The SELinux context to be applied to the container.
@@ -475,6 +488,8 @@ spec:
                             TolerationSeconds represents the period of time the toleration (which must be
                             of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.

@@ -641,6 +641,7 @@ spec:
                       activeDeadlineSeconds:
                         description: Seconds after which the Job is terminated. Defaults to 48 hours.
                         format: int64
+                        maximum: 2147483647.0
                         minimum: 1.0
                         nullable: true
                         type: integer
@@ -751,6 +752,8 @@ spec:
                           fsGroup:
                             description: A special supplemental group that applies to all containers in a pod.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           fsGroupChangePolicy:
                             description: >-
@@ -763,6 +766,8 @@ spec:
                           runAsGroup:
                             description: The GID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
                             description: Indicates that the container must run as a non-root user.
@@ -770,6 +775,8 @@ spec:
                           runAsUser:
                             description: The UID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           seLinuxChangePolicy:
                             description: >-
@@ -812,6 +819,8 @@ spec:
                               addition to the container's primary GID and fsGroup (if specified).
                             items:
                               format: int64
+                              maximum: 9007199254740992.0
+                              minimum: -9007199254740992.0
                               type: integer
                             maxItems: 32
                             type: array
@@ -938,6 +947,8 @@ spec:
                           runAsGroup:
                             description: The GID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           runAsNonRoot:
                             description: Indicates that the container must run as a non-root user.
@@ -945,6 +956,8 @@ spec:
                           runAsUser:
                             description: The UID to run the entrypoint of the container process.
                             format: int64
+                            maximum: 9007199254740992.0
+                            minimum: -9007199254740992.0
                             type: integer
                           seLinuxOptions:
                             description: The SELinux context to be applied to the container.
@@ -1027,6 +1040,8 @@ spec:
                                 TolerationSeconds represents the period of time the toleration (which must be
                                 of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                               format: int64
+                              maximum: 9007199254740992.0
+                              minimum: -9007199254740992.0
                               type: integer
                             value:
                               description: Value is the taint value the toleration matches to.
@@ -1245,6 +1260,8 @@ spec:
                       fsGroup:
                         description: A special supplemental group that applies to all containers in a pod.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
                         description: >-
@@ -1257,6 +1274,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -1264,6 +1283,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
                         description: >-
@@ -1306,6 +1327,8 @@ spec:
                           addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         maxItems: 32
                         type: array
@@ -1455,6 +1478,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -1462,6 +1487,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
                         description: The SELinux context to be applied to the container.
@@ -1543,6 +1570,7 @@ spec:
                       downloadBytesPerSecond:
                         description: Average download limit in bytes per second. Unlimited by default.
                         format: int64
+                        maximum: 9007199254740992.0
                         minimum: 1.0
                         nullable: true
                         type: integer
@@ -1552,6 +1580,7 @@ spec:
                       uploadBytesPerSecond:
                         description: Average upload limit in bytes per second. Unlimited by default.
                         format: int64
+                        maximum: 9007199254740992.0
                         minimum: 1.0
                         nullable: true
                         type: integer
@@ -1585,6 +1614,8 @@ spec:
                             TolerationSeconds represents the period of time the toleration (which must be
                             of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
@@ -1823,6 +1854,8 @@ spec:
                       fsGroup:
                         description: A special supplemental group that applies to all containers in a pod.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
                         description: >-
@@ -1835,6 +1868,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -1842,6 +1877,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
                         description: >-
@@ -1884,6 +1921,8 @@ spec:
                           addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         maxItems: 32
                         type: array
@@ -2009,6 +2048,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -2016,6 +2057,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
                         description: The SELinux context to be applied to the container.

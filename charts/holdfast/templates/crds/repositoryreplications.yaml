@@ -329,6 +329,8 @@ spec:
                       fsGroup:
                         description: A special supplemental group that applies to all containers in a pod.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
                         description: >-
@@ -341,6 +343,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -348,6 +352,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
                         description: >-
@@ -390,6 +396,8 @@ spec:
                           addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         maxItems: 32
                         type: array
@@ -524,6 +532,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -531,6 +541,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
                         description: The SELinux context to be applied to the container.
@@ -613,6 +625,8 @@ spec:
                             TolerationSeconds represents the period of time the toleration (which must be
                             of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.

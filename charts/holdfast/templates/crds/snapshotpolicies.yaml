@@ -607,6 +607,8 @@ spec:
                       fsGroup:
                         description: A special supplemental group that applies to all containers in a pod.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       fsGroupChangePolicy:
                         description: >-
@@ -619,6 +621,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -626,6 +630,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxChangePolicy:
                         description: >-
@@ -668,6 +674,8 @@ spec:
                           addition to the container's primary GID and fsGroup (if specified).
                         items:
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         maxItems: 32
                         type: array
@@ -805,6 +813,8 @@ spec:
                       runAsGroup:
                         description: The GID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       runAsNonRoot:
                         description: Indicates that the container must run as a non-root user.
@@ -812,6 +822,8 @@ spec:
                       runAsUser:
                         description: The UID to run the entrypoint of the container process.
                         format: int64
+                        maximum: 9007199254740992.0
+                        minimum: -9007199254740992.0
                         type: integer
                       seLinuxOptions:
                         description: The SELinux context to be applied to the container.
@@ -904,6 +916,8 @@ spec:
                             TolerationSeconds represents the period of time the toleration (which must be
                             of effect NoExecute, otherwise this field is ignored) tolerates the taint.
                           format: int64
+                          maximum: 9007199254740992.0
+                          minimum: -9007199254740992.0
                           type: integer
                         value:
                           description: Value is the taint value the toleration matches to.
@@ -1501,6 +1515,11 @@ spec:
                   jobUid:
                     description: UID of the Job.
                     type: string
+                  lastSuccessAt:
+                    description: Time of the last successful run, which may be an earlier run.
+                    format: date-time
+                    nullable: true
+                    type: string
                   request:
                     description: Value of the `run-requested` annotation when the run started.
                     nullable: true
@@ -1517,7 +1536,9 @@ spec:
                 nullable: true
                 type: string
               lastVerified:
-                description: Time of the last successful verification.
+                description: |-
+                  Time of the last successful verification. With several sources or repositories, the earliest such time, and
+                  unset until each has passed.
                 format: date-time
                 nullable: true
                 type: string
@@ -1544,6 +1565,11 @@ spec:
                     type: string
                   jobUid:
                     description: UID of the Job.
+                    type: string
+                  lastSuccessAt:
+                    description: Time of the last successful run, which may be an earlier run.
+                    format: date-time
+                    nullable: true
                     type: string
                   request:
                     description: Value of the `run-requested` annotation when the run started.
@@ -1657,6 +1683,11 @@ spec:
                       type: string
                     jobUid:
                       description: UID of the Job.
+                      type: string
+                    lastSuccessAt:
+                      description: Time of the last successful run, which may be an earlier run.
+                      format: date-time
+                      nullable: true
                       type: string
                     request:
                       description: Value of the `run-requested` annotation when the run started.

@@ -88,6 +88,7 @@ spec:
                   activeDeadlineSeconds:
                     description: Seconds after which the Job is terminated. Defaults to 48 hours.
                     format: int64
+                    maximum: 2147483647.0
                     minimum: 1.0
                     nullable: true
                     type: integer

@@ -174,6 +174,7 @@ spec:
                       Skip a run that is more than this many seconds late. By default, one missed run
                       is started late.
                     format: int64
+                    maximum: 2147483647.0
                     minimum: 0.0
                     nullable: true
                     type: integer
