@@ -22,6 +22,7 @@ pub mod preflight;
 mod processes;
 pub mod progress;
 mod provisioner;
+pub mod seaweed;
 mod selftest;
 pub mod sh;
 mod state;

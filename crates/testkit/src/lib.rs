@@ -1,5 +1,4 @@
-//! S3 servers and a TLS proxy for tests.
+//! An S3 server and a TLS proxy for tests.
 
 pub mod s3;
-pub mod seaweed;
 pub mod tls;

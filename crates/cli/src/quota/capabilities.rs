@@ -192,8 +192,8 @@ fn strategy(group: &str, kind: &str, object: &PartialObjectMeta<DynamicObject>) 
 }
 
 /// Explains which columns affect usage.
-const LEGEND: &str = "DELETION determines whether deleting a Backup can free quota. IDENTITY determines whether a run may \
- overwrite data that is already counted. The other columns do not affect usage.";
+const LEGEND: &str = "Each row is a Cozystack backup driver. DELETION determines whether deleting a Backup can free quota. \
+ IDENTITY determines whether a new backup may overwrite data that is already counted. The other columns do not affect usage.";
 
 /// Renders the report as a table.
 pub fn table(report: &CapabilitiesReport, style: Style) -> String {

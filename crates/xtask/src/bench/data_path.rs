@@ -8,8 +8,8 @@ mod repository;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use holdfast_devcluster::seaweed::Seaweed;
 use holdfast_protocol::work::EngineKind;
-use holdfast_testkit::seaweed::Seaweed;
 use serde::Deserialize;
 
 use super::harness::Harness;

@@ -1,9 +1,9 @@
 //! Runs the conformance suite against SeaweedFS, a production S3 server. Requires `weed` in `PATH`.
 
 use super::{InBuckets, SECRET, bucket, conformance, kopia};
+use holdfast_devcluster::seaweed::{BUCKET, Seaweed};
 use holdfast_engine::Engine;
 use holdfast_engine::restic::Restic;
-use holdfast_testkit::seaweed::{BUCKET, Seaweed};
 use std::net::SocketAddr;
 
 /// Runs the cases that need no direct access to the storage.

@@ -145,7 +145,7 @@ fn set_conditions(list: &mut Vec<Condition>, facts: &Facts, decision: &Decision,
             SOURCE_SHRANK,
             false,
             "NoExemption",
-            "No drop in backup size exempts a Snapshot from retention.",
+            "Retention applies to every Snapshot: none is being kept because later backups are much smaller.",
         );
     }
     if let Some(message) = &decision.identity_held {

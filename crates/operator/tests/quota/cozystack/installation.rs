@@ -4,7 +4,7 @@
 use super::operators::DRIVERS;
 use crate::operator::{Tenant, install_crd, permissive};
 use holdfast_api::names;
-use holdfast_testkit::seaweed::BUCKET;
+use holdfast_devcluster::seaweed::BUCKET;
 use kube::api::{Api, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
 use kube::core::{ApiResource, GroupVersion, GroupVersionKind};
 use serde_json::{Value, json};

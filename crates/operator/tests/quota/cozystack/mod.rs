@@ -13,7 +13,7 @@ use futures::TryStreamExt;
 use holdfast_api::ledger::BackupStore;
 use holdfast_api::names;
 use holdfast_core::quota::amount;
-use holdfast_testkit::seaweed::{BUCKET, Seaweed};
+use holdfast_devcluster::seaweed::{BUCKET, Seaweed};
 use installation::{BACKUPS, Cozystack, ROOT};
 use jiff::Timestamp;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};

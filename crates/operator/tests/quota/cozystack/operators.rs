@@ -3,7 +3,7 @@
 
 use super::installation::{APPS, BACKUPS, Cozystack, Type, VELERO};
 use holdfast_api::names;
-use holdfast_testkit::seaweed::BUCKET;
+use holdfast_devcluster::seaweed::BUCKET;
 use kube::ResourceExt;
 use kube::api::{DynamicObject, ListParams, Patch, PatchParams};
 use object_store::aws::AmazonS3;

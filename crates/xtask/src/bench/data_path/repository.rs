@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use holdfast_devcluster::seaweed::{BUCKET, KEY_ID, Seaweed};
 use holdfast_protocol::outcome::{OperationResult, Outcome};
 use holdfast_protocol::work::EngineKind;
-use holdfast_testkit::seaweed::{BUCKET, KEY_ID, Seaweed};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
