@@ -145,7 +145,9 @@ pub fn of(cache: &Cache, key: &ObjectKey, policy: &SnapshotPolicy) -> Result<Res
         unique_id: view.and_then(RepositoryView::unique_id).map(str::to_owned),
         source_path: path(policy),
     };
+    // A namespace that may not use the repository must not learn which identities other policies have.
     if let Some(repository) = &repository
+        && !cache.excludes(repository, &key.namespace)
         && let Some(by) = conflicting_policy(cache, (key, policy), (repository, view), &wanted, shared)
     {
         let named = wanted.named;

@@ -64,9 +64,9 @@ impl TargetFacts {
         Self {
             identity: identity::of(cache, key, &target.reduced()),
             repository_exists: view.is_some(),
-            namespace_excluded: view
-                .as_ref()
-                .is_some_and(|view| cache.excludes(&view.key, &key.namespace)),
+            namespace_excluded: target
+                .repository_key()
+                .is_some_and(|repository| cache.excludes(&repository, &key.namespace)),
             unsupported: view.map_or_else(Vec::new, |view| view.unsupported_options(&target.policy.spec)),
             target,
         }
@@ -92,6 +92,18 @@ impl TargetFacts {
             let error = self.identity.as_ref().err()?;
             (error.reason(), error.message())
         })
+    }
+
+    /// Like [`Self::problem`], but a namespace that may not use the repository learns nothing else about it.
+    fn reported_problem(&self) -> Option<(PolicyReason, String)> {
+        let Some(repository) = self.target.repository_key().filter(|_| self.namespace_excluded) else {
+            return self.problem();
+        };
+        let message = format!(
+            "This namespace may not use {repository}. Use a Repository in this namespace, or a ClusterRepository \
+             whose spec.allowedNamespaces includes this namespace."
+        );
+        Some((PolicyReason::NamespaceNotAllowed, message))
     }
 
     /// An identity conflict blocks new backups, but retention of the existing ones continues.
@@ -226,7 +238,8 @@ pub fn decide(facts: &Facts, now: Timestamp) -> Decision {
     };
     let inactive = inactive(policy);
     let paused = inactive.is_some() || facts.targets.iter().all(TargetFacts::pauses_retention);
-    if let Some((reason, message)) = inactive.or_else(|| facts.targets.iter().find_map(TargetFacts::problem))
+    if let Some((reason, message)) =
+        inactive.or_else(|| facts.targets.iter().find_map(TargetFacts::reported_problem))
     {
         decision.ready = false;
         decision.stalled = !matches!(reason, PolicyReason::Suspended | PolicyReason::RepositoryNotFound);

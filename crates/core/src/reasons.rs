@@ -124,6 +124,8 @@ reasons! {
         InvalidSpec: "The spec is invalid or uses a feature that the repository's engine lacks; the condition \
          message names the field and the fix. No backups run until it is corrected.",
         RepositoryNotFound: "The referenced repository does not exist. Create it or correct `spec.repository`.",
+        NamespaceNotAllowed: "The policy's namespace may not use the repository, so no backups run. Use a Repository in \
+         the same namespace, or ask an administrator to add the namespace to the ClusterRepository's `spec.allowedNamespaces`.",
         IdentityInvalid: "The snapshot username or hostname cannot be resolved; the condition message has the error. \
          No backups run until it is corrected.",
         IdentityTaken: "Another policy, named in the condition message, uses the same repository, username, hostname \

@@ -368,7 +368,8 @@ mod tests {
                 walk(child, &format!("{path}[]"));
             }
         }
-        for crd in all() {
+        // Only the operator writes Artifacts.
+        for crd in all().into_iter().filter(|crd| crd.spec.names.kind != "Artifact") {
             let schema = json!(crd.spec.versions[0].schema);
             walk(
                 &schema["openAPIV3Schema"]["properties"]["spec"],

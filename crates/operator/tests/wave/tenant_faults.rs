@@ -226,6 +226,26 @@ async fn outsider_policy_cannot_take_an_identity() {
 }
 
 #[tokio::test]
+async fn outsider_policy_learns_only_that_its_namespace_is_not_allowed() {
+    for (repository, username) in [("nas", "p"), ("nas", "unused"), ("missing", "p")] {
+        let fixture = Fixture::new(3);
+        fixture.run("pending");
+        copy_to_outsider(&fixture, &policy_path(), "p", |p| {
+            p["spec"]["repository"] = json!({ "name": repository, "namespace": "backup" });
+            p["spec"]["identity"] = json!({ "username": username, "hostname": "backup" });
+        });
+        for namespace in ["backup", "outsider"].repeat(4) {
+            let key = ObjectKey::new(namespace, "p");
+            policy::reconcile(&fixture.ctx, &key).await.unwrap();
+        }
+        let path = policy_path().replace("backup", "outsider");
+        let outsider = fixture.server.get(&path).unwrap();
+        assert_eq!(fixture.condition(&outsider, "Ready").1, "NamespaceNotAllowed");
+        assert!(!outsider["status"].to_string().contains("backup/p"), "{outsider}");
+    }
+}
+
+#[tokio::test]
 async fn outsider_policy_does_not_reveal_the_unique_id() {
     let fixture = Fixture::new(3);
     fixture.run("pending");
