@@ -609,6 +609,9 @@ impl State {
         {
             dirty.insert(Dirty::Repository(key.clone()));
         }
+        // The namespace's labels can grant or revoke access to a ClusterRepository.
+        let policies = self.policies.keys().filter(|key| key.namespace == name);
+        dirty.extend(policies.cloned().map(Dirty::Policy));
     }
 
     // --- Snapshots

@@ -2,7 +2,7 @@
 
 use super::keys::{ObjectKey, QueueKey, RepositoryKey};
 use super::views::{RepositoryView, SnapshotView};
-use super::{Cache, Change, Dirty, Kind, Observed, ResolvedTo};
+use super::{Cache, Change, Dirty, Kind, NamespaceView, Observed, ResolvedTo};
 use holdfast_api::shared::LabelSelector;
 use holdfast_api::{Repository, SnapshotPolicy, SnapshotSchedule};
 use jiff::Timestamp;
@@ -368,6 +368,24 @@ fn first_repository_scan_requeues_policies() {
     };
     assert!(listed_at(2));
     assert!(!listed_at(3), "later scans adopt snapshots themselves");
+}
+
+#[test]
+fn namespace_label_change_requeues_the_policies_of_that_namespace() {
+    let cache = cache();
+    let requeues_policy = |namespace: &str, backup: &str| {
+        let view = NamespaceView {
+            terminating: false,
+            labels: BTreeMap::from([("backup".to_owned(), backup.to_owned())]),
+        };
+        let observed = Observed::Namespace(namespace.to_owned(), view);
+        let dirty = cache.apply(Change::Set(observed), at(1));
+        dirty.contains(&Dirty::Policy(ObjectKey::new("a", "p")))
+    };
+    assert!(requeues_policy("a", "enabled"));
+    assert!(!requeues_policy("a", "enabled"), "the labels are unchanged");
+    assert!(requeues_policy("a", "disabled"));
+    assert!(!requeues_policy("b", "enabled"), "another namespace changed");
 }
 
 #[test]

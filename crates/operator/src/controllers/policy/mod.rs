@@ -64,12 +64,6 @@ pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let stored = Stored::load(ctx, &facts.snapshots).await?;
     facts.histories.clone_from(&stored.histories);
     let decision = decide(&facts, now);
-    // Labelling the namespace can grant access, and does not requeue the policy.
-    let when_idle = if facts.targets.iter().any(|target| target.namespace_excluded) {
-        REQUEUE_LATER
-    } else {
-        when_idle
-    };
     let next = act::apply(ctx, facts, decision, &stored, now).await?;
     Ok(if next == Next::Settled { when_idle } else { next })
 }
