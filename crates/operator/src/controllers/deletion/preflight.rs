@@ -98,11 +98,7 @@ pub async fn synchronize_snapshots(
     let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
     for second in starts.iter().map(|(_, second)| *second).collect::<BTreeSet<_>>() {
         for view in ctx.cache.snapshots_with([Term::StartSecond(second)]) {
-            if ctx.cache.could_belong_to(&view, key)
-                && source_and_start(&view).is_some_and(|start| starts.contains(&start))
-            {
-                uncached.others.extend(protected_id(&view).map(str::to_owned));
-            }
+            uncached.others.extend(confusable_id(ctx, key, &starts, &view));
         }
     }
     Ok(())
@@ -112,6 +108,19 @@ pub async fn synchronize_snapshots(
 fn protected_id(view: &SnapshotView) -> Option<&str> {
     view.snapshot_id()
         .filter(|_| view.metadata.deletion_timestamp.is_none() && !view.is_discovered())
+}
+
+/// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
+/// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
+fn confusable_id(
+    ctx: &Context,
+    key: &QueueKey,
+    starts: &HashSet<(Source, i64)>,
+    view: &SnapshotView,
+) -> Option<String> {
+    let id = protected_id(view)?;
+    let same_start = starts.contains(&source_and_start(view)?);
+    (same_start && ctx.cache.could_belong_to(view, key)).then(|| id.to_owned())
 }
 
 /// Lists all Snapshots to find those that share data with the batch, those that the Job could confuse with a snapshot
@@ -132,13 +141,10 @@ pub async fn read_snapshots(
         let in_queue = could_belong_to(ctx, key, &item);
         terminating.extend(UnseenDeletion::of(item.meta()).filter(|_| in_queue));
         let Ok(view) = item.0 else { return };
-        let Some(id) = protected_id(&view) else {
-            return;
-        };
-        if ids.contains(id) {
+        if protected_id(&view).is_some_and(|id| ids.contains(id)) {
             sharing.push(view);
-        } else if in_queue && source_and_start(&view).is_some_and(|start| starts.contains(&start)) {
-            uncached.others.push(id.to_owned());
+        } else {
+            uncached.others.extend(confusable_id(ctx, key, &starts, &view));
         }
     })
     .await?;
