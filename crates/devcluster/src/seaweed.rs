@@ -47,7 +47,7 @@ impl Seaweed {
     /// Starts the binary `weed` with its data in a new directory under `parent`.
     ///
     /// # Errors
-    /// If the server cannot be started, exits, or has no bucket after four minutes.
+    /// Fails if the server cannot be started, exits, or has no bucket after four minutes.
     pub fn start_in(weed: &Path, parent: &Path, secret_key: &str) -> Result<Self> {
         let directory = tempfile::tempdir_in(parent)?;
         let users = serde_json::json!({"identities": [{

@@ -120,8 +120,8 @@ pub struct Ledger {
     recent_backups: RecentBackups,
 }
 
-/// Creation time of the newest deleted Backup of each name, which prevents charging its run again.
-/// Kept in memory only; after a restart the BackupJob's age is used instead.
+/// Creation time of the newest deleted Backup of each name, so that the BackupJob with that name is not charged
+/// again. Kept in memory only; after a restart the BackupJob's age is used instead.
 #[derive(Debug, Clone, Default)]
 struct RecentBackups {
     newest: HashMap<(String, String), Option<Timestamp>>,

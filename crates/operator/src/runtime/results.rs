@@ -3,7 +3,8 @@
 //!
 //! A controller registers a scan before creating its Job. The leader accepts chunks only from the mover
 //! ServiceAccount of that namespace, authenticates before reading them, and limits their total size. An
-//! incomplete listing is discarded. When a limit is reached, the namespace that uses the most gives way.
+//! incomplete listing is discarded. When a limit is reached, listings of the namespace that uses the most are
+//! discarded to make room for other namespaces.
 
 use super::leader::Leadership;
 use super::progress::RestoreTracker;

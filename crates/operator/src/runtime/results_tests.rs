@@ -123,7 +123,7 @@ fn the_bytes_of_all_scans_together_are_bounded() {
     results.expect("other", "b").expect("registered");
     results
         .push("other", "b", 0, body)
-        .expect("namespace a gives way");
+        .expect("a listing of namespace a is discarded");
     assert!(results.scans().bytes < TOTAL_LIMIT);
 }
 

@@ -61,7 +61,7 @@ struct Inner {
     removing: HashSet<String>,
     /// Records whose Artifact was deleted by another client.
     lost: BTreeSet<String>,
-    /// Imported records whose Artifact does not exist or has no status yet.
+    /// Quota records of Backups that existed before the first start, until their Artifact exists and has a status.
     unwritten: BTreeSet<String>,
 }
 
@@ -122,7 +122,7 @@ impl LedgerCache {
         true
     }
 
-    /// The number of imported records that are not written yet.
+    /// The number of quota records that are not written yet, for Backups that existed before the first start.
     pub fn unwritten(&self) -> usize {
         self.lock().unwritten.len()
     }

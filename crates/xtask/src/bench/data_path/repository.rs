@@ -105,7 +105,7 @@ impl<'a> Repository<'a> {
         )
     }
 
-    /// The operation in the job spec, with the operator's default options.
+    /// The backup or restore request passed to the mover, with the operator's default options.
     fn mover_operation(&self, operation: Operation, target: &Path) -> Value {
         let source = json!({ "username": "policy", "hostname": "namespace", "path": "/data" });
         let uid = format!("uid-{}", self.snapshot_ids.len());
