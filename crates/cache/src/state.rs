@@ -125,7 +125,7 @@ pub struct State {
     pub(super) synced: HashSet<Kind>,
     pub(super) listing: HashMap<Kind, HashSet<AnyKey>>,
     pub(super) repositories: HashMap<RepositoryKey, Arc<RepositoryView>>,
-    pub(super) policies: HashMap<ObjectKey, Arc<SnapshotPolicy>>,
+    pub(super) policies: BTreeMap<ObjectKey, Arc<SnapshotPolicy>>,
     pub(super) schedules: HashMap<ObjectKey, Arc<SnapshotSchedule>>,
     pub(super) snapshots: Store,
     pub(super) restores: HashMap<ObjectKey, Arc<Restore>>,
@@ -610,8 +610,10 @@ impl State {
             dirty.insert(Dirty::Repository(key.clone()));
         }
         // The namespace's labels can grant or revoke access to a ClusterRepository.
-        let policies = self.policies.keys().filter(|key| key.namespace == name);
-        dirty.extend(policies.cloned().map(Dirty::Policy));
+        let policies = self.policies.range(ObjectKey::new(name, "")..);
+        for (key, _) in policies.take_while(|(key, _)| key.namespace == name) {
+            dirty.insert(Dirty::Policy(key.clone()));
+        }
     }
 
     // --- Snapshots
