@@ -74,6 +74,16 @@ pub enum CachedNamespace {
     Absent,
 }
 
+impl CachedNamespace {
+    fn of(view: Option<&NamespaceView>) -> Self {
+        match view {
+            Some(view) if view.terminating => Self::Terminating,
+            Some(_) => Self::Live,
+            None => Self::Absent,
+        }
+    }
+}
+
 impl Cache {
     /// Creates an empty cache that is not synced.
     #[must_use]
@@ -227,11 +237,7 @@ impl Cache {
     /// The state of a namespace.
     #[must_use]
     pub fn namespace(&self, name: &str) -> CachedNamespace {
-        match self.read().namespaces.get(name) {
-            Some(n) if n.terminating => CachedNamespace::Terminating,
-            Some(_) => CachedNamespace::Live,
-            None => CachedNamespace::Absent,
-        }
+        CachedNamespace::of(self.read().namespaces.get(name))
     }
 
     /// Labels of a namespace, for `allowedNamespaces.selector`.

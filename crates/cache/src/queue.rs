@@ -5,8 +5,9 @@
 
 use crate::facts::{self, Related};
 use crate::keys::{ObjectKey, QueueKey, RepositoryKey};
+use crate::state::is_excluded;
 use crate::views::{JobView, RepositoryView, ScheduleView, SnapshotView};
-use crate::{Cache, CachedNamespace, Pending, ResolvedTo};
+use crate::{Cache, CachedNamespace, NamespaceView, Pending, ResolvedTo};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::deletion::{
     CacheSync, Cascade, DeletionQueue, LiveBatch, MemberFacts, OwnMover, Owner, Policy, QueueLatch,
@@ -54,8 +55,8 @@ pub struct Uncached {
     pub recorders: Option<(HashSet<String>, Vec<SnapshotView>)>,
     /// Owning schedules. `None` if not found.
     pub schedules: BTreeMap<ObjectKey, Option<ScheduleView>>,
-    /// Namespaces by name.
-    pub namespaces: BTreeMap<String, CachedNamespace>,
+    /// Namespaces by name. `None` if not found.
+    pub namespaces: BTreeMap<String, Option<NamespaceView>>,
     /// A deletion that the cache has not seen yet, which makes the count unreliable.
     pub unseen_deletion: Option<UnseenDeletion>,
     /// Policies of Snapshots that record no repository. `None` if not found.
@@ -158,8 +159,20 @@ impl Uncached {
     #[must_use]
     pub fn namespace(&self, cache: &Cache, name: &str) -> CachedNamespace {
         match self.namespaces.get(name) {
-            Some(read) => *read,
+            Some(read) => CachedNamespace::of(read.as_ref()),
             None => cache.namespace(name),
+        }
+    }
+
+    /// Like [`Cache::excludes`], using the re-read `allowedNamespaces` and namespace labels.
+    fn excludes(&self, cache: &Cache, repository: &RepositoryKey, namespace: &str) -> bool {
+        let view = self.repositories.get(repository).and_then(Option::as_ref);
+        let Some(allowed) = view.and_then(|view| view.allowed.as_ref()) else {
+            return cache.excludes(repository, namespace);
+        };
+        match self.namespaces.get(namespace) {
+            Some(read) => is_excluded(allowed, namespace, read.as_ref()),
+            None => is_excluded(allowed, namespace, cache.namespace_view(namespace).as_ref()),
         }
     }
 }
@@ -433,7 +446,7 @@ impl Sources<'_> {
         match self.uncached.resolve(self.cache, view) {
             // A namespace that was removed from `allowedNamespaces` can neither delete data nor cause a hold.
             ResolvedTo::Repository(key @ RepositoryKey::ClusterRepository { .. })
-                if self.cache.excludes(&key, &view.key().namespace) =>
+                if self.uncached.excludes(self.cache, &key, &view.key().namespace) =>
             {
                 Resolution::Gone
             }

@@ -5,6 +5,7 @@ use super::keys::{self, ObjectKey, QueueKey, RepositoryKey};
 use super::store::{Store, Stored, Term};
 use super::views::{JobView, RepositoryView, SnapshotView, allows};
 use super::{Dirty, Pending, ResolvedTo, targets};
+use holdfast_api::repository::AllowedNamespaces;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{
     Maintenance, RepositoryReplication, Restore, SnapshotPolicy, SnapshotSchedule, conditions, names,
@@ -794,17 +795,12 @@ impl State {
         }
     }
 
-    /// Whether the repository object is known to be off limits for a namespace. Every real namespace has a label, so
-    /// missing labels mean that a selector cannot be evaluated.
+    /// Whether the repository object is known to be off limits for a namespace.
     pub(super) fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
         let Some(allowed) = self.repositories.get(repository).and_then(|r| r.allowed.as_ref()) else {
             return repository.namespace().is_some_and(|own| own != namespace);
         };
-        let labels = self.namespaces.get(namespace).map(|n| &n.labels);
-        match labels.filter(|labels| !labels.is_empty()) {
-            Some(labels) => !allows(allowed, namespace, labels),
-            None => allowed.selector.is_none() && !allows(allowed, namespace, &BTreeMap::new()),
-        }
+        is_excluded(allowed, namespace, self.namespaces.get(namespace))
     }
 
     pub(super) fn is_outsider(&self, queue: &QueueKey, namespace: &str) -> bool {
@@ -996,6 +992,15 @@ impl State {
         dirty.extend(self.replications.keys().cloned().map(Dirty::Replication));
         dirty.extend(self.maintenances.keys().cloned().map(Dirty::Maintenance));
         dirty
+    }
+}
+
+/// Whether `allowed` is known to exclude the namespace. Every real namespace has a label, so missing labels mean that a
+/// selector cannot be evaluated.
+pub(super) fn is_excluded(allowed: &AllowedNamespaces, name: &str, view: Option<&NamespaceView>) -> bool {
+    match view.filter(|view| !view.labels.is_empty()) {
+        Some(view) => !allows(allowed, name, &view.labels),
+        None => allowed.selector.is_none() && !allows(allowed, name, &BTreeMap::new()),
     }
 }
 

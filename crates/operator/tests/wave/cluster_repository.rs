@@ -175,6 +175,38 @@ async fn removed_namespace_neither_deletes_data_nor_causes_a_hold() {
 }
 
 #[tokio::test]
+async fn removal_of_a_namespace_applies_before_the_cache_shows_it() {
+    for by_label in [false, true] {
+        let fixture = shared(10);
+        fixture.tenants(&[("removed", 1), ("two", 1)]);
+        for namespace in ["/api/v1/namespaces/removed", "/api/v1/namespaces/two"] {
+            fixture.server.edit(namespace, |n| {
+                n["metadata"]["labels"] = json!({ "backup": "enabled" })
+            });
+        }
+        fixture.server.edit(SHARED, |r| {
+            r["spec"]["allowedNamespaces"] = json!({ "selector": { "matchLabels": { "backup": "enabled" } } })
+        });
+        if by_label {
+            fixture.server.edit_uncached("/api/v1/namespaces/removed", |n| {
+                n["metadata"]["labels"] = json!({ "backup": "disabled" })
+            });
+        } else {
+            fixture.server.edit_uncached(SHARED, |r| {
+                r["spec"]["allowedNamespaces"] = json!({ "list": ["two"] })
+            });
+        }
+        // Updating the status of the outdated ClusterRepository may conflict.
+        let _ = fixture.try_reconcile().await;
+        let jobs = fixture.server.under(OPERATOR_JOBS);
+        let members = jobs
+            .iter()
+            .map(|(_, job)| &job["metadata"]["annotations"][holdfast_api::names::DELETE_MEMBERS]);
+        assert_eq!(Vec::from_iter(members), ["u-two-s0"], "by label: {by_label}");
+    }
+}
+
+#[tokio::test]
 async fn threshold_zero_ends_cluster_repository_hold() {
     let fixture = shared(2);
     fixture.tenants(&[("one", 2)]);

@@ -8,7 +8,7 @@
 use crate::cache::keys::{ObjectKey, QueueKey};
 use crate::cache::queue::{Observed, Uncached, UnseenDeletion};
 use crate::cache::views::SnapshotView;
-use crate::cache::{CachedNamespace, Term};
+use crate::cache::{NamespaceView, Term};
 use crate::context::{Context, Error};
 use crate::repository::status;
 use crate::runtime::decode::Decoded;
@@ -71,12 +71,11 @@ pub async fn read_related(
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
     namespaces.retain(|name| !uncached.namespaces.contains_key(name));
     for name in namespaces {
-        let state = match find(&api, &name).await? {
-            None => CachedNamespace::Absent,
-            Some(n) if n.metadata.deletion_timestamp.is_some() => CachedNamespace::Terminating,
-            Some(_) => CachedNamespace::Live,
-        };
-        uncached.namespaces.insert(name, state);
+        let view = find(&api, &name).await?.map(|namespace| NamespaceView {
+            terminating: namespace.metadata.deletion_timestamp.is_some(),
+            labels: namespace.metadata.labels.unwrap_or_default(),
+        });
+        uncached.namespaces.insert(name, view);
     }
     Ok(())
 }
