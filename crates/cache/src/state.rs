@@ -717,6 +717,12 @@ impl State {
                         dirty.insert(Dirty::Snapshot(snapshot));
                     }
                 }
+                // The deletion controller resumes cached Jobs, and a relist can show the suspension after the batch.
+                if job.is_suspended_for_batch()
+                    && let Some(id) = job.annotation(names::WRITES_TO)
+                {
+                    dirty.insert(Dirty::DeletionQueue(QueueKey::Physical(id.to_owned())));
+                }
             }
             Some(names::OP_PIN) => {
                 dirty.insert(Dirty::Snapshot(ObjectKey::new(&key.namespace, named)));

@@ -5,7 +5,9 @@ use crate::fixture::{Fixture, repository_path, snapshot_path};
 use crate::reappeared::scan_after;
 use crate::server::Handling;
 use axum::http::{Method, StatusCode};
-use holdfast_operator::cache::views::RepositoryView;
+use holdfast_operator::cache::keys::QueueKey;
+use holdfast_operator::cache::views::{JobView, RepositoryView};
+use holdfast_operator::cache::{Change, Dirty, Observed};
 use holdfast_operator::controllers::deletion::gc::collect_garbage;
 use holdfast_operator::repository::verification;
 use jiff::{SignedDuration, Timestamp};
@@ -343,6 +345,42 @@ async fn job_left_suspended_by_crash_is_resumed() {
         (true, false),
         "a Job suspended by someone else is not resumed"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn backup_resumes_if_a_stalled_snapshot_watch_prevents_the_batch() {
+    let fixture = fixture(true);
+    fixture.snapshot("a", json!({}));
+    backup(&fixture, |_| {});
+    fixture.server.stall_snapshot_watch();
+    fixture.server.edit(&snapshot_path("a"), |a| {
+        a["metadata"]["labels"]["edited"] = json!("true")
+    });
+    fixture.reconcile().await;
+    assert_eq!(is_suspended(&fixture), (true, true));
+    fixture.server.edit(NIGHTLY, |_| {});
+    fixture.reconcile().await;
+    assert_eq!(is_suspended(&fixture), (false, false));
+    assert!(fixture.job().is_none());
+}
+
+#[tokio::test]
+async fn suspension_that_reaches_the_cache_late_requeues_the_deletion_queue() {
+    let fixture = fixture(true);
+    backup(&fixture, |_| {});
+    let requeues = || {
+        let job: JobView = serde_json::from_value(fixture.server.get(NIGHTLY).unwrap()).unwrap();
+        let change = Change::Set(Observed::Job(Box::new(job)));
+        let dirty = fixture.ctx.cache.apply(change, Timestamp::now());
+        dirty.contains(&Dirty::DeletionQueue(QueueKey::Physical("id".to_owned())))
+    };
+    assert!(!requeues(), "the Job is not suspended");
+    fixture.server.edit_uncached(NIGHTLY, suspended);
+    fixture.reconcile().await;
+    assert_eq!(is_suspended(&fixture), (true, true));
+    assert!(requeues());
+    fixture.reconcile().await;
+    assert_eq!(is_suspended(&fixture), (false, false));
 }
 
 #[tokio::test]
