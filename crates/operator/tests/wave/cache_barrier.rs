@@ -1,6 +1,6 @@
 //! Tests that a delete Job is based on current Snapshots although the operator does not list them.
 
-use crate::fixture::{Fixture, snapshot_path};
+use crate::fixture::{Fixture, repository_path, snapshot_path};
 use holdfast_operator::runtime::queue::Next;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -78,4 +78,19 @@ async fn conflict_during_a_stalled_watch_delays_the_next_attempt() {
     });
     assert_eq!(fixture.reconcile().await, Next::After(Duration::from_secs(5)));
     assert_eq!(fixture.job(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unseen_deletion_keeps_the_hold_and_delays_the_next_list() {
+    let fixture = Fixture::new(2);
+    fixture.snapshot("a", json!({}));
+    fixture.snapshot("b", json!({}));
+    fixture.reconcile().await;
+    fixture.server.remove(&snapshot_path("a"));
+    fixture.server.remove(&snapshot_path("b"));
+    fixture.server.stall_snapshot_watch();
+    fixture.snapshot("c", json!({}));
+    assert_eq!(fixture.reconcile().await, Next::After(Duration::from_secs(5)));
+    let repository = fixture.server.get(&repository_path()).unwrap();
+    assert!(repository["status"]["deletionProtection"]["heldThrough"].is_string());
 }

@@ -72,7 +72,9 @@ impl Reconciler<'_> {
             .any(|r| r.held_through == LatchChange::Clear);
         // With a stalled Snapshot watch, a hold would wrongly seem to have nothing left in it.
         if (clear_lease || clear_status) && !preflight::cache_has_all_deletions(self.ctx, self.key).await? {
-            return Err(Error::Conflict);
+            // A conflict is retried almost immediately, which would repeat the list of all Snapshots.
+            self.requeue_after(BLOCKED_DELAY);
+            return Ok(());
         }
         if let (true, None, Some(lease)) = (clear_lease, &plan.submit, &mut self.lease) {
             lease.set_latch(self.ctx, None).await?;
