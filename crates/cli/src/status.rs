@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use holdfast_api::snapshot::SnapshotPhase;
-use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions};
+use holdfast_api::{Snapshot, SnapshotPolicy, SnapshotSchedule, conditions, names};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
@@ -133,7 +133,7 @@ impl Report {
             policies: policies.collect(),
             quotas: inventory.limits(),
             uncovered_pvcs: inventory.uncovered_pvcs(),
-            problems: checks::all(&inventory, now),
+            problems: checks::all(&inventory, names::OPERATOR_NAMESPACE, now),
             notes: inventory.notes,
         }
     }

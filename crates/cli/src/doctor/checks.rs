@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_api::{SnapshotPolicy, SnapshotSchedule, conditions as c};
+use holdfast_api::{SnapshotPolicy, SnapshotSchedule, conditions as c, names};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -13,8 +13,9 @@ use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use serde_json::{from_value, json};
 
+use super::Finding;
 use super::Severity::{self, Error, Warning};
-use super::{Finding, fixes};
+use super::fixes::{self, Fixes};
 use crate::inventory::{Inventory, conditions_of};
 use crate::kinds::Kind;
 use crate::read::{DEPLOYMENT, is_paused};
@@ -23,7 +24,7 @@ use crate::read::{DEPLOYMENT, is_paused};
 const GRACE: SignedDuration = SignedDuration::from_mins(2);
 
 /// Reasons for work that continues without a user.
-const IN_PROGRESS: &[&str] = &[
+pub(super) const IN_PROGRESS: &[&str] = &[
     "Connecting",
     "Running",
     "Resolving",
@@ -33,6 +34,8 @@ const IN_PROGRESS: &[&str] = &[
     "RunningHooks",
     "Deleting",
     "DeletionsRunning",
+    "OtherMaintenanceRunning",
+    "WaitingForPinJob",
     "ConcurrencyLimitReached",
     "SnapshotNotReady",
     "WaitingForClaim",
@@ -49,8 +52,8 @@ const BRIEF: &[&str] = &[
 ];
 
 /// All problems, errors first.
-pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
-    let mut findings = of_objects(inventory, now);
+pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
+    let mut findings = of_objects(inventory, operator_namespace, now);
     let all_schedules = inventory.typed::<SnapshotSchedule>();
     let policies = inventory.typed::<SnapshotPolicy>();
     for policy in &policies {
@@ -61,9 +64,18 @@ pub fn all(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
                 policy.namespace().unwrap_or_default()
             );
             let message = "No SnapshotSchedule runs this policy. Create one, or back up manually.";
+            let schedule = json!({
+                "apiVersion": names::API_VERSION,
+                "kind": "SnapshotSchedule",
+                "metadata": { "name": policy.name_any(), "namespace": policy.namespace() },
+                "spec": { "policyRef": { "name": policy.name_any() }, "schedule": { "cron": "H 2 * * *" } },
+            });
             findings.push(
                 Finding::new(Warning, &object, "NoSchedule", message)
-                    .command(format!("kubectl holdfast backup {object}")),
+                    .command(format!(
+                        "echo '{schedule}' | kubectl create -f -  # backs up every night"
+                    ))
+                    .command(format!("kubectl holdfast backup {object}  # or backs up once")),
             );
         }
     }
@@ -129,20 +141,19 @@ pub fn operator(deployment: Option<&Deployment>, namespace: &str) -> Option<Find
                 .command(format!("kubectl describe deployments,pods -n {namespace}")),
         );
     }
-    deployment.is_some_and(is_paused).then(|| {
-        Finding::new(
+    deployment.is_some_and(is_paused).then(|| Finding {
+        commands: fixes::resume_deletions(namespace),
+        ..Finding::new(
             Warning,
             &object,
             "DeletionsPaused",
             "Snapshot deletions are paused in all repositories.",
         )
-        .command(format!(
-            "helm upgrade holdfast CHART -n {namespace} --reuse-values --set deletions.paused=false"
-        ))
     })
 }
 
-fn of_objects(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
+fn of_objects(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> Vec<Finding> {
+    let fixes = Fixes::new(inventory, operator_namespace);
     let mut newest_first = Vec::from_iter(&inventory.objects);
     newest_first.sort_by_key(|(_, object)| std::cmp::Reverse(object.creation_timestamp()));
     let (mut succeeded, mut groups) = (std::collections::BTreeSet::new(), BTreeMap::<_, Finding>::new());
@@ -174,7 +185,7 @@ fn of_objects(inventory: &Inventory, now: Timestamp) -> Vec<Finding> {
                 .contains(&x.type_.as_str())
             });
         }
-        for finding in of_object(kind, object, &conditions, now) {
+        for finding in of_object(&fixes, kind, object, &conditions, now) {
             let group = if kind.name == "Snapshot" {
                 object.data["spec"]["policyRef"]["name"].to_string()
             } else {
@@ -213,7 +224,13 @@ fn run_target(kind: &Kind, object: &DynamicObject) -> Option<String> {
     Some(key.to_string())
 }
 
-fn of_object(kind: &Kind, object: &DynamicObject, conditions: &[Condition], now: Timestamp) -> Vec<Finding> {
+fn of_object(
+    fixes: &Fixes<'_>,
+    kind: &Kind,
+    object: &DynamicObject,
+    conditions: &[Condition],
+    now: Timestamp,
+) -> Vec<Finding> {
     let argument = kind.argument(object);
     let is_old = object
         .creation_timestamp()
@@ -221,10 +238,8 @@ fn of_object(kind: &Kind, object: &DynamicObject, conditions: &[Condition], now:
     if object.data["status"].is_null() && is_old {
         let message = "The operator has not processed this object. Check that the operator is running, that \
                        Kopiur is stopped, and the object's events.";
-        return vec![
-            Finding::new(Error, &argument, "NotReconciled", message)
-                .command(format!("kubectl describe {argument}")),
-        ];
+        let finding = Finding::new(Error, &argument, "NotReconciled", message);
+        return vec![fixes.add(finding, kind, object)];
     }
     let mut findings: Vec<Finding> = Vec::new();
     if let Some(error) = decoding_error(kind, object) {
@@ -244,7 +259,7 @@ fn of_object(kind: &Kind, object: &DynamicObject, conditions: &[Condition], now:
             &condition.reason
         };
         if findings.iter().all(|earlier| earlier.reason != *reason) {
-            findings.push(fixes::add(
+            findings.push(fixes.add(
                 Finding::new(severity, &argument, reason, &condition.message),
                 kind,
                 object,
@@ -329,13 +344,17 @@ mod tests {
         for (pvc, day, succeeded) in [("db", 1, false), ("db", 2, false), ("web", 3, true)] {
             inventory.insert_backup(pvc, day, succeeded);
         }
-        let headlines = Vec::from_iter(all(&inventory, now()).iter().map(|f| f.headline(Style::PLAIN)));
+        let headlines = Vec::from_iter(
+            all(&inventory, "ops", now())
+                .iter()
+                .map(|f| f.headline(Style::PLAIN)),
+        );
         assert_eq!(
             headlines,
             ["ERROR snapshot/db-2 -n shop (and 1 more): SnapshotFailed"]
         );
         inventory.insert_backup("db", 4, true);
-        assert!(all(&inventory, now()).is_empty());
+        assert!(all(&inventory, "ops", now()).is_empty());
     }
 
     #[test]
@@ -348,7 +367,7 @@ mod tests {
                 "True",
                 "Held",
                 "Path /kubectl delete x --overwrite. Run: kubectl annotate x --overwrite",
-                Some((Error, "kubectl describe")),
+                Some((Error, "kubectl edit snapshotpolicy/app -n shop")),
             ),
             ("Ready", "False", "Running", "Job x is running.", None),
             ("MassPruneHeld", "False", "None", "", None),
@@ -378,7 +397,7 @@ mod tests {
                 "True",
                 "Held",
                 "Run: kubectl annotate x --overwrite. Or",
-                Some((Error, "kubectl annotate x --overwrite")),
+                Some((Error, "kubectl edit snapshotpolicy/app -n shop")),
             ),
             (
                 "Verified",
@@ -396,7 +415,7 @@ mod tests {
                 policy.clone(),
                 json!({ "conditions": [condition(kind, status, reason, message)] }),
             );
-            match (of_objects(&inventory, now()).as_slice(), expected) {
+            match (of_objects(&inventory, "ops", now()).as_slice(), expected) {
                 ([], None) => {}
                 ([found], Some((severity, command)))
                     if found.severity == severity && found.commands[0].starts_with(command) => {}
@@ -418,7 +437,11 @@ mod tests {
             json!({ "hard": size }),
             json!({ "used": size }),
         );
-        let reasons = Vec::from_iter(all(&inventory, now()).into_iter().map(|finding| finding.reason));
+        let reasons = Vec::from_iter(
+            all(&inventory, "ops", now())
+                .into_iter()
+                .map(|finding| finding.reason),
+        );
         assert_eq!(
             reasons,
             ["NotReconciled", "UndecodableObject", "NoSchedule", "QuotaReached"]

@@ -7,7 +7,12 @@ use anyhow::{Context as _, Result, ensure};
 use holdfast_api::{manifest, names};
 use serde_json::Value;
 
+use super::fixes::word;
 use super::{Finding, Severity};
+use crate::kinds::Kind;
+
+/// The file name of standard input in findings.
+const STDIN: &str = "stdin";
 
 #[derive(Default)]
 struct Checker {
@@ -40,7 +45,7 @@ impl Checker {
     fn path(&mut self, path: &Path) -> Result<()> {
         let unreadable = || format!("cannot read {}", path.display());
         if path == Path::new("-") {
-            self.text("stdin", &std::io::read_to_string(std::io::stdin())?);
+            self.text(STDIN, &std::io::read_to_string(std::io::stdin())?);
         } else if path.is_dir() {
             let mut entries = fs::read_dir(path)
                 .with_context(unreadable)?
@@ -77,8 +82,11 @@ impl Checker {
                     "{}. Render templates first.",
                     error.lines().next().unwrap_or_default()
                 );
-                self.findings
-                    .push(Finding::new(Severity::Error, file, "InvalidYaml", &message));
+                let mut finding = Finding::new(Severity::Error, file, "InvalidYaml", &message);
+                finding.commands.extend(edit(file));
+                let render =
+                    "helm template CHART | kubectl holdfast doctor -f -  # if the input is a template";
+                self.findings.push(finding.command(render.to_owned()));
             }
         }
     }
@@ -101,12 +109,47 @@ impl Checker {
         let [kind, name] =
             [&object["kind"], &object["metadata"]["name"]].map(|field| field.as_str().unwrap_or("?"));
         let title = format!("{file}: {kind} {name}");
-        self.findings.extend(
-            messages
-                .iter()
-                .map(|message| Finding::new(Severity::Error, &title, "InvalidSpec", message)),
-        );
+        for message in &messages {
+            let mut finding = Finding::new(Severity::Error, &title, "InvalidSpec", message);
+            finding.commands.extend(edit(file));
+            self.findings.push(finding.command(explain(kind, message)));
+        }
     }
+}
+
+/// The command that opens the file. File names in a shared Git repository are untrusted.
+fn edit(file: &str) -> Option<String> {
+    let is_plain = file
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+    let path = if is_plain && !file.starts_with('-') {
+        file
+    } else {
+        "FILE"
+    };
+    (file != STDIN).then(|| format!("${{EDITOR:-vi}} {path}"))
+}
+
+/// The command that describes the field in `message` together with its siblings, because the field may not exist.
+fn explain(kind: &str, message: &str) -> String {
+    let Ok(kind) = Kind::named(kind) else {
+        return format!(
+            "kubectl api-resources --api-group={}  # lists the supported kinds",
+            names::GROUP
+        );
+    };
+    let field = message.split(' ').find(|text| text.starts_with("spec."));
+    let parent = field.and_then(|field| field.trim_end_matches('.').rsplit_once('.'));
+    let segments = parent.map_or("spec", |(parent, _)| parent).split('.');
+    let path: Vec<&str> = segments
+        .map_while(|segment| word(segment.split('[').next()?))
+        .collect();
+    format!(
+        "kubectl explain {}.{} --api-version={}  # describes the fields, once Holdfast is installed",
+        kind.resource.plural,
+        path.join("."),
+        kind.resource.api_version
+    )
 }
 
 #[cfg(test)]
@@ -139,5 +182,27 @@ mod tests {
             ]
         );
         assert_eq!(checker.objects, 3);
+        let (unknown_field, unknown_kind) = (&checker.findings[0].commands, &checker.findings[1].commands);
+        assert_eq!(unknown_field[0], "${EDITOR:-vi} a.yaml");
+        assert!(unknown_field[1].starts_with("kubectl explain snapshots.spec --api-version="));
+        assert!(unknown_kind[1].starts_with("kubectl api-resources "));
+    }
+
+    #[test]
+    fn commands_contain_no_untrusted_text() {
+        assert_eq!(edit(STDIN), None);
+        for file in ["a;evil.yaml", "$(evil).yaml", "+!evil.yaml", "-evil.yaml"] {
+            assert_eq!(edit(file).unwrap(), "${EDITOR:-vi} FILE");
+        }
+        for message in [
+            "spec.sources[0].pvx is not a field",
+            "spec.sources[0].$(evil).x is not a field",
+        ] {
+            let command = explain("SnapshotPolicy", message);
+            assert!(
+                command.starts_with("kubectl explain snapshotpolicies.spec.sources --"),
+                "{command}"
+            );
+        }
     }
 }

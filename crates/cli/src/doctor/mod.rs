@@ -22,6 +22,7 @@ use crate::read::DEPLOYMENT;
 use crate::style::Style;
 
 const EXAMPLES: &str = "Exits with 6 if there are errors; warnings alone do not fail. The label selector applies to SnapshotPolicies.
+In the suggested commands, replace uppercase placeholders such as FILE. Commands that delete data are marked DELETES DATA.
 
 Examples:
   kubectl holdfast doctor -A
@@ -159,7 +160,11 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
         }
         Err(error) => return Err(objects::failed("get", "deployments", namespace, error)),
     }
-    findings.extend(checks::all(&inventory, Timestamp::now()));
+    findings.extend(checks::all(
+        &inventory,
+        &args.operator_namespace,
+        Timestamp::now(),
+    ));
     inventory.notes.push(format!(
         "Checked the backup objects {}.",
         args.scope
