@@ -323,3 +323,82 @@ fn show_bytes(bar: &ProgressBar, done: i64, total: Option<i64>, estimate: Option
     bar.set_position(done.unsigned_abs());
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::{Arc, Mutex};
+
+    use indicatif::{ProgressDrawTarget, TermLike};
+
+    use super::*;
+
+    /// A terminal that records the text written to it.
+    #[derive(Debug, Clone, Default)]
+    struct Screen(Arc<Mutex<String>>);
+
+    impl TermLike for Screen {
+        fn width(&self) -> u16 {
+            100
+        }
+        fn write_str(&self, text: &str) -> io::Result<()> {
+            self.0.lock().unwrap().push_str(text);
+            Ok(())
+        }
+        fn write_line(&self, text: &str) -> io::Result<()> {
+            self.write_str(&format!("{text}\n"))
+        }
+        fn move_cursor_up(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_down(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_left(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn move_cursor_right(&self, _: usize) -> io::Result<()> {
+            Ok(())
+        }
+        fn clear_line(&self) -> io::Result<()> {
+            Ok(())
+        }
+        fn flush(&self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn progress_bar_shows_the_total_or_a_plausible_estimate() {
+        const MIB: i64 = 1 << 20;
+        // The bar has 24 cells.
+        for (done, total, estimate, filled, text) in [
+            (MIB, Some(4 * MIB), Some(MIB), 6, " 1.00 MiB of 4.00 MiB, "),
+            (MIB, None, Some(2 * MIB), 12, " 1.00 MiB of about 2.00 MiB, "),
+            (
+                21 * MIB,
+                None,
+                Some(20 * MIB),
+                24,
+                " 21.00 MiB of about 20.00 MiB, ",
+            ),
+            (3 * MIB, None, Some(2 * MIB), 0, " snapshot/x 3.00 MiB, "),
+            (MIB, None, None, 0, " snapshot/x 1.00 MiB, "),
+        ] {
+            let screen = Screen::default();
+            let target = ProgressDrawTarget::term_like(Box::new(screen.clone()));
+            let bar = ProgressBar::with_draw_target(None, target)
+                .with_prefix("snapshot/x")
+                .with_message("Job x is running.");
+            show_bytes(&bar, done, total, estimate).unwrap();
+            screen.0.lock().unwrap().clear();
+            bar.force_draw();
+            let drawn = screen.0.lock().unwrap().clone();
+            assert!(
+                drawn.contains(text) && drawn.contains("Job x is running."),
+                "{drawn}"
+            );
+            assert_eq!(drawn.matches('█').count(), filled, "{drawn}");
+        }
+    }
+}
