@@ -55,6 +55,18 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
     let size = status["display"]["size"].as_str().context("no display size")?;
     viewer.expect("status", 0, size).await?;
 
+    let elsewhere = User {
+        namespace: "default".to_owned(),
+        ..User::new(&scenario)?
+    };
+    for line in ["snapshots", "status"] {
+        let here = elsewhere.expect(line, 0, "").await?;
+        assert!(!here.contains(&scenario.namespace), "{here}");
+        let everywhere = format!("{line} -A");
+        elsewhere.expect(&everywhere, 0, &scenario.namespace).await?;
+        tenant.expect(&everywhere, 3, "may not list").await?;
+    }
+
     viewer.expect("ls first", 3, "may not create restores").await?;
     tenant
         .expect("ls first notes -R --timeout 4m", 0, "notes/4.txt")
