@@ -34,7 +34,6 @@ const NOT_IN_DEMO: &[&str] = &[
     "kopiur_maintenance_",
     "_prune_held",
     "_policy_cascade_",
-    "_orphaned_",
     "_verif",
     "_replication",
     "_protected_until_",
