@@ -301,11 +301,12 @@ maintenance_configured: runtime.leader_gauge(
         self.held.get_or_create(&labels).set(value(held));
     }
 
-    /// Removes the gauges of a deleted repository object.
+    /// Removes the series of a deleted repository object.
     pub fn forget_repository(&self, repository: &RepositoryKey) {
         let labels = ByRepository::of(repository);
         self.pending.remove(&labels);
         self.held.remove(&labels);
+        self.reappeared.remove(&labels);
         self.backend_failures.remove(&labels);
         self.backend_unavailable.remove(&labels);
         self.maintenance_reclaimed.remove(&labels);

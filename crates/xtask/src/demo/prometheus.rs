@@ -25,7 +25,6 @@ const NOT_IN_DEMO: &[&str] = &[
     "result=\"failed\"",
     "_failures",
     "_errors_total",
-    "_reappeared_total",
     "_breaker_open",
     "_misspelt_keys",
     "_unreported_artifacts",

@@ -187,7 +187,11 @@ impl Reconciler<'_> {
             let held = pending.clone().filter(|d| d.verdict.is_held()).count();
             self.ctx.metrics.wave(key, pending.count(), held);
         };
-        plan.repositories.iter().for_each(|r| export(Some(&r.key)));
+        for repository in &plan.repositories {
+            export(Some(&repository.key));
+            // PromQL's increase() misses the first event unless the series starts at 0.
+            self.ctx.metrics.reappeared(&repository.key, 0);
+        }
         if *self.key == QueueKey::Unresolved {
             export(None);
         }
