@@ -6,7 +6,7 @@
 mod labels;
 
 use crate::cache::keys::RepositoryKey;
-use crate::runtime::metrics::Metrics;
+use crate::runtime::metrics::{Metrics, declare};
 pub use labels::{
     BackupResult, BatchOutcome, DeletionOutcome, MaintenanceMode, MaintenanceResult, MemberOutcome,
     ProbeOutcome, RepositoryKind,
@@ -94,6 +94,18 @@ struct MaintenanceRun {
     result: MaintenanceResult,
 }
 
+impl MaintenanceRun {
+    fn of(repository: &RepositoryKey, mode: MaintenanceMode, result: MaintenanceResult) -> Self {
+        Self {
+            namespace: repository.namespace().unwrap_or_default().to_owned(),
+            repo_kind: repository.into(),
+            repo_name: repository.name().to_owned(),
+            mode,
+            result,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct ByName {
     namespace: String,
@@ -146,7 +158,7 @@ impl BackupMetrics {
     /// Registers the metrics.
     #[must_use]
     pub fn new(runtime: Arc<Metrics>) -> Self {
-        Self {
+        let metrics = Self {
             deletions: runtime.metric(
                 "kopiur_snapshot_deletions",
                 "Deleted Snapshot objects, by what happened to their data",
@@ -237,6 +249,45 @@ maintenance_configured: runtime.leader_gauge(
                 "1 if a Maintenance object covers the repository",
             ),
             runtime,
+        };
+        metrics.declare_fixed_series();
+        metrics
+    }
+
+    /// Exports the series whose labels name no object from 0.
+    fn declare_fixed_series(&self) {
+        for &outcome in BatchOutcome::ALL {
+            declare(&self.batch_jobs, &ByBatchOutcome { outcome }, true);
+        }
+        for &outcome in MemberOutcome::ALL {
+            declare(&self.batch_members, &ByMemberOutcome { outcome }, true);
+        }
+        for &outcome in ProbeOutcome::ALL {
+            declare(&self.probe_failures, &ByProbeOutcome { outcome }, true);
+        }
+        for &result in BackupResult::ALL {
+            drop(self.restores.get_or_create(&ByResult { result }));
+        }
+    }
+
+    /// Exports a policy's backup counters from 0 while the policy exists, and removes them afterwards.
+    pub fn declare_policy(&self, namespace: &str, policy: &str, exists: bool) {
+        for &result in BackupResult::ALL {
+            let labels = Completed {
+                result,
+                namespace: namespace.to_owned(),
+                policy: policy.to_owned(),
+            };
+            declare(&self.completed, &labels, exists);
+        }
+    }
+
+    fn declare_maintenance(&self, repository: &RepositoryKey, exists: bool) {
+        for &mode in MaintenanceMode::ALL {
+            for &result in MaintenanceResult::ALL {
+                let run = MaintenanceRun::of(repository, mode, result);
+                declare(&self.maintenance_runs, &run, exists);
+            }
         }
     }
 
@@ -311,6 +362,7 @@ maintenance_configured: runtime.leader_gauge(
         self.backend_unavailable.remove(&labels);
         self.maintenance_reclaimed.remove(&labels);
         self.maintenance_configured.remove(&labels);
+        self.declare_maintenance(repository, false);
     }
 
     /// Counts a failed probe. `failures` is the consecutive count; `open` means the repository is degraded or
@@ -345,13 +397,7 @@ maintenance_configured: runtime.leader_gauge(
         result: MaintenanceResult,
         freed: Option<u64>,
     ) {
-        let run = MaintenanceRun {
-            namespace: repository.namespace().unwrap_or_default().to_owned(),
-            repo_kind: repository.into(),
-            repo_name: repository.name().to_owned(),
-            mode,
-            result,
-        };
+        let run = MaintenanceRun::of(repository, mode, result);
         self.maintenance_runs.get_or_create(&run).inc();
         if let Some(freed) = freed {
             let labels = ByRepository::of(repository);
@@ -372,8 +418,9 @@ maintenance_configured: runtime.leader_gauge(
         }
     }
 
-    /// Sets whether a Maintenance covers the repository object.
+    /// Sets whether a Maintenance covers the repository object, and exports its run counters from 0.
     pub fn maintenance_configured(&self, repository: &RepositoryKey, configured: bool) {
+        self.declare_maintenance(repository, true);
         let labels = ByRepository::of(repository);
         self.maintenance_configured
             .get_or_create(&labels)

@@ -104,3 +104,27 @@ fn repository_of_the_same_name_does_not_hide_a_hold() {
     let series = r#"deletions_held{namespace="a",repo_kind="Repository",repo_name="main"} 3"#;
     assert!(metrics.runtime.text().contains(series));
 }
+
+#[test]
+fn counters_start_at_zero_and_are_removed_with_their_object() {
+    let metrics = BackupMetrics::new(Arc::default());
+    metrics.declare_policy("a", "nightly", true);
+    metrics.backup(BackupResult::Succeeded, "a", "nightly");
+    metrics.declare_policy("a", "nightly", true);
+    metrics.maintenance_configured(&repository("a", "main"), true);
+    let text = metrics.runtime.text();
+    for series in [
+        r#"completed_total{result="failed",namespace="a",policy="nightly"} 0"#,
+        r#"completed_total{result="succeeded",namespace="a",policy="nightly"} 1"#,
+        r#"batch_jobs_total{outcome="failed"} 0"#,
+        r#"batch_members_total{outcome="failed"} 0"#,
+        r#"probe_failures_total{outcome="slow"} 0"#,
+        r#"restore_duration_seconds_count{result="failed"} 0"#,
+        r#"repo_name="main",mode="full",result="failed"} 0"#,
+    ] {
+        assert!(text.contains(series), "{series} is missing from\n{text}");
+    }
+    metrics.declare_policy("a", "nightly", false);
+    metrics.forget_repository(&repository("a", "main"));
+    assert!(!metrics.runtime.text().contains(r#"namespace="a""#));
+}

@@ -3,8 +3,10 @@
 //! A namespace's gauges are removed when it has neither usage nor a limit. No label names an individual
 //! Backup. Only the leader exports usage; a replica that loses leadership calls [`QuotaMetrics::clear`].
 
+use crate::runtime::metrics::declare;
 use holdfast_core::quota::Record;
 use holdfast_core::quota::RemoveReason;
+use holdfast_core::quota::admission::RejectReason;
 use holdfast_core::quota::publish::{Published, WarningReason, WriteReason};
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -244,6 +246,10 @@ impl QuotaMetrics {
     }
 
     fn register_admission(&self, r: &mut Registry) {
+        for reason in RejectReason::ALL {
+            let reason = reason.as_str();
+            declare(&self.admissions, &ByReason { reason }, true);
+        }
         r.register(
             "cozystack_backup_quota_admissions",
             "Decisions of the quota admission webhook, by reason",
@@ -445,4 +451,17 @@ impl QuotaMetrics {
 
 fn gauge_value(number: usize) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejection_counters_start_at_zero() {
+        let metrics = crate::runtime::metrics::Metrics::new();
+        QuotaMetrics::default().register(&mut metrics.registry());
+        let series = r#"admissions_total{reason="LedgerStale"} 0"#;
+        assert!(metrics.text().contains(series));
+    }
 }

@@ -19,6 +19,9 @@ macro_rules! label {
         pub enum $name { $($(#[$doc])* $variant,)+ }
 
         impl $name {
+            /// Every value.
+            pub const ALL: &'static [Self] = &[$(Self::$variant),+];
+
             /// The value as exported.
             #[must_use]
             pub fn as_str(self) -> &'static str {
@@ -35,6 +38,17 @@ macro_rules! label {
 }
 
 pub(crate) use label;
+
+/// Creates a counter series at 0 if it is missing, or removes the series if `exists` is false.
+///
+/// PromQL's `increase()` misses the first event of a series that first appears at 1.
+pub(crate) fn declare<L: Clone + Eq + Hash>(family: &Family<L, Counter>, labels: &L, exists: bool) {
+    if exists {
+        family.get_or_create(labels).inc_by(0);
+    } else {
+        family.remove(labels);
+    }
+}
 
 label! {
     /// The kind being reconciled.

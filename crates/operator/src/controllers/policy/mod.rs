@@ -26,6 +26,8 @@ const REQUEUE_LATER: Next = Next::After(Duration::from_secs(60));
 /// Reconciles one SnapshotPolicy.
 pub async fn reconcile(ctx: &Context, key: &ObjectKey) -> Result<Next, Error> {
     let policy = ctx.cache.policy(key);
+    ctx.metrics
+        .declare_policy(&key.namespace, &key.name, policy.is_some());
     let status = policy.as_ref().and_then(|p| p.status.as_ref());
     let last_backup = status.and_then(|s| s.last_successful_snapshot);
     ctx.metrics.last_backup(&key.namespace, &key.name, last_backup);

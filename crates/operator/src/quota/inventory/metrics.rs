@@ -1,6 +1,7 @@
 //! Prometheus metrics for BackupStore bucket listings.
 
 use super::reason::StoreReason;
+use crate::runtime::metrics::declare;
 use holdfast_api::ledger::BackupStoreStatus;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -80,8 +81,19 @@ impl StoreMetrics {
             .inc();
     }
 
-    /// Sets the gauges from a BackupStore's status.
+    fn declare_listings(&self, store: &str, exists: bool) {
+        for reason in StoreReason::ALL {
+            let labels = ByOutcome {
+                store: store.to_owned(),
+                reason: reason.as_str(),
+            };
+            declare(&self.listings, &labels, exists);
+        }
+    }
+
+    /// Sets the gauges from a BackupStore's status, and exports its listing counters from 0.
     pub fn set_from_status(&self, store: &str, status: &BackupStoreStatus) {
+        self.declare_listings(store, true);
         let labels = ByStore {
             store: store.to_owned(),
         };
@@ -103,8 +115,9 @@ impl StoreMetrics {
             .set(waiting.map_or(0, |waiting| i64::from(waiting.records)));
     }
 
-    /// Removes a store's gauges after its deletion or the loss of leadership.
+    /// Removes a store's series after its deletion or the loss of leadership.
     pub fn forget(&self, store: &str) {
+        self.declare_listings(store, false);
         let labels = ByStore {
             store: store.to_owned(),
         };
@@ -117,5 +130,21 @@ impl StoreMetrics {
         ] {
             family.remove(&labels);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listing_counters_start_at_zero_and_are_removed_with_the_store() {
+        let (metrics, stores) = (crate::runtime::metrics::Metrics::new(), StoreMetrics::default());
+        stores.register(&mut metrics.registry());
+        stores.set_from_status("a", &BackupStoreStatus::default());
+        let series = r#"listings_total{store="a",reason="ListingFailed"} 0"#;
+        assert!(metrics.text().contains(series));
+        stores.forget("a");
+        assert!(!metrics.text().contains(r#"store="a""#));
     }
 }
