@@ -164,6 +164,13 @@ mod tests {
             let cli = Cli::try_parse_from(line).unwrap();
             assert_eq!(cli.connection.namespace.as_deref(), Some("a"));
         }
-        assert!(Cli::try_parse_from(["kubectl-holdfast", "waves", "-n", "a", "-A"]).is_err());
+    }
+
+    #[test]
+    fn all_namespaces_is_accepted_with_a_namespace() {
+        for command in ["waves", "quota", "status", "snapshots", "doctor"] {
+            let parsed = Cli::try_parse_from(["kubectl-holdfast", command, "-n", "a", "-A"]);
+            assert!(parsed.is_ok(), "{command}");
+        }
     }
 }

@@ -22,7 +22,7 @@ use crate::style::Style;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// List held deletions in all namespaces.
-    #[arg(short = 'A', long, conflicts_with = "namespace")]
+    #[arg(short = 'A', long)]
     all_namespaces: bool,
     /// Label selector for Repositories and ClusterRepositories, such as tier=offsite.
     #[arg(short = 'l', long)]

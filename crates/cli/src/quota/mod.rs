@@ -31,7 +31,7 @@ pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,
     /// Show usage in all namespaces.
-    #[arg(short = 'A', long, conflicts_with = "namespace")]
+    #[arg(short = 'A', long)]
     all_namespaces: bool,
     /// Show only namespaces with a ResourceQuota that matches this label selector.
     #[arg(short = 'l', long)]
