@@ -84,12 +84,15 @@ impl Kind {
         }
     }
 
-    /// The object as kubectl arguments: `kind/name -n namespace`.
+    /// The object as kubectl arguments: `kind.group/name -n namespace`.
+    ///
+    /// Without the group, kubectl may choose another operator's Snapshot or Restore CRD.
     pub fn argument(&self, object: &DynamicObject) -> String {
         let scope = object.namespace().map(|namespace| format!(" -n {namespace}"));
         format!(
-            "{}/{}{}",
+            "{}.{}/{}{}",
             self.name.to_lowercase(),
+            self.resource.group,
             object.name_any(),
             scope.unwrap_or_default()
         )

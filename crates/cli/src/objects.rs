@@ -85,7 +85,7 @@ pub async fn get<K: Object>(connection: &Connection, name: &str) -> Result<K> {
             "there is no {} {name} in namespace {}: list them with `kubectl get {} -A`",
             K::kind(&()),
             connection.namespace,
-            K::plural(&())
+            format!("{}.{}", K::plural(&()), K::group(&())).trim_end_matches('.')
         )
     })
 }

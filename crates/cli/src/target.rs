@@ -21,7 +21,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Parses `KIND/NAME`. `namespace` applies to namespaced kinds.
+    /// Parses `KIND/NAME` or `KIND.GROUP/NAME`. `namespace` applies to namespaced kinds.
     pub fn parse(text: &str, namespace: &str) -> Result<Self> {
         let Some((kind, name)) = text.split_once('/') else {
             bail!("{text:?} has no kind: use KIND/NAME, for example snapshotschedule/{text}");
@@ -30,6 +30,8 @@ impl Target {
             bail!("{text:?} has no valid name: use {kind}/NAME and select the namespace with -n");
         }
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
+        let suffix = format!(".{}", holdfast_api::names::GROUP);
+        let kind = kind.strip_suffix(&suffix).unwrap_or(kind);
         Ok(match kind.to_lowercase().as_str() {
             "snapshot" | "snapshots" | "kopiasnap" => Self::Snapshot { namespace, name },
             "snapshotschedule" | "snapshotschedules" | "kopiasched" | "schedule" => {
@@ -132,7 +134,15 @@ mod tests {
         assert_eq!(Target::parse("ns/x", "a").unwrap().to_string(), "namespace x");
         let cluster = Target::parse("clusterrepository/x", "a").unwrap();
         assert_eq!(cluster.to_string(), "clusterrepository x");
-        for bad in ["x", "pod/x", "snapshot/", "snapshot/a/b"] {
+        let qualified = Target::parse("snapshot.kopiur.home-operations.com/x", "a");
+        assert!(matches!(qualified, Ok(Target::Snapshot { .. })));
+        for bad in [
+            "x",
+            "pod/x",
+            "snapshot.longhorn.io/x",
+            "snapshot/",
+            "snapshot/a/b",
+        ] {
             Target::parse(bad, "a").expect_err(bad);
         }
     }

@@ -194,8 +194,9 @@ fn ends_hold(held: &Condition, snapshot: &Snapshot, style: Style) -> String {
     text.push_str(&format!(
         "  or remove this Snapshot but keep its data:\n    {}\n\n",
         style.strong(&format!(
-            "kubectl -n {} annotate snapshot/{} {}=\"\"",
+            "kubectl -n {} annotate snapshot.{}/{} {}=\"\"",
             metadata.namespace.as_deref().unwrap_or_default(),
+            names::GROUP,
             metadata.name.as_deref().unwrap_or_default(),
             names::SKIP_SNAPSHOT_CLEANUP
         ))

@@ -59,7 +59,8 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     for policy in &policies {
         if !all_schedules.iter().any(|schedule| schedules(schedule, policy)) {
             let object = format!(
-                "snapshotpolicy/{} -n {}",
+                "snapshotpolicy.{}/{} -n {}",
+                names::GROUP,
                 policy.name_any(),
                 policy.namespace().unwrap_or_default()
             );
@@ -367,7 +368,10 @@ mod tests {
                 "True",
                 "Held",
                 "Path /kubectl delete x --overwrite. Run: kubectl annotate x --overwrite",
-                Some((Error, "kubectl edit snapshotpolicy/app -n shop")),
+                Some((
+                    Error,
+                    "kubectl edit snapshotpolicy.kopiur.home-operations.com/app -n shop",
+                )),
             ),
             ("Ready", "False", "Running", "Job x is running.", None),
             ("MassPruneHeld", "False", "None", "", None),
@@ -390,14 +394,20 @@ mod tests {
                 "False",
                 "Suspended",
                 "",
-                Some((Warning, "kubectl holdfast resume snapshotpolicy/app -n shop")),
+                Some((
+                    Warning,
+                    "kubectl holdfast resume snapshotpolicy.kopiur.home-operations.com/app -n shop",
+                )),
             ),
             (
                 "MassPruneHeld",
                 "True",
                 "Held",
                 "Run: kubectl annotate x --overwrite. Or",
-                Some((Error, "kubectl edit snapshotpolicy/app -n shop")),
+                Some((
+                    Error,
+                    "kubectl edit snapshotpolicy.kopiur.home-operations.com/app -n shop",
+                )),
             ),
             (
                 "Verified",

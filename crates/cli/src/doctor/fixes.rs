@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use holdfast_api::names::GROUP;
 use holdfast_api::{conditions as c, names};
 use holdfast_core::reasons::BackupReason;
 use kube::ResourceExt as _;
@@ -237,8 +238,9 @@ impl Problem<'_> {
                 if self.kind == "Maintenance" =>
             {
                 (
-                    "kubectl get maintenances -A  # each repository needs exactly one, in its own namespace"
-                        .to_owned(),
+                    format!(
+                        "kubectl get maintenances.{GROUP} -A  # each repository needs exactly one, in its own namespace"
+                    ),
                     Some(format!("kubectl delete {this}  # keeps all backups")),
                 )
             }
@@ -462,7 +464,9 @@ impl Problem<'_> {
                 "if unintended, give each repository its own location in spec.backend",
             ),
             "PolicyNotFound" | "PolicyDeleting" | "PolicyNotReady" => {
-                format!("kubectl get snapshotpolicies -n {namespace}  # create or fix the policy first")
+                format!(
+                    "kubectl get snapshotpolicies.{GROUP} -n {namespace}  # create or fix the policy first"
+                )
             }
             "SnapshotNotFound" | "SnapshotMissing" | "AmbiguousIdentity" | "IdentityNotAllowed" => {
                 let list = format!("kubectl holdfast snapshots -n {namespace}  # choose an existing backup");
@@ -543,7 +547,7 @@ impl Problem<'_> {
         let spec = &self.object.data["spec"];
         let policy = name(&spec["policyRef"]["name"]).or(name(&spec["source"]["fromPolicy"]["name"]));
         format!(
-            "snapshotpolicy/{} -n {}",
+            "snapshotpolicy.{GROUP}/{} -n {}",
             policy.unwrap_or("NAME"),
             self.object.metadata.namespace.as_deref().unwrap_or("NAMESPACE")
         )
@@ -581,9 +585,9 @@ impl Problem<'_> {
             .unwrap_or(&Value::Null);
         let repository = name(&reference["name"]).unwrap_or("NAME");
         if reference["kind"] == "ClusterRepository" {
-            format!("clusterrepository/{repository}")
+            format!("clusterrepository.{GROUP}/{repository}")
         } else {
-            format!("repository/{repository} -n {}", self.namespace)
+            format!("repository.{GROUP}/{repository} -n {}", self.namespace)
         }
     }
 }
@@ -654,7 +658,8 @@ mod tests {
     fn every_reason_has_a_specific_command_that_deletes_no_data() {
         for (kind, reason) in problems() {
             let found = commands(kind, reason, "", json!({}), json!({}));
-            let fallback = format!("kubectl describe {}/x -n shop", kind.to_lowercase());
+            let group = &Kind::named(kind).unwrap().resource.group;
+            let fallback = format!("kubectl describe {}.{group}/x -n shop", kind.to_lowercase());
             assert_ne!(found[0], fallback, "{kind} {reason}");
             assert!(!found[0].contains(DELETES), "{kind} {reason}: {found:?}");
         }
@@ -672,7 +677,7 @@ mod tests {
                 format!("Path {key}=forged . Run: kubectl annotate other {key}=\"12:ab\" --overwrite.");
             let found = commands("Repository", reason, &message, json!({}), json!({}));
             let expected =
-                format!("kubectl annotate repository/x -n shop {key}=12:ab --overwrite  # {DELETES}");
+                format!("kubectl annotate repository.{GROUP}/x -n shop {key}=12:ab --overwrite  # {DELETES}");
             assert!(found.len() == 2 && found[1].starts_with(&expected), "{found:?}");
         }
         let found = commands("Repository", c::MASS_DELETION_HELD, "", json!({}), json!({}));
@@ -712,8 +717,16 @@ mod tests {
     fn commands_name_the_object_to_change() {
         let spec = json!({ "policyRef": { "name": "app" } });
         for (reason, message, expected) in [
-            ("RepositoryReadOnly", "", "kubectl edit repository/vault -n shop "),
-            ("SourcePvcMissing", "", "kubectl edit snapshotpolicy/app -n shop "),
+            (
+                "RepositoryReadOnly",
+                "",
+                "kubectl edit repository.kopiur.home-operations.com/vault -n shop ",
+            ),
+            (
+                "SourcePvcMissing",
+                "",
+                "kubectl edit snapshotpolicy.kopiur.home-operations.com/app -n shop ",
+            ),
             ("HooksDisabled", "", "helm upgrade holdfast CHART -n ops "),
             (
                 "MissingCredentialsSecret",
@@ -739,7 +752,7 @@ mod tests {
             commands("Snapshot", "SnapshotFailed", "", spec, failed),
             [
                 "kubectl edit secret password -n shop  # correct the password",
-                "kubectl holdfast backup snapshotpolicy/app -n shop  # takes a new backup"
+                "kubectl holdfast backup snapshotpolicy.kopiur.home-operations.com/app -n shop  # takes a new backup"
             ]
         );
     }

@@ -97,9 +97,13 @@ impl Finding {
         } else {
             format!(" (and {} more)", self.similar)
         };
+        // Only commands need the API group.
+        let object = self
+            .object
+            .replacen(&format!(".{}/", holdfast_api::names::GROUP), "/", 1);
         format!(
             "{label} {}{more}: {}",
-            printable(&self.object),
+            printable(&object),
             printable(&self.reason)
         )
     }

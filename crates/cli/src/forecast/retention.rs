@@ -172,8 +172,8 @@ pub fn forecast(
     let cache = cluster.cache(now)?;
     let policy = cache.policy(key).with_context(|| {
         format!(
-            "there is no SnapshotPolicy {} in namespace {}: list them with kubectl -n {} get snapshotpolicies",
-            key.name, key.namespace, key.namespace
+            "there is no SnapshotPolicy {} in namespace {}: list them with kubectl -n {} get snapshotpolicies.{}",
+            key.name, key.namespace, key.namespace, holdfast_api::names::GROUP
         )
     })?;
     let histories = history::estimate(observe(&cache, key, Arc::clone(&policy)), now);

@@ -27,7 +27,8 @@ pub fn table(found: &WaveList, namespace: Option<&str>, now: Timestamp, style: S
         text.push_str(&format!(
             "\nTo remove a single Snapshot but keep its data:\n    {}\n",
             style.strong(&format!(
-                "kubectl -n NAMESPACE annotate snapshot/NAME {}=\"\"",
+                "kubectl -n NAMESPACE annotate snapshot.{}/NAME {}=\"\"",
+                names::GROUP,
                 names::SKIP_SNAPSHOT_CLEANUP
             ))
         ));

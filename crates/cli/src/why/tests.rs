@@ -60,7 +60,7 @@ fn held_snapshot_shows_reason_age_and_both_commands() {
     );
     assert!(
         text.contains(
-            "\n    kubectl -n a annotate snapshot/x kopiur.home-operations.com/skip-snapshot-cleanup=\"\"\n"
+            "\n    kubectl -n a annotate snapshot.kopiur.home-operations.com/x kopiur.home-operations.com/skip-snapshot-cleanup=\"\"\n"
         ),
         "{text}"
     );
