@@ -78,8 +78,19 @@ struct Limits {
     data_path: data_path::Limits,
 }
 
-/// Runs `cargo xtask bench`.
+/// Runs `cargo xtask bench`. Fails if a benchmark fails or misses any goal.
 pub fn run(args: &Args) -> Result<()> {
+    let documented = check_for_regressions(args)?;
+    anyhow::ensure!(
+        documented.is_empty(),
+        "{}\ndocs/benchmarks.md explains these results.",
+        documented.join("\n")
+    );
+    Ok(())
+}
+
+/// Like [`run`], but returns the missed goals that `docs/benchmarks.md` explains and that have not become worse.
+pub fn check_for_regressions(args: &Args) -> Result<Vec<String>> {
     let harness = Harness::new(paths::workspace()?, &args.harness);
     let limits: Limits = report::read(&harness.workspace, "dev/bench-limits.json")?;
     for name in args

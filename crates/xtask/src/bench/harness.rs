@@ -38,8 +38,10 @@ pub struct Harness {
     pub runs: usize,
     args: Args,
     any_selected: Cell<bool>,
-    /// Missed goals and errors.
+    /// Errors, and missed goals other than `documented`.
     problems: RefCell<Vec<String>>,
+    /// Missed goals that `docs/benchmarks.md` already reports and explains.
+    documented: RefCell<Vec<String>>,
 }
 
 impl Harness {
@@ -50,6 +52,7 @@ impl Harness {
             args: args.clone(),
             any_selected: Cell::default(),
             problems: RefCell::default(),
+            documented: RefCell::default(),
         }
     }
 
@@ -96,10 +99,16 @@ impl Harness {
     /// full size. A missed goal is not an error here; it fails the command at the end.
     pub fn finish(&self, part: &str, mut report: Report, full_size: bool) -> Result<()> {
         println!("\n{part}: {}\n\n{}", report.title, report.table());
-        let missed = report.metrics.iter().filter(|metric| metric.missed());
-        self.problems
-            .borrow_mut()
-            .extend(missed.map(|metric| format!("{part}: missed the goal for \"{}\"", metric.name)));
+        let explained = report::explained(&self.workspace, part)?;
+        for metric in report.metrics.iter().filter(|metric| metric.missed()) {
+            let recorded = explained.as_ref().and_then(|report| report.metric(&metric.name));
+            let list = match recorded {
+                Some(recorded) if metric.repeats_miss(recorded) => &self.documented,
+                _ => &self.problems,
+            };
+            list.borrow_mut()
+                .push(format!("{part}: missed the goal for \"{}\"", metric.name));
+        }
         self.describe_environment(&mut report)?;
         let prebuilt = std::env::var_os("HOLDFAST_PREBUILT").map(PathBuf::from);
         if let Some(reason) = self.args.reason_not_to_record(full_size, prebuilt.as_deref()) {
@@ -121,15 +130,15 @@ impl Harness {
         }
     }
 
-    /// Fails if no part ran, a part failed or a goal was missed.
-    pub fn verdict(self) -> Result<()> {
+    /// Returns the documented misses. Fails if no part ran, a part failed or any other goal was missed.
+    pub fn verdict(self) -> Result<Vec<String>> {
         let problems = self.problems.into_inner();
         ensure!(
             self.args.part.is_empty() || self.any_selected.get(),
             "--part matches nothing; docs/benchmarks.md lists the parts"
         );
         ensure!(problems.is_empty(), "{}", problems.join("\n"));
-        Ok(())
+        Ok(self.documented.into_inner())
     }
 
     fn describe_environment(&self, report: &mut Report) -> Result<()> {

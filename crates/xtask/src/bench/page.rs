@@ -8,8 +8,6 @@ use anyhow::Result;
 use super::fleet::scale::{self, DELETE, MEMORY, RELIST_MEMORY, SIZES, START};
 use super::report::{self, Metric, Report, Results, number};
 
-/// Hand-written explanations of missed goals, by part.
-const BOUNDS: &str = "dev/bench-bounds.json";
 /// The benchmarks, in page order.
 const BENCHMARKS: [&str; 4] = ["fleet", "drain", "data-path", "account"];
 
@@ -24,7 +22,7 @@ the times. The goals are in `dev/bench-limits.json`, and every sample is in `dev
 pub fn render(workspace: &Path) -> Result<(String, Option<String>)> {
     let results: Results = report::read(workspace, report::RESULTS)?;
     Ok((
-        page(&results, &report::read(workspace, BOUNDS)?),
+        page(&results, &report::read(workspace, report::BOUNDS)?),
         results.get(scale::PART).and_then(plot),
     ))
 }
@@ -87,7 +85,7 @@ fn sizing(report: &Report) -> Option<String> {
     let mut text = format!(
         "\n## Sizing\n\nAn operator replica needs about {base:.0} MiB plus {:.1} MiB per 1,000 Snapshots, including a \
          relist. Set the Helm value `resources` from this table. The request covers both that estimate and the measured \
-         peak, and the limit is twice the request. Allow for the start time of each replica in `helm --timeout`.\n\n\
+         peak. The limit is twice the request, which leaves room for repository scans; these runs include none. Allow for the start time of each replica in `helm --timeout`.\n\n\
          | Snapshots | Memory request | Memory limit | Start time |\n|--:|--:|--:|--:|\n",
         per_snapshot * 1000.0
     );

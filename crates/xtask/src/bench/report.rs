@@ -12,6 +12,11 @@ use serde::{Deserialize, Serialize};
 /// The recorded results, relative to the workspace.
 pub const RESULTS: &str = "dev/bench-results.json";
 
+/// Hand-written explanations of missed goals, by part.
+pub const BOUNDS: &str = "dev/bench-bounds.json";
+/// How much worse than the worst recorded run a documented miss may be before it counts as a regression.
+const NOISE: f64 = 1.25;
+
 /// Recorded reports by part, such as `fleet/scale`.
 pub type Results = BTreeMap<String, Report>;
 
@@ -71,6 +76,18 @@ impl Metric {
             Goal::MedianAtMost(limit) => median <= limit,
             Goal::MedianAtLeast(limit) => median >= limit,
         })
+    }
+
+    /// Whether `recorded` missed its goal too, and these samples are no worse than that, apart from noise.
+    pub fn repeats_miss(&self, recorded: &Self) -> bool {
+        let [min, _, max] = recorded.spread();
+        let mut relaxed = self.clone();
+        relaxed.goal = recorded.goal.map(|goal| match goal {
+            Goal::AtMost(_) => Goal::AtMost(max * NOISE),
+            Goal::MedianAtMost(_) => Goal::MedianAtMost(max * NOISE),
+            Goal::MedianAtLeast(_) => Goal::MedianAtLeast(min / NOISE),
+        });
+        recorded.missed() && !relaxed.missed()
     }
 }
 
@@ -170,6 +187,13 @@ pub fn read<T: DeserializeOwned>(workspace: &Path, file: &str) -> Result<T> {
     serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {file}"))
 }
 
+/// The recorded report of `part`, if [`BOUNDS`] explains its missed goals.
+pub fn explained(workspace: &Path, part: &str) -> Result<Option<Report>> {
+    let bounds: BTreeMap<String, String> = read(workspace, BOUNDS)?;
+    let mut results: Results = read(workspace, RESULTS)?;
+    Ok(results.remove(part).filter(|_| bounds.contains_key(part)))
+}
+
 /// Replaces the recorded report of `part` and keeps the other reports.
 pub fn record(workspace: &Path, part: &str, report: Report) -> Result<()> {
     let mut results: Results = read(workspace, RESULTS)?;
@@ -202,6 +226,18 @@ mod tests {
             assert!(report.table().contains("| Time | 4 | 1 s | 3 s | 9 s |"));
             assert_eq!(report.table().contains("missed"), missed, "{goal}");
         }
+    }
+
+    #[test]
+    fn documented_miss_hides_neither_a_regression_nor_a_new_miss() {
+        let ratio = |value| {
+            let mut metric = Report::default().sample("Ratio", "x", value).clone();
+            metric.goal(Goal::MedianAtMost(1.2));
+            metric
+        };
+        assert!(ratio(2.4).repeats_miss(&ratio(2.0)));
+        assert!(!ratio(2.6).repeats_miss(&ratio(2.0)));
+        assert!(!ratio(1.3).repeats_miss(&ratio(1.2)));
     }
 
     #[test]

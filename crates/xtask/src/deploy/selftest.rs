@@ -22,14 +22,14 @@ impl Drop for Registry {
     }
 }
 
-/// Deploys debug binaries through the registry and runs a backup, so that both images are pulled.
+/// Deploys release binaries through the registry and runs a backup, so that both images are pulled.
 pub fn run(workspace: &Path) -> Result<()> {
     // The cluster's network has no egress, so download and build first.
     let server = tools::registry()?;
     tools::find("crane")?;
     cluster::helm(workspace)?;
     let step = Step::start("building operator and mover");
-    let binaries = super::build_binaries(workspace, &step, &["holdfast-operator", "holdfast-mover"], &[])?;
+    let binaries = super::build_binaries(workspace, &step, &super::PACKAGES, super::RELEASE)?;
     step.done("built");
 
     let _cluster = cluster::ClusterGuard {

@@ -44,8 +44,8 @@ Snapshots in pages of 500 and discards the bytes.
 - **Delete** lasts until the object is gone, and includes the 10-second batching window and a real Job. The Snapshot \
 has real data, and shares its namespace and repository with a twentieth of the fleet. The repository scan that \
 follows ten minutes later is cancelled, because the copies have no data.
-- The **relist** is forced by closing the operator's connections and compacting etcd. The API server runs without \
-its watch cache, which would let the watch resume.
+- The **relist** is forced by closing the operator's connections and compacting etcd. In every measurement, the \
+API server runs without its watch cache, which would let the watch resume.
 - **Memory** is the process's peak resident set. Requests are counted in the API server's audit log.";
 
 /// The name of the metric `series` at one size.
