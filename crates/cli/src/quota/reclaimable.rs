@@ -55,9 +55,10 @@ impl Remedy {
                  held deletions free no quota until they are approved"
             }
             Self::DeleteFromRepository => {
-                "retained or orphaned snapshots: delete them with kopia or restic and change the \
-                 repository's catalog-scan-requested-at annotation to recount, or exclude the data from \
-                 the quota with `kubectl holdfast quota write-off`"
+                "retained or orphaned snapshots: delete them with kopia or restic and set the \
+                 repository's annotation kopiur.home-operations.com/catalog-scan-requested-at to the \
+                 current time to recount, or exclude the data from the quota with `kubectl holdfast quota \
+                 write-off`"
             }
             Self::ShortenRetention => {
                 "bucket directories with backup data and WAL that restores may need: shorten the driver's \

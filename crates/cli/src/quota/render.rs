@@ -1,6 +1,7 @@
 //! Renders the backup storage report of `kubectl holdfast quota` as text tables.
 
 use comfy_table::{CellAlignment, Table, presets};
+use holdfast_api::names;
 use jiff::Timestamp;
 
 use super::artifacts;
@@ -12,7 +13,9 @@ use crate::style::{Style, ago, bytes};
 pub fn text(report: &Report, only: Option<&str>, now: Timestamp, style: Style) -> String {
     let mut text = String::new();
     if report.namespaces.is_empty() {
-        text.push_str("No namespace has backup storage usage or limits.\n");
+        text.push_str(
+            "No namespace has a backup limit or counted backups. Snapshots count only under a limit.\n",
+        );
     } else {
         text.push_str(&overview(&report.namespaces));
     }
@@ -106,7 +109,19 @@ fn details(namespace: &Namespace, style: Style) -> String {
     if size == Some(true) || count == Some(true) {
         text.push_str(&format!(
             "\n{}\n",
-            style.bad("The limit is reached. If quota enforcement is enabled, new BackupJobs are rejected.")
+            style.bad(
+                "The limit is reached. With the Helm value quota.enforcement=true, new Snapshots wait and \
+                 new BackupJobs are rejected. Restores still run."
+            )
+        ));
+    }
+    if size.is_none() && count.is_none() {
+        // Otherwise a namespace with many Snapshots appears to store nothing.
+        text.push_str(&format!(
+            "\nThis namespace has no backup limit. Snapshots are counted only after you add {} or {} to a \
+             ResourceQuota.\n",
+            names::QUOTA_SIZE,
+            names::QUOTA_COUNT
         ));
     }
     match namespace.from {
@@ -120,8 +135,14 @@ fn details(namespace: &Namespace, style: Style) -> String {
     text.push_str(&format!("\n{}\n", style.strong("Usage breakdown")));
     let mut table = new_table(&["", ""]);
     for (label, value) in [
-        ("attributed: data of existing Backups", bytes(parts.attributed)),
-        ("retained: data that no Backup references", bytes(parts.retained)),
+        (
+            "attributed: data of existing Snapshots and Backups",
+            bytes(parts.attributed),
+        ),
+        (
+            "retained: data that no Snapshot or Backup manages",
+            bytes(parts.retained),
+        ),
         ("  of which pending deletion", bytes(parts.pending_purge)),
         (
             "inherited from deleted namespaces (included above)",

@@ -166,6 +166,7 @@ fn namespace_omitted_from_store_status_is_unknown_not_zero() {
         Style::PLAIN,
     );
     assert!(text.contains("not measured"), "{text}");
+    assert!(text.contains("Snapshots are counted only after"), "{text}");
 }
 
 #[test]
