@@ -245,7 +245,9 @@ fn render(report: &Rejected, wave: &Wave, style: Style) -> String {
     text.push_str(".\n");
     if report.marked + report.already > 0 {
         text.push_str(&format!(
-            "{} of data is kept in the repository; the Snapshot objects will be removed shortly.\n",
+            "{} of data is kept in the repository. It can be restored, and still counts against any backup \
+             quota.\nThe Snapshots will be removed. The next repository scan lists the data as Discovered \
+             Snapshots.\n",
             bytes(report.bytes)
         ));
     }
