@@ -54,6 +54,10 @@ impl Target {
 
     /// Reads `repository/NAME` or `clusterrepository/NAME`.
     pub fn repository(text: &str, namespace: &str) -> Result<RepositoryKey> {
+        // `release` deletes data, so a name that both kinds could have is never guessed.
+        if !text.contains('/') {
+            bail!("{text:?} has no kind: use repository/{text} or clusterrepository/{text}");
+        }
         match Self::parse(text, namespace)? {
             Self::Repository(key) => Ok(key),
             other @ (Self::Snapshot { .. }
@@ -65,10 +69,10 @@ impl Target {
         }
     }
 
-    /// Reads `snapshot/NAME`.
+    /// Reads `NAME` or `snapshot/NAME`.
     pub fn snapshot(text: &str, namespace: &str) -> Result<String> {
         if !text.contains('/') {
-            bail!("{text:?} has no kind: use snapshot/{text}");
+            return Ok(text.to_owned());
         }
         match Self::parse(text, namespace)? {
             Self::Snapshot { name, .. } => Ok(name),
@@ -151,12 +155,8 @@ mod tests {
     fn parse_errors_show_expected_form() {
         let message = |result: Result<RepositoryKey>| result.unwrap_err().to_string();
         assert!(message(Target::repository("snapshot/x", "a")).contains("repository/NAME"));
-        assert!(
-            Target::snapshot("x", "a")
-                .unwrap_err()
-                .to_string()
-                .contains("snapshot/x")
-        );
+        assert!(message(Target::repository("x", "a")).contains("use repository/x"));
+        assert_eq!(Target::snapshot("x", "a").unwrap(), "x");
         Target::snapshot("pod/x", "a").unwrap_err();
         assert_eq!(Target::snapshot("kopiasnap/x", "a").unwrap(), "x");
         assert_eq!(Target::policy("x", "a").unwrap(), "x");

@@ -23,8 +23,8 @@ use explain::Explanation;
 /// Arguments of `why`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// The Snapshot, as snapshot/NAME.
-    #[arg(value_name = "snapshot/NAME")]
+    /// The Snapshot, as NAME or snapshot/NAME.
+    #[arg(value_name = "SNAPSHOT")]
     object: String,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
