@@ -31,7 +31,7 @@ pub struct Args {
     #[arg(value_name = "STORE")]
     store: String,
     /// Skip the confirmation prompt.
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]

@@ -38,7 +38,7 @@ pub struct Args {
     #[command(flatten)]
     selector: Selector,
     /// Skip the confirmation prompt.
-    #[arg(long)]
+    #[arg(short, long)]
     yes: bool,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t = Output::Table)]
