@@ -51,6 +51,16 @@ impl Scope {
         }
     }
 
+    /// Like [`Self::describe`], for an empty result. Suggests `-A`, because the namespace may be wrong.
+    pub fn describe_empty(&self, connection: &Connection) -> String {
+        let hint = if self.all_namespaces {
+            ""
+        } else {
+            " (use -A for all namespaces)"
+        };
+        format!("{}{hint}", self.describe(connection))
+    }
+
     /// Lists the selected objects.
     pub async fn list<K: Object>(&self, connection: &Connection) -> Result<Vec<K>> {
         list(connection, self.namespace(connection), self.selector.as_deref()).await

@@ -37,7 +37,7 @@ pub async fn run(connection: &Connection, args: &Args) -> Result<String> {
         return args.output.serialize(&output::list(&all));
     }
     if all.is_empty() {
-        eprintln!("No matching Snapshots {}.", args.scope.describe(connection));
+        eprintln!("No matching Snapshots {}.", args.scope.describe_empty(connection));
         return Ok(String::new());
     }
     let wide = args.output == Output::Wide;

@@ -86,7 +86,7 @@ pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<S
     if report.policies.is_empty() {
         sections.push(format!(
             "There is no SnapshotPolicy {}.\n",
-            args.scope.describe(connection)
+            args.scope.describe_empty(connection)
         ));
     }
     let flag = args
