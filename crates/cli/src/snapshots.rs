@@ -65,6 +65,12 @@ fn row(snapshot: &Snapshot) -> [String; 12] {
     let mut state = status
         .phase
         .map_or_else(|| "Pending".to_owned(), |phase| format!("{phase:?}"));
+    if state == "Pending"
+        && let Some(ready) = conditions::get(&status.conditions, conditions::READY)
+        && ready.reason != state
+    {
+        state = format!("{state},{}", ready.reason);
+    }
     for flag in [
         conditions::DELETION_HELD,
         conditions::VANISHED,
