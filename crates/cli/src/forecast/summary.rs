@@ -178,7 +178,9 @@ impl<'a> SummaryBuilder<'a> {
             if !asked && !touched && self.baseline.get(&decision.uid) == Some(&(outcome, reason)) {
                 continue;
             }
-            let part = self.parts.entry(decision.repository.clone()).or_default();
+            // A decision has no repository if the forecast also deletes the repository object.
+            let repository = decision.repository.clone().or_else(|| member.pin.clone());
+            let part = self.parts.entry(repository).or_default();
             if let Some(plan) = plan {
                 part.threshold = plan.threshold;
                 part.pending = plan.count;
