@@ -29,7 +29,8 @@ pub struct Args {
     /// The PVC to write to, which is created if it does not exist. Defaults to the PVC that was backed up.
     #[arg(long, value_name = "PVC")]
     to: Option<String>,
-    /// Restore only this file or directory, relative to the volume's root. Can be repeated.
+    /// Restore only this file or directory, relative to the volume's root, as `ls` shows it. No wildcards.
+    /// Can be repeated.
     #[arg(long)]
     path: Vec<String>,
     /// Keep existing files instead of overwriting them.

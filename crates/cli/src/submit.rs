@@ -36,7 +36,7 @@ pub struct Flags {
     /// Wait for the result. Interrupting the wait does not cancel the work.
     #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = clap::ArgAction::Set, value_name = "BOOL")]
     pub wait: bool,
-    /// How long to wait, such as 30m. Unlimited by default.
+    /// How long to wait, such as 30m. Unlimited by default. A timeout does not cancel the work.
     #[arg(long, value_name = "DURATION")]
     timeout: Option<SignedDuration>,
     /// Output format.

@@ -70,7 +70,8 @@ impl Selection {
         if let Some(missing) = self.0.iter().find(|path| !entries.contains_key(*path)) {
             return Err(rejected(
                 missing,
-                "is not in the snapshot, or leads through a symlink",
+                "is not in the snapshot, or leads through a symlink. Paths are relative to the volume's \
+                 root and cannot contain wildcards",
             ));
         }
         let (mut selected, mut new_parents) = (Vec::new(), Vec::new());

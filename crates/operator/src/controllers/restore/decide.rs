@@ -293,6 +293,14 @@ fn no_snapshot(facts: &Facts, problem: &str, own: u64, others: &[String], now: T
                 Step::Wait(Reason::SnapshotNotFound, message, pause)
             }
         }
+        // `onMissingSnapshot: Continue` would fail too, so it is not suggested.
+        Missing::Fail if own > 0 => Step::Fail(
+            Reason::SnapshotMissing,
+            format!(
+                "{problem}. List them with `kubectl holdfast snapshots`, and try again with another time, \
+                 offset or snapshot ID."
+            ),
+        ),
         Missing::Fail => Step::Fail(
             Reason::SnapshotMissing,
             format!(
@@ -612,8 +620,13 @@ pub(super) fn done_message(facts: &Facts) -> String {
          log."
             .to_owned(),
     };
+    let files = if progress.files_restored == 1 {
+        "file"
+    } else {
+        "files"
+    };
     format!(
-        "Restored {} files ({}).{caveat}",
+        "Restored {} {files} ({}).{caveat}",
         progress.files_restored,
         holdfast_core::units::bytes(progress.bytes_restored)
     )
