@@ -207,7 +207,12 @@ fn check_directory(context: &str, path: &Path) -> Result<(), EngineError> {
     match layout::inspect(path)? {
         Contents::Repository => Ok(()),
         Contents::Absent | Contents::Empty => absent("the directory contains no repository"),
-        Contents::Foreign(_) => absent("the directory contains other files but no repository"),
+        Contents::Foreign(_) => Err(EngineError::new(
+            ErrorClass::NotInitialized,
+            context,
+            "the directory contains other files but no kopia repository",
+            "Check spec.engine and spec.backend. A new repository needs an empty directory",
+        )),
         Contents::LostFormat => Err(EngineError::new(
             ErrorClass::Failed,
             context,

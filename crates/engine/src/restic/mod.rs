@@ -96,7 +96,14 @@ impl Engine for Restic {
             match storage.inspect(CONTEXT)? {
                 Contents::Repository => {}
                 Contents::Empty => return absent("the location contains no repository"),
-                Contents::Foreign(_) => return absent("the location contains other files but no repository"),
+                Contents::Foreign(_) => {
+                    return Err(EngineError::new(
+                        ErrorClass::NotInitialized,
+                        CONTEXT,
+                        "the location contains other files but no restic repository",
+                        "Check spec.engine and spec.backend. A new repository needs an empty location",
+                    ));
+                }
                 Contents::LostConfig => {
                     return Err(EngineError::new(
                         ErrorClass::Failed,
