@@ -33,7 +33,7 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(rename_all = "camelCase")]
 pub struct RepositorySpec {
-    /// Repository format: Kopia (default) or Restic.
+    /// Repository format: Kopia (default) or Restic. Changing it does not convert existing data.
     #[serde(default)]
     pub engine: Engine,
     /// Storage location. Set exactly one of `filesystem` and `s3`.

@@ -392,7 +392,7 @@ impl Problem<'_> {
             "MissingRepositoryClaim" => edit(&repository, "correct spec.backend, unless you create the PVC"),
             "RepositoryNotInitialized" => edit(
                 &repository,
-                "correct spec.backend, or set spec.create.enabled for a new repository",
+                "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository",
             ),
             "RepositoryReplaced" => edit(&repository, "point spec.backend at the original repository"),
             _ => return None,
