@@ -247,7 +247,8 @@ fn render(report: &Rejected, wave: &Wave, style: Style) -> String {
         text.push_str(&format!(
             "{} of data is kept in the repository. It can be restored, and still counts against any backup \
              quota.\nThe Snapshots will be removed. The next repository scan lists the data as Discovered \
-             Snapshots.\n",
+             Snapshots, which belong to no policy.\nTo delete the data later, let a re-created SnapshotPolicy \
+             adopt it: see \"Delete retained snapshots\" in docs/deletion-protection.md.\n",
             bytes(report.bytes)
         ));
     }
@@ -301,6 +302,7 @@ mod tests {
             text.contains("failed: a/s00: you may not patch") && text.contains("and 2 more"),
             "{text}"
         );
+        assert!(text.contains("To delete the data later"), "{text}");
         let json: serde_json::Value = serde_json::to_value(&report).unwrap();
         assert_eq!(json["failed"][11]["snapshot"], "a/s11");
     }

@@ -55,10 +55,9 @@ impl Remedy {
                  held deletions free no quota until they are approved"
             }
             Self::DeleteFromRepository => {
-                "retained or orphaned snapshots: delete them with kopia or restic and set the \
-                 repository's annotation kopiur.home-operations.com/catalog-scan-requested-at to the \
-                 current time to recount, or exclude the data from the quota with `kubectl holdfast quota \
-                 write-off`"
+                "retained or orphaned snapshots: let a re-created SnapshotPolicy adopt them, then delete \
+                 them (see \"Delete retained snapshots\" in docs/deletion-protection.md), or exclude the \
+                 data from the quota with `kubectl holdfast quota write-off`"
             }
             Self::ShortenRetention => {
                 "bucket directories with backup data and WAL that restores may need: shorten the driver's \
