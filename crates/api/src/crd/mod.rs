@@ -167,6 +167,11 @@ fn with_validations(
     rules: &[Rule],
 ) -> CustomResourceDefinition {
     let mut value = serde_json::to_value(&crd).expect("a CRD serializes");
+    // With cluster-scoped kinds, `kubectl get holdfast` would fail for tenants, and `kubectl delete` would reach
+    // beyond the namespace.
+    if crd.spec.group == crate::names::GROUP && crd.spec.scope == "Namespaced" {
+        value["spec"]["names"]["categories"] = json!(["holdfast"]);
+    }
     for version in value["spec"]["versions"].as_array_mut().into_iter().flatten() {
         let schema = &mut version["schema"]["openAPIV3Schema"];
         // Replaces the placeholder that kube derives, so that `kubectl explain` describes the kind.
@@ -347,6 +352,18 @@ mod tests {
                 &crd.spec.names.kind,
             );
         }
+    }
+
+    #[test]
+    fn only_namespaced_backup_kinds_have_the_category() {
+        let others = all()
+            .into_iter()
+            .map(|crd| crd.spec.names)
+            .filter(|names| !names.categories.iter().flatten().any(|name| name == "holdfast"));
+        assert_eq!(
+            Vec::from_iter(others.map(|names| names.kind)),
+            ["ClusterRepository", "Artifact", "BackupStore"]
+        );
     }
 
     #[test]
