@@ -194,6 +194,7 @@ fn with_validations(
         }
         compact_security_contexts(schema);
         drop_unknown_formats(schema);
+        unwrap_descriptions(schema);
     }
     serde_json::from_value(value).expect("a valid CRD")
 }
@@ -279,6 +280,35 @@ fn shorten_descriptions(schema: &mut Value) {
     }
 }
 
+/// Removes the line wrapping of doc comments, because `kubectl explain` wraps each line again.
+fn unwrap_descriptions(schema: &mut Value) {
+    if let Some(map) = schema.as_object_mut() {
+        if let Some(Value::String(text)) = map.get_mut("description") {
+            *text = join_lines(text);
+        }
+        map.values_mut().for_each(unwrap_descriptions);
+    }
+}
+
+/// Puts each paragraph and each list item on a single line.
+fn join_lines(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for line in text.lines() {
+        let words = line.trim_start();
+        let marker = words.split(' ').next().unwrap_or_default();
+        let is_numbered = marker.strip_suffix('.').is_some_and(|n| n.parse::<u8>().is_ok());
+        let is_item = words != marker && (is_numbered || marker == "-" || marker == "*");
+        match lines.last_mut() {
+            Some(last) if !last.is_empty() && !words.is_empty() && !is_item => {
+                last.push(' ');
+                last.push_str(words);
+            }
+            _ => lines.push(line.to_owned()),
+        }
+    }
+    lines.join("\n")
+}
+
 /// RFC 3339 before the year 9000. The API server's `date-time` format also accepts times that `jiff` cannot represent.
 const TIME_PATTERN: &str = r"^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$";
 
@@ -352,6 +382,14 @@ mod tests {
                 &crd.spec.names.kind,
             );
         }
+    }
+
+    #[test]
+    fn descriptions_keep_only_paragraph_and_list_breaks() {
+        let field = |text: &str| json!({ "properties": { "description": { "description": text } } });
+        let mut schema = field("Defaults to\n10.\n\nOne of:\n- a\n  b\n1. c");
+        unwrap_descriptions(&mut schema);
+        assert_eq!(schema, field("Defaults to 10.\n\nOne of:\n- a b\n1. c"));
     }
 
     #[test]
