@@ -271,9 +271,9 @@ impl<'a> RequestInfo<'a> {
                 )
             }
             (kube::Error::Api(status), _) if status.code == 404 && self.is_ledger_resource() => anyhow!(
-                "the cluster has no resource {plural} in {}: backup storage accounting is not \
-                 enabled; install the chart with quota.accounting=true or choose another cluster with \
-                 --context",
+                "the cluster has no resource {plural} in {}: Holdfast is not installed, or is installed \
+                 without the quota; install the chart with quota.enabled=true or choose another cluster \
+                 with --context",
                 holdfast_api::names::LEDGER_GROUP
             ),
             (kube::Error::Api(status), _) if status.code == 404 => anyhow!(
@@ -336,6 +336,15 @@ mod tests {
         );
         let text = list.failed(api(404, "page not found")).to_string();
         assert!(text.contains("not installed"), "{text}");
+        let ledger = RequestInfo {
+            plural: "artifacts",
+            ..list
+        };
+        let text = ledger.failed(api(404, "page not found")).to_string();
+        assert!(
+            text.contains("not installed") && text.contains("quota.enabled"),
+            "{text}"
+        );
         let get = RequestInfo {
             verb: "get",
             plural: "snapshots",
