@@ -58,15 +58,10 @@ impl Target {
         if !text.contains('/') {
             bail!("{text:?} has no kind: use repository/{text} or clusterrepository/{text}");
         }
-        match Self::parse(text, namespace)? {
-            Self::Repository(key) => Ok(key),
-            other @ (Self::Snapshot { .. }
-            | Self::Schedule { .. }
-            | Self::Policy { .. }
-            | Self::Namespace(_)) => {
-                bail!("{other} is not a repository: use repository/NAME or clusterrepository/NAME")
-            }
-        }
+        let Ok(Self::Repository(key)) = Self::parse(text, namespace) else {
+            bail!("{text:?} is not a repository: use repository/NAME or clusterrepository/NAME");
+        };
+        Ok(key)
     }
 
     /// Reads `NAME` or `snapshot/NAME`.
@@ -74,15 +69,10 @@ impl Target {
         if !text.contains('/') {
             return Ok(text.to_owned());
         }
-        match Self::parse(text, namespace)? {
-            Self::Snapshot { name, .. } => Ok(name),
-            other @ (Self::Schedule { .. }
-            | Self::Policy { .. }
-            | Self::Repository(_)
-            | Self::Namespace(_)) => {
-                bail!("{other} is not a Snapshot: use snapshot/NAME")
-            }
-        }
+        let Ok(Self::Snapshot { name, .. }) = Self::parse(text, namespace) else {
+            bail!("{text:?} is not a Snapshot: use NAME or snapshot/NAME");
+        };
+        Ok(name)
     }
 
     /// Reads `NAME` or `snapshotpolicy/NAME`.
@@ -90,15 +80,10 @@ impl Target {
         if !text.contains('/') {
             return Ok(text.to_owned());
         }
-        match Self::parse(text, namespace)? {
-            Self::Policy { name, .. } => Ok(name),
-            other @ (Self::Snapshot { .. }
-            | Self::Schedule { .. }
-            | Self::Repository(_)
-            | Self::Namespace(_)) => {
-                bail!("{other} is not a SnapshotPolicy: use snapshotpolicy/NAME")
-            }
-        }
+        let Ok(Self::Policy { name, .. }) = Self::parse(text, namespace) else {
+            bail!("{text:?} is not a SnapshotPolicy: use NAME or snapshotpolicy/NAME");
+        };
+        Ok(name)
     }
 
     /// The namespace to read if cluster-wide access is forbidden.
@@ -161,7 +146,9 @@ mod tests {
         assert_eq!(Target::snapshot("kopiasnap/x", "a").unwrap(), "x");
         assert_eq!(Target::policy("x", "a").unwrap(), "x");
         assert_eq!(Target::policy("kopiasp/x", "a").unwrap(), "x");
-        let error = Target::policy("ns/x", "a").unwrap_err().to_string();
-        assert!(error.contains("snapshotpolicy/NAME"), "{error}");
+        for other in ["ns/x", "pvc/x"] {
+            let error = Target::policy(other, "a").unwrap_err().to_string();
+            assert!(error.ends_with("use NAME or snapshotpolicy/NAME"), "{error}");
+        }
     }
 }
