@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::quota::amount;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, ResourceQuota};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
-use kube::api::{DynamicObject, ListParams};
+use kube::api::{Api, DynamicObject, ListParams};
 use serde::Serialize;
 use serde_json::json;
 
@@ -65,7 +65,7 @@ impl Inventory {
     /// Lists the objects. The label selector picks SnapshotPolicies, with their Snapshots and schedules.
     ///
     /// # Errors
-    /// If Holdfast is not installed, or its namespaced kinds cannot be listed.
+    /// If Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be listed.
     pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
         let (mut this, mut installed) = (Self::default(), false);
         for kind in KINDS.iter() {
@@ -95,6 +95,13 @@ impl Inventory {
         }
         if !installed {
             bail!("Holdfast is not installed: install the chart or choose another cluster with --context");
+        }
+        // Lists in a missing namespace are empty, which would look healthy. Tenants may be forbidden to check.
+        let namespaces: Api<Namespace> = Api::all(connection.client.clone());
+        if let Some(name) = scope.namespace(connection)
+            && matches!(namespaces.get_opt(name).await, Ok(None))
+        {
+            bail!("there is no namespace {name}: choose another with -n, or use -A for all namespaces");
         }
         this.quotas = this.optional(connection, scope).await?;
         match scope.selector {

@@ -67,6 +67,14 @@ async fn tenant_backs_up_lists_and_restores() -> Result<()> {
         tenant.expect(&everywhere, 3, "may not list").await?;
     }
 
+    let nowhere = User {
+        namespace: "no-such-namespace".to_owned(),
+        ..User::new(&scenario)?
+    };
+    for line in ["doctor", "status"] {
+        nowhere.expect(line, 1, "there is no namespace").await?;
+    }
+
     viewer.expect("ls first", 3, "may not create restores").await?;
     tenant
         .expect("ls first notes -R --timeout 4m", 0, "notes/4.txt")
