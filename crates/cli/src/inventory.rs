@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use anyhow::{Result, bail};
 use holdfast_api::{SnapshotPolicy, names};
 use holdfast_core::quota::amount;
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim, ResourceQuota};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
@@ -14,9 +15,10 @@ use kube::api::{Api, DynamicObject, ListParams};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::connect::{Connection, RequestInfo, list_matching};
+use crate::connect::{Connection, RequestInfo, list_matching, scoped};
 use crate::kinds::{KINDS, Kind};
 use crate::objects::{self, Object, Scope};
+use crate::read::{DEPLOYMENT, enforces_quota};
 use crate::{failure, source, style};
 
 /// The objects in the selected namespaces.
@@ -28,6 +30,8 @@ pub struct Inventory {
     pub pvcs: Vec<PersistentVolumeClaim>,
     /// All ResourceQuotas.
     pub quotas: Vec<ResourceQuota>,
+    /// The Helm value `quota.enforcement`; `None` unless the operator's Deployment was read.
+    pub quota_enforced: Option<bool>,
     /// Messages about objects that could not be read.
     pub notes: Vec<String>,
 }
@@ -109,6 +113,18 @@ impl Inventory {
             Some(_) => this.drop_other_policies(),
         }
         Ok(this)
+    }
+
+    /// Gets the operator's Deployment, and notes whether it enforces the quota.
+    pub async fn read_operator(
+        &mut self,
+        connection: &Connection,
+        namespace: &str,
+    ) -> Result<Option<Deployment>, kube::Error> {
+        let api = scoped::<Deployment>(connection, Some(namespace));
+        let deployment = api.get_opt(DEPLOYMENT).await?;
+        self.quota_enforced = deployment.as_ref().map(enforces_quota);
+        Ok(deployment)
     }
 
     async fn optional<K: Object>(&mut self, connection: &Connection, scope: &Scope) -> Result<Vec<K>> {

@@ -77,7 +77,12 @@ struct PolicyRow {
 /// Runs `status`.
 pub async fn run(connection: &Connection, args: &Args, style: Style) -> Result<String> {
     let now = Timestamp::now();
-    let report = Report::new(Inventory::read(connection, &args.scope).await?, now);
+    let mut inventory = Inventory::read(connection, &args.scope).await?;
+    // Tenants may not read the Deployment, and `doctor` reports other failures.
+    let _ = inventory
+        .read_operator(connection, names::OPERATOR_NAMESPACE)
+        .await;
+    let report = Report::new(inventory, now);
     if args.output.is_structured() {
         return args.output.serialize(&report);
     }

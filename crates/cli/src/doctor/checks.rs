@@ -89,17 +89,19 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
         let has_policy = policies
             .iter()
             .any(|policy| policy.metadata.namespace.as_ref() == Some(&limit.namespace));
-        let severity = if has_policy && limit.used == Some(limit.hard) {
+        let may_run = has_policy && limit.used == Some(limit.hard);
+        let severity = if may_run || inventory.quota_enforced == Some(false) {
             Warning
         } else {
             Error
         };
         let object = format!("resourcequota/{} -n {}", limit.name, limit.namespace);
-        let message = format!(
-            "{} is at {}. If the quota is enforced, backups that add to the usage do not run.",
-            limit.resource,
-            limit.usage()
-        );
+        let effect = match inventory.quota_enforced {
+            Some(true) => "The quota is enforced, so backups that add to the usage do not run.",
+            Some(false) => "Backups still run, because the Helm value quota.enforcement is false.",
+            None => "If the quota is enforced, backups that add to the usage do not run.",
+        };
+        let message = format!("{} is at {}. {effect}", limit.resource, limit.usage());
         findings.push(
             Finding::new(severity, &object, "QuotaReached", &message)
                 .command(format!(
@@ -431,6 +433,24 @@ mod tests {
                     if found.severity == severity && found.commands[0].starts_with(command) => {}
                 (found, _) => panic!("{kind}={status} {reason}: {found:?}"),
             }
+        }
+    }
+
+    #[test]
+    fn exceeded_quota_is_a_warning_if_it_is_not_enforced() {
+        let mut inventory = Inventory::default();
+        let spec = json!({ "hard": { "backups.cozystack.io/count": "1" } });
+        let status = json!({ "used": { "backups.cozystack.io/count": "2" } });
+        inventory.insert("ResourceQuota", "q", 1, spec, status);
+        for (enforced, expected, text) in [
+            (Some(true), Error, "The quota is enforced"),
+            (Some(false), Warning, "Backups still run"),
+            (None, Error, "If the quota is enforced"),
+        ] {
+            inventory.quota_enforced = enforced;
+            let found = all(&inventory, "ops", now());
+            assert_eq!(found[0].severity, expected);
+            assert!(found[0].message.contains(text), "{found:?}");
         }
     }
 

@@ -9,16 +9,14 @@ use std::path::PathBuf;
 use anyhow::Result;
 use holdfast_api::names;
 use jiff::Timestamp;
-use k8s_openapi::api::apps::v1::Deployment;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::connect::{self, RequestInfo, scoped};
+use crate::connect::{self, RequestInfo};
 use crate::failure::{Code, failure};
 use crate::inventory::Inventory;
 use crate::objects::{self, Scope};
 use crate::output::{Output, printable};
-use crate::read::DEPLOYMENT;
 use crate::style::Style;
 
 const EXAMPLES: &str = "Exits with 6 if there are errors; warnings alone do not fail. The label selector applies to SnapshotPolicies.
@@ -152,8 +150,8 @@ async fn check_cluster(connection: &connect::Args, args: &Args) -> Result<(Vec<F
     let mut inventory = Inventory::read(&connection, &args.scope).await?;
     let namespace = Some(args.operator_namespace.as_str());
     let mut findings = Vec::new();
-    match scoped::<Deployment>(&connection, namespace)
-        .get_opt(DEPLOYMENT)
+    match inventory
+        .read_operator(&connection, &args.operator_namespace)
         .await
     {
         Ok(deployment) => findings.extend(checks::operator(deployment.as_ref(), &args.operator_namespace)),
