@@ -290,9 +290,14 @@ impl Problem<'_> {
                         "add this Secret to the current list",
                     )
                 } else if self.message.contains("does not exist") || self.message.contains("not found") {
-                    format!("kubectl create secret generic {name} -n {namespace} --from-env-file=FILE")
+                    format!(
+                        "kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key"
+                    )
                 } else {
-                    edit(&format!("secret {name} -n {namespace}"), "add the missing key")
+                    edit(
+                        &format!("secret {name} -n {namespace}"),
+                        "add the missing key under stringData",
+                    )
                 }
             }
             "InvalidPassword" => edit(
