@@ -62,7 +62,13 @@ impl<'a> Fixes<'a> {
             message: &finding.message,
         };
         finding.commands = problem.commands(&finding.reason);
-        if [c::MASS_DELETION_HELD, c::DELETION_HELD, c::STORAGE_AT_RISK].contains(&finding.reason.as_str()) {
+        let repeats_commands = [
+            c::MASS_DELETION_HELD,
+            c::DELETION_HELD,
+            c::STORAGE_AT_RISK,
+            "QuotaExceeded",
+        ];
+        if repeats_commands.contains(&finding.reason.as_str()) {
             finding.message = without_commands(&finding.message).to_owned();
         }
         finding
@@ -668,6 +674,21 @@ mod tests {
             assert_ne!(found[0], fallback, "{kind} {reason}");
             assert!(!found[0].contains(DELETES), "{kind} {reason}: {found:?}");
         }
+    }
+
+    #[test]
+    fn quota_command_is_not_repeated_in_the_message() {
+        let mut inventory = Inventory::default();
+        inventory.insert("Snapshot", "x", 1, json!({}), json!({}));
+        let (kind, object) = &inventory.objects[0];
+        let message = "Raise the limit. For details: kubectl holdfast quota -n shop";
+        let finding = Finding::new(Severity::Error, &kind.argument(object), "QuotaExceeded", message);
+        let found = Fixes::new(&inventory, "ops").add(finding, kind, object);
+        assert_eq!(found.message, "Raise the limit.");
+        assert!(
+            found.commands[0].starts_with("kubectl holdfast quota -n shop"),
+            "{found:?}"
+        );
     }
 
     #[test]
