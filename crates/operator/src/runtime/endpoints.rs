@@ -1,7 +1,7 @@
 //! Routes the selectorless `holdfast` Service to the leader replica by writing the leader's pod IP to its
 //! EndpointSlice.
 //!
-//! The leader reapplies the slice every minute to undo external edits. The Service, which the Helm chart
+//! The leader reads the slice every minute and undoes external edits. The Service, which the Helm chart
 //! creates, owns the slice.
 
 use super::certs::SERVICE;
@@ -82,6 +82,11 @@ async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership
         .and_then(|service| service.metadata.uid);
     let slices: Api<EndpointSlice> = Api::namespaced(client.clone(), &replica.namespace);
     let slice = slice(replica, owner.as_deref());
+    if let Some(existing) = slices.get_opt(SERVICE).await?
+        && is_current(&serde_json::to_value(existing)?, &slice)
+    {
+        return Ok(());
+    }
     let apply = || {
         let parameters = PatchParams::apply(FIELD_MANAGER).force();
         let slice = Patch::Apply(slice.clone());
@@ -102,6 +107,13 @@ async fn write(client: &kube::Client, replica: &Replica, leadership: &Leadership
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// Whether `existing` already has every field of `desired`. An idle operator writes only Leases.
+fn is_current(existing: &Value, desired: &Value) -> bool {
+    let mut merged = existing.clone();
+    json_patch::merge(&mut merged, desired);
+    merged == *existing
 }
 
 fn slice(replica: &Replica, owner: Option<&str>) -> Value {
@@ -167,6 +179,16 @@ mod tests {
             slice.metadata.owner_references.expect("owners")[0].uid,
             "service-uid"
         );
+    }
+
+    #[test]
+    fn slice_is_rewritten_only_if_a_desired_field_differs() {
+        let desired = slice(&replica("10.1.2.3"), Some("service-uid"));
+        let mut stored: EndpointSlice = serde_json::from_value(desired.clone()).expect("an EndpointSlice");
+        stored.metadata.resource_version = Some("7".into());
+        assert!(is_current(&json!(stored), &desired));
+        stored.endpoints[0].addresses = vec!["10.1.2.4".into()];
+        assert!(!is_current(&json!(stored), &desired));
     }
 
     #[test]
