@@ -9,6 +9,7 @@ use crate::runtime::decode::Decoded;
 use crate::runtime::write::Object;
 use crate::runtime::{read, watch};
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
@@ -17,6 +18,7 @@ use kube::runtime::watcher::Event;
 use kube::{Api, Resource};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// Receives the keys to reconcile after each event. Must not block.
@@ -73,14 +75,8 @@ impl Feed {
             }
         };
         let events = watch::stream::<K>(ctx.client.clone(), (), config, &ctx.events, &ctx.leadership);
-        // Reading past the end of a page of 500 requests the next page while this page is being cached.
-        let read_ahead = if kind == Kind::Snapshot { 512 } else { 1 };
-        let mut events = events
-            .ready_chunks(read_ahead)
-            .flat_map(futures::stream::iter)
-            .boxed();
-        while let Some(event) = events.next().await {
-            tokio::task::coop::consume_budget().await;
+        let mut events = read_ahead(events);
+        while let Some(event) = events.recv().await {
             match event {
                 Ok(Event::Init) => apply(Change::ListBegins(kind)),
                 Ok(Event::InitDone) => apply(Change::ListEnds(kind)),
@@ -106,6 +102,25 @@ impl Feed {
             }
         }
     }
+}
+
+/// Polls `events` in a separate task, so that the API server prepares the next page of a list while this page is being
+/// cached. The task ends when the receiver is dropped.
+fn read_ahead<T: Send + 'static>(mut events: BoxStream<'static, T>) -> mpsc::Receiver<T> {
+    const PAGE_SIZE: usize = 500;
+    let (sender, receiver) = mpsc::channel(PAGE_SIZE);
+    tokio::spawn(async move {
+        let forward = async {
+            while let Some(event) = events.next().await
+                && sender.send(event).await.is_ok()
+            {}
+        };
+        tokio::select! {
+            () = forward => {}
+            () = sender.closed() => {}
+        }
+    });
+    receiver
 }
 
 /// Applies a change to the cache, then tells quota accounting if Snapshots were affected.
