@@ -14,14 +14,14 @@ spec:
   - name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: |-
-          Backup records the result of a BackupJob. It has no status subresource, so any user who can write a Backup
-          can also set its status.
+        description: >-
+          Backup records the result of a BackupJob. It has no status subresource, so any
+          user who can write a Backup can also set its status.
         properties:
           spec:
-            description: |-
-              Backup records the result of a BackupJob. It has no status subresource, so any user who can write a Backup
-              can also set its status.
+            description: >-
+              Backup records the result of a BackupJob. It has no status subresource, so any
+              user who can write a Backup can also set its status.
             properties:
               applicationRef:
                 description: Application that was backed up.

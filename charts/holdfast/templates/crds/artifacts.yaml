@@ -59,16 +59,10 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: |-
-          Artifact records stored backup data, or a running BackupJob, that counts against a namespace's quota. The
-          operator manages Artifacts. The spec is immutable: `key` or `backupUid` identifies stored data, and `job`
-          alone identifies a running backup. An Artifact without a status counts with an unknown size.
+        description: "Artifact records stored backup data, or a running BackupJob, that counts against a namespace's quota. The operator manages Artifacts. The spec is immutable: `key` or `backupUid` identifies stored data, and `job` alone identifies a running backup. An Artifact without a status counts with an unknown size."
         properties:
           spec:
-            description: |-
-              Artifact records stored backup data, or a running BackupJob, that counts against a namespace's quota. The
-              operator manages Artifacts. The spec is immutable: `key` or `backupUid` identifies stored data, and `job`
-              alone identifies a running backup. An Artifact without a status counts with an unknown size.
+            description: "Artifact records stored backup data, or a running BackupJob, that counts against a namespace's quota. The operator manages Artifacts. The spec is immutable: `key` or `backupUid` identifies stored data, and `job` alone identifies a running backup. An Artifact without a status counts with an unknown size."
             properties:
               applicationRef:
                 description: Application that was backed up.
@@ -166,9 +160,9 @@ spec:
                 - uid
                 type: object
               storage:
-                description: |-
-                  For a Holdfast snapshot, the repository's storage, such as `s3://BUCKET/PREFIX`. BackupStores do not charge the
-                  repository's files again.
+                description: >-
+                  For a Holdfast snapshot, the repository's storage, such as
+                  `s3://BUCKET/PREFIX`. BackupStores do not charge the repository's files again.
                 maxLength: 2048
                 nullable: true
                 type: string
@@ -344,9 +338,7 @@ spec:
                 type: integer
               sizeSource:
                 default: unknown
-                description: |-
-                  Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing), `prefix`
-                  (included in the Artifact of its directory) or `unknown`.
+                description: "Source of the size: `claim` (the Backup's status), `measured` (a BackupStore listing), `prefix` (included in the Artifact of its directory) or `unknown`."
                 enum:
                 - claim
                 - measured
@@ -355,9 +347,7 @@ spec:
                 type: string
               state:
                 default: Unknown
-                description: |-
-                  InFlight: the backup is running. Attributed: a Backup refers to the data. PendingPurge: deletion is
-                  unconfirmed. Retained: the data outlived its Backups. Released and WrittenOff: no longer charged.
+                description: "InFlight: the backup is running. Attributed: a Backup refers to the data. PendingPurge: deletion is unconfirmed. Retained: the data outlived its Backups. Released and WrittenOff: no longer charged."
                 enum:
                 - InFlight
                 - Attributed

@@ -44,14 +44,14 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: |-
-          BackupStore describes an S3 bucket that the operator lists periodically to measure backup storage per
-          namespace.
+        description: >-
+          BackupStore describes an S3 bucket that the operator lists periodically to
+          measure backup storage per namespace.
         properties:
           spec:
-            description: |-
-              BackupStore describes an S3 bucket that the operator lists periodically to measure backup storage per
-              namespace.
+            description: >-
+              BackupStore describes an S3 bucket that the operator lists periodically to
+              measure backup storage per namespace.
             properties:
               bucket:
                 description: Name of the bucket.
@@ -135,10 +135,10 @@ spec:
                     type: string
                   path:
                     default: "{namespace}/{application}/{artifact...}"
-                    description: |-
-                      Key pattern below the prefix. Each segment is a literal, `{namespace}`, `{application}` or `{any}`;
-                      the last must be `{artifact...}`, which matches the rest of the key. Defaults to
-                      `{namespace}/{application}/{artifact...}`.
+                    description: >-
+                      Key pattern below the prefix. Each segment is a literal, `{namespace}`,
+                      `{application}` or `{any}`; the last must be `{artifact...}`, which matches the rest of
+                      the key. Defaults to `{namespace}/{application}/{artifact...}`.
                     maxLength: 512
                     minLength: 1
                     type: string
@@ -149,9 +149,9 @@ spec:
                     nullable: true
                     type: string
                   strategyKinds:
-                    description: |-
-                      Strategy kinds whose Artifacts are released when missing from listings. Defaults to all kinds with
-                      keys in this bucket.
+                    description: >-
+                      Strategy kinds whose Artifacts are released when missing from listings.
+                      Defaults to all kinds with keys in this bucket.
                     items:
                       maxLength: 63
                       minLength: 1
@@ -179,9 +179,10 @@ spec:
                 nullable: true
                 type: string
               releaseThreshold:
-                description: |-
-                  The most quota that one listing frees per namespace without an administrator's approval. Missing backups
-                  do not count while a newer backup of the same application is listed.
+                description: >-
+                  The most quota that one listing frees per namespace without an administrator's
+                  approval. Missing backups do not count while a newer backup of the same
+                  application is listed.
                 nullable: true
                 properties:
                   artifacts:

@@ -13,6 +13,8 @@ metadata:
 spec:
   group: kopiur.home-operations.com
   names:
+    categories:
+    - holdfast
     kind: Maintenance
     plural: maintenances
     shortNames:
@@ -75,9 +77,9 @@ spec:
                     nullable: true
                     type: integer
                   podStartupDeadlineSeconds:
-                    description: |-
-                      Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
-                      no limit for restores.
+                    description: >-
+                      Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
+                      backups and maintenance, and to no limit for restores.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 1.0
@@ -117,9 +119,10 @@ spec:
                         nullable: true
                         type: integer
                       mode:
-                        description: |-
-                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
-                          and maintenance on a PVC that the SnapshotPolicy or Maintenance owns.
+                        description: >-
+                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent
+                          keeps the cache of backups and maintenance on a PVC that the SnapshotPolicy or
+                          Maintenance owns.
                         enum:
                         - Ephemeral
                         - Persistent
@@ -342,9 +345,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   securityContext:
-                    description: |-
-                      Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
-                      elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
+                    description: >-
+                      Container security context, as in a Pod. Defaults to UID and GID 65532 without
+                      privileges. Root and other elevated settings are allowed only for backups and
+                      restores, in namespaces that allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -543,9 +547,9 @@ spec:
                     type: array
                   takeoverPolicy:
                     default: Never
-                    description: |-
-                      Action if another owner is recorded. Never skips maintenance, PromptCondition also asks for a decision
-                      in a condition, and Force takes over.
+                    description: >-
+                      Action if another owner is recorded. Never skips maintenance, PromptCondition
+                      also asks for a decision in a condition, and Force takes over.
                     enum:
                     - Never
                     - PromptCondition

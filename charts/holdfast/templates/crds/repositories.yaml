@@ -13,6 +13,8 @@ metadata:
 spec:
   group: kopiur.home-operations.com
   names:
+    categories:
+    - holdfast
     kind: Repository
     plural: repositories
     shortNames:
@@ -313,18 +315,19 @@ spec:
                 nullable: true
                 properties:
                   adoption:
-                    description: |-
-                      Whether a SnapshotPolicy adopts discovered snapshots with its identity and applies retention to them. The
-                      policy's setting overrides the repository's. Defaults to Adopt.
+                    description: >-
+                      Whether a SnapshotPolicy adopts discovered snapshots with its identity and
+                      applies retention to them. The policy's setting overrides the repository's. Defaults
+                      to Adopt.
                     enum:
                     - Adopt
                     - Ignore
                     nullable: true
                     type: string
                   fallbackNamespace:
-                    description: |-
-                      Namespace for discovered Snapshots whose own namespace is missing or not allowed. It must itself be
-                      allowed. ClusterRepository only.
+                    description: >-
+                      Namespace for discovered Snapshots whose own namespace is missing or not
+                      allowed. It must itself be allowed. ClusterRepository only.
                     maxLength: 63
                     minLength: 1
                     nullable: true
@@ -418,9 +421,7 @@ spec:
                       set.
                     type: boolean
                   encryption:
-                    description: |-
-                      Encryption algorithm: `AES256-GCM-HMAC-SHA256` (default) or `CHACHA20-POLY1305-HMAC-SHA256`. Kopia
-                      only. Immutable.
+                    description: "Encryption algorithm: `AES256-GCM-HMAC-SHA256` (default) or `CHACHA20-POLY1305-HMAC-SHA256`. Kopia only. Immutable."
                     maxLength: 63
                     nullable: true
                     type: string
@@ -494,9 +495,9 @@ spec:
                         self.duration.matches('^([0-9]+(h|m|s))+$') && duration(self.duration) >
                         duration('0s') && duration(self.duration) <= duration('24h')
                   threshold:
-                    description: |-
-                      Number of pending snapshot deletions at which all are held for acknowledgement. The operator's own
-                      pruning does not count. Defaults to 10. 0 disables protection.
+                    description: >-
+                      Number of pending snapshot deletions at which all are held for acknowledgement.
+                      The operator's own pruning does not count. Defaults to 10. 0 disables protection.
                     maximum: 4294967295.0
                     minimum: 0.0
                     nullable: true
@@ -544,7 +545,7 @@ spec:
                 type: object
               engine:
                 default: Kopia
-                description: "Repository format: Kopia (default) or Restic."
+                description: "Repository format: Kopia (default) or Restic. Changing it does not convert existing data."
                 enum:
                 - Kopia
                 - Restic
@@ -605,17 +606,18 @@ spec:
                     nullable: true
                     type: string
                   hostnameExpr:
-                    description: |-
-                      CEL expression for the hostname, with the same variables as `usernameExpr`. Defaults to `<namespace>`
-                      or `<namespace>.<cluster>`; a ClusterRepository allows only these results.
+                    description: >-
+                      CEL expression for the hostname, with the same variables as `usernameExpr`.
+                      Defaults to `<namespace>` or `<namespace>.<cluster>`; a ClusterRepository allows
+                      only these results.
                     maxLength: 1024
                     minLength: 1
                     nullable: true
                     type: string
                   usernameExpr:
-                    description: |-
-                      CEL expression for the username, over `namespace`, `policyName`, `labels`, `annotations` and
-                      `cluster`. Defaults to the policy name.
+                    description: >-
+                      CEL expression for the username, over `namespace`, `policyName`, `labels`,
+                      `annotations` and `cluster`. Defaults to the policy name.
                     maxLength: 1024
                     minLength: 1
                     nullable: true
@@ -653,9 +655,9 @@ spec:
                         nullable: true
                         type: integer
                       podStartupDeadlineSeconds:
-                        description: |-
-                          Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
-                          no limit for restores.
+                        description: >-
+                          Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
+                          backups and maintenance, and to no limit for restores.
                         format: int64
                         maximum: 2147483647.0
                         minimum: 1.0
@@ -1072,9 +1074,10 @@ spec:
                     - message: "spec.maintenance.mover.podAnnotations has a key that is reserved for the operator or the Job controller, or that weakens pod security: remove the key"
                       rule: "!has(self.podAnnotations) || self.podAnnotations.all(k, !k.startsWith('kopiur.home-operations.com/') && !k.startsWith('batch.kubernetes.io/') && !k.startsWith('container.apparmor.security.') && !k.startsWith('container.seccomp.security.') && !k.startsWith('seccomp.security.') && k != 'app.kubernetes.io/managed-by' && k != 'job-name' && k != 'controller-uid')"
                   namespace:
-                    description: |-
-                      Namespace of the Maintenance and its Jobs. For a ClusterRepository, an allowed namespace that has the
-                      repository's Secrets; defaults to the operator's namespace. For a Repository, its own namespace.
+                    description: >-
+                      Namespace of the Maintenance and its Jobs. For a ClusterRepository, an allowed
+                      namespace that has the repository's Secrets; defaults to the operator's
+                      namespace. For a Repository, its own namespace.
                     maxLength: 63
                     minLength: 1
                     nullable: true
@@ -1151,9 +1154,10 @@ spec:
                         type: string
                     type: object
                   takeoverPolicy:
-                    description: |-
-                      Action if the repository has another maintenance owner. Never (default) skips maintenance, PromptCondition
-                      also asks for a decision in a condition, and Force takes over.
+                    description: >-
+                      Action if the repository has another maintenance owner. Never (default) skips
+                      maintenance, PromptCondition also asks for a decision in a condition, and Force
+                      takes over.
                     enum:
                     - Never
                     - PromptCondition
@@ -1199,9 +1203,10 @@ spec:
                         nullable: true
                         type: integer
                       mode:
-                        description: |-
-                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
-                          and maintenance on a PVC that the SnapshotPolicy or Maintenance owns.
+                        description: >-
+                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent
+                          keeps the cache of backups and maintenance on a PVC that the SnapshotPolicy or
+                          Maintenance owns.
                         enum:
                         - Ephemeral
                         - Persistent
@@ -1430,9 +1435,10 @@ spec:
                         type: string
                     type: object
                   securityContext:
-                    description: |-
-                      Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
-                      elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
+                    description: >-
+                      Container security context, as in a Pod. Defaults to UID and GID 65532 without
+                      privileges. Root and other elevated settings are allowed only for backups and
+                      restores, in namespaces that allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -1625,9 +1631,9 @@ spec:
                     nullable: true
                     type: array
                   ttlSecondsAfterFinished:
-                    description: |-
-                      Seconds to keep a finished backup or restore Job. A Job is always kept until its result is recorded.
-                      Defaults to 3600.
+                    description: >-
+                      Seconds to keep a finished backup or restore Job. A Job is always kept until
+                      its result is recorded. Defaults to 3600.
                     format: int32
                     maximum: 2147483647.0
                     minimum: 0.0
@@ -1641,9 +1647,9 @@ spec:
                   rule: "!has(self.podAnnotations) || self.podAnnotations.all(k, !k.startsWith('kopiur.home-operations.com/') && !k.startsWith('batch.kubernetes.io/') && !k.startsWith('container.apparmor.security.') && !k.startsWith('container.seccomp.security.') && !k.startsWith('seccomp.security.') && k != 'app.kubernetes.io/managed-by' && k != 'job-name' && k != 'controller-uid')"
               onNamespaceDelete:
                 default: Orphan
-                description: |-
-                  Effect of deleting a namespace on its Snapshots' data. Orphan (default) keeps it. Delete deletes it,
-                  subject to `deletionProtection`.
+                description: >-
+                  Effect of deleting a namespace on its Snapshots' data. Orphan (default) keeps
+                  it. Delete deletes it, subject to `deletionProtection`.
                 enum:
                 - Orphan
                 - Delete
@@ -2254,9 +2260,9 @@ spec:
                     nullable: true
                     type: integer
                   otherClusters:
-                    description: |-
-                      IDs of other clusters that have snapshots here, at most 16. Those snapshots are never pruned unless the
-                      `replaces-clusters` annotation lists the ID.
+                    description: >-
+                      IDs of other clusters that have snapshots here, at most 16. Those snapshots are
+                      never pruned unless the `replaces-clusters` annotation lists the ID.
                     items:
                       type: string
                     type: array

@@ -13,6 +13,8 @@ metadata:
 spec:
   group: kopiur.home-operations.com
   names:
+    categories:
+    - holdfast
     kind: RepositoryReplication
     plural: repositoryreplications
     shortNames:
@@ -484,9 +486,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   securityContext:
-                    description: |-
-                      Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
-                      elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
+                    description: >-
+                      Container security context, as in a Pod. Defaults to UID and GID 65532 without
+                      privileges. Root and other elevated settings are allowed only for backups and
+                      restores, in namespaces that allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -724,9 +727,9 @@ spec:
                 properties:
                   deleteExtra:
                     default: false
-                    description: |-
-                      Deletes objects that the source no longer has, unless the source is damaged, has held deletions, or has lost
-                      snapshots that Holdfast did not delete.
+                    description: >-
+                      Deletes objects that the source no longer has, unless the source is damaged,
+                      has held deletions, or has lost snapshots that Holdfast did not delete.
                     type: boolean
                   maxDownloadSpeedBytesPerSecond:
                     description: Not supported.

@@ -13,6 +13,8 @@ metadata:
 spec:
   group: kopiur.home-operations.com
   names:
+    categories:
+    - holdfast
     kind: Restore
     plural: restores
     shortNames:
@@ -41,14 +43,14 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: |-
-          Restore writes a snapshot into a PVC. It runs once or, as a volume populator, once for each PVC that
-          refers to it.
+        description: >-
+          Restore writes a snapshot into a PVC. It runs once or, as a volume populator,
+          once for each PVC that refers to it.
         properties:
           spec:
-            description: |-
-              Restore writes a snapshot into a PVC. It runs once or, as a volume populator, once for each PVC that
-              refers to it.
+            description: >-
+              Restore writes a snapshot into a PVC. It runs once or, as a volume populator,
+              once for each PVC that refers to it.
             properties:
               credentialProjection:
                 description: >-
@@ -82,9 +84,9 @@ spec:
                     nullable: true
                     type: integer
                   podStartupDeadlineSeconds:
-                    description: |-
-                      Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
-                      no limit for restores.
+                    description: >-
+                      Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
+                      backups and maintenance, and to no limit for restores.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 1.0
@@ -124,9 +126,10 @@ spec:
                         nullable: true
                         type: integer
                       mode:
-                        description: |-
-                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
-                          and maintenance on a PVC that the SnapshotPolicy or Maintenance owns.
+                        description: >-
+                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent
+                          keeps the cache of backups and maintenance on a PVC that the SnapshotPolicy or
+                          Maintenance owns.
                         enum:
                         - Ephemeral
                         - Persistent
@@ -374,9 +377,7 @@ spec:
                         type: object
                     type: object
                   privilegedMode:
-                    description: |-
-                      Run as root with the capabilities to read or restore any file. The namespace must have the annotation
-                      kopiur.home-operations.com/privileged-movers: "true". Defaults to true if runAsUser is 0.
+                    description: "Run as root with the capabilities to read or restore any file. The namespace must have the annotation kopiur.home-operations.com/privileged-movers: \"true\". Defaults to true if runAsUser is 0."
                     nullable: true
                     type: boolean
                   resources:
@@ -418,9 +419,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   securityContext:
-                    description: |-
-                      Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
-                      elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
+                    description: >-
+                      Container security context, as in a Pod. Defaults to UID and GID 65532 without
+                      privileges. Root and other elevated settings are allowed only for backups and
+                      restores, in namespaces that allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -570,9 +572,9 @@ spec:
                     nullable: true
                     type: array
                   ttlSecondsAfterFinished:
-                    description: |-
-                      Seconds to keep a finished backup or restore Job. A Job is always kept until its result is recorded.
-                      Defaults to 3600.
+                    description: >-
+                      Seconds to keep a finished backup or restore Job. A Job is always kept until
+                      its result is recorded. Defaults to 3600.
                     format: int32
                     maximum: 2147483647.0
                     minimum: 0.0
@@ -601,16 +603,16 @@ spec:
                     description: Delete files in the target that are not in the snapshot.
                     type: boolean
                   ignoreErrors:
-                    description: |-
-                      Restore every readable file of a damaged snapshot. If any file is skipped, the Restore ends as Failed
-                      and names it. Cannot be combined with `enableFileDeletion`.
+                    description: >-
+                      Restore every readable file of a damaged snapshot. If any file is skipped, the
+                      Restore ends as Failed and names it. Cannot be combined with `enableFileDeletion`.
                     nullable: true
                     type: boolean
                   ignorePermissionErrors:
                     default: true
-                    description: |-
-                      Report owners, modes and extended attributes that cannot be set in `status.notRestored` instead of
-                      failing. Defaults to true.
+                    description: >-
+                      Report owners, modes and extended attributes that cannot be set in
+                      `status.notRestored` instead of failing. Defaults to true.
                     type: boolean
                   overwriteDirectories:
                     description: >-
@@ -688,18 +690,16 @@ spec:
                 nullable: true
                 properties:
                   onMissingSnapshot:
-                    description: |-
-                      Action if no snapshot matches: Fail, or Continue with an empty target. Defaults to Continue with
-                      `source.fromPolicy`, otherwise Fail.
+                    description: "Action if no snapshot matches: Fail, or Continue with an empty target. Defaults to Continue with `source.fromPolicy`, otherwise Fail."
                     enum:
                     - Fail
                     - Continue
                     nullable: true
                     type: string
                   waitTimeout:
-                    description: |-
-                      How long after creation to wait for a matching snapshot, such as `5m`. By default, the Restore does
-                      not wait.
+                    description: >-
+                      How long after creation to wait for a matching snapshot, such as `5m`. By
+                      default, the Restore does not wait.
                     maxLength: 32
                     nullable: true
                     type: string
@@ -708,9 +708,9 @@ spec:
                 - message: spec.policy.waitTimeout must be a duration such as 90s or 1h30m
                   rule: "!has(self.waitTimeout) || self.waitTimeout.matches('^([0-9]+(s|m|h))+$')"
               repository:
-                description: |-
-                  Repository to read. Required with `source.identity`. With `source.fromPolicy`, overrides the policy's
-                  repository.
+                description: >-
+                  Repository to read. Required with `source.identity`. With `source.fromPolicy`,
+                  overrides the policy's repository.
                 nullable: true
                 properties:
                   kind:
@@ -814,9 +814,9 @@ spec:
                         pattern: ^[0-8][-0-9]{9}[Tt][:0-9]{8}(\.[0-9]{1,9})?([Zz]|[-+][01][0-9]:[0-5][0-9])$
                         type: string
                       hostname:
-                        description: |-
-                          Hostname recorded with the snapshot, usually the namespace. With a ClusterRepository, it must belong
-                          to this namespace.
+                        description: >-
+                          Hostname recorded with the snapshot, usually the namespace. With a
+                          ClusterRepository, it must belong to this namespace.
                         maxLength: 253
                         minLength: 1
                         type: string
@@ -1058,9 +1058,9 @@ spec:
                 nullable: true
                 type: string
               notRestored:
-                description: |-
-                  File metadata that could not be restored. If unset on a completed Restore, the comparison was not
-                  possible.
+                description: >-
+                  File metadata that could not be restored. If unset on a completed Restore, the
+                  comparison was not possible.
                 nullable: true
                 properties:
                   examples:

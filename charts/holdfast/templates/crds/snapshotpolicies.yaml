@@ -13,6 +13,8 @@ metadata:
 spec:
   group: kopiur.home-operations.com
   names:
+    categories:
+    - holdfast
     kind: SnapshotPolicy
     plural: snapshotpolicies
     shortNames:
@@ -42,19 +44,20 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: |-
-          SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the snapshots. A
-          Snapshot or SnapshotSchedule starts the backups.
+        description: >-
+          SnapshotPolicy defines which PVC to back up, to which repository, and how long
+          to keep the snapshots. A Snapshot or SnapshotSchedule starts the backups.
         properties:
           spec:
-            description: |-
-              SnapshotPolicy defines which PVC to back up, to which repository, and how long to keep the snapshots. A
-              Snapshot or SnapshotSchedule starts the backups.
+            description: >-
+              SnapshotPolicy defines which PVC to back up, to which repository, and how long
+              to keep the snapshots. A Snapshot or SnapshotSchedule starts the backups.
             properties:
               adoption:
-                description: |-
-                  Whether a SnapshotPolicy adopts discovered snapshots with its identity and applies retention to them. The
-                  policy's setting overrides the repository's. Defaults to Adopt.
+                description: >-
+                  Whether a SnapshotPolicy adopts discovered snapshots with its identity and
+                  applies retention to them. The policy's setting overrides the repository's. Defaults
+                  to Adopt.
                 enum:
                 - Adopt
                 - Ignore
@@ -65,9 +68,9 @@ spec:
                 nullable: true
                 properties:
                   compressor:
-                    description: |-
-                      kopia compression algorithm, such as `zstd`. Defaults to the repository's kopia policy. Restic
-                      supports only `zstd`.
+                    description: >-
+                      kopia compression algorithm, such as `zstd`. Defaults to the repository's kopia
+                      policy. Restic supports only `zstd`.
                     maxLength: 63
                     nullable: true
                     type: string
@@ -88,9 +91,9 @@ spec:
                   rule: "!has(self.neverCompress) || self.neverCompress.all(end, end.matches('^[*]?[.][^.*?/]+$'))"
               copyMethod:
                 default: Snapshot
-                description: |-
-                  How the source is read. Snapshot and Clone read a point-in-time copy made by the CSI driver. Direct
-                  reads the live volume.
+                description: >-
+                  How the source is read. Snapshot and Clone read a point-in-time copy made by
+                  the CSI driver. Direct reads the live volume.
                 enum:
                 - Direct
                 - Snapshot
@@ -111,9 +114,9 @@ spec:
                 type: object
               defaultDeletionPolicy:
                 default: Delete
-                description: |-
-                  Default `deletionPolicy` of this policy's Snapshots. Delete removes the data with the object; Retain
-                  and Orphan keep it.
+                description: >-
+                  Default `deletionPolicy` of this policy's Snapshots. Delete removes the data
+                  with the object; Retain and Orphan keep it.
                 enum:
                 - Delete
                 - Retain
@@ -125,9 +128,9 @@ spec:
                 properties:
                   onPolicyDelete:
                     default: Retain
-                    description: |-
-                      Retain (default) deletes the Snapshot objects but keeps their data. Delete also deletes the data,
-                      subject to the repository's deletion protection.
+                    description: >-
+                      Retain (default) deletes the Snapshot objects but keeps their data. Delete also
+                      deletes the data, subject to the repository's deletion protection.
                     enum:
                     - Retain
                     - Delete
@@ -150,9 +153,9 @@ spec:
                     description: Skip unreadable files instead of failing the backup. Kopia only.
                     type: boolean
                   ignoreUnknownTypes:
-                    description: |-
-                      Skip sockets, pipes and devices instead of failing the backup. Defaults to the repository's kopia
-                      policy (initially true). Kopia only; Restic backs them up.
+                    description: >-
+                      Skip sockets, pipes and devices instead of failing the backup. Defaults to the
+                      repository's kopia policy (initially true). Kopia only; Restic backs them up.
                     nullable: true
                     type: boolean
                 type: object
@@ -169,19 +172,16 @@ spec:
                 nullable: true
                 properties:
                   ignoreCacheDirs:
-                    description: |-
-                      Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's kopia policy (initially
-                      true), and to false for Restic.
+                    description: >-
+                      Exclude directories marked with `CACHEDIR.TAG`. Defaults to the repository's
+                      kopia policy (initially true), and to false for Restic.
                     nullable: true
                     type: boolean
                   ignoreIdenticalSnapshots:
                     description: Not supported.
                     type: boolean
                   ignoreRules:
-                    description: |-
-                      Patterns to exclude, in `.gitignore` syntax without negation. Setting this field, even to an empty
-                      list, replaces the defaults: `/lost+found`, `/System Volume Information`, `/$RECYCLE.BIN`, `/@eaDir`,
-                      `/.snapshot` and `/.zfs`.
+                    description: "Patterns to exclude, in `.gitignore` syntax without negation. Setting this field, even to an empty list, replaces the defaults: `/lost+found`, `/System Volume Information`, `/$RECYCLE.BIN`, `/@eaDir`, `/.snapshot` and `/.zfs`."
                     items:
                       maxLength: 1024
                       minLength: 1
@@ -196,9 +196,9 @@ spec:
                 - message: "spec.files.ignoreRules: a pattern must not start with '!' or '#', or end with '\\'; list only the paths to exclude"
                   rule: "!has(self.ignoreRules) || self.ignoreRules.all(r, !r.startsWith('!') && !r.startsWith('#') && !r.endsWith('\\\\'))"
               groupBy:
-                description: |-
-                  None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted only with a single source,
-                  where it has the same result.
+                description: >-
+                  None gives each source its own VolumeSnapshot. VolumeGroupSnapshot is accepted
+                  only with a single source, where it has the same result.
                 maxLength: 32
                 nullable: true
                 type: string
@@ -410,9 +410,9 @@ spec:
                 nullable: true
                 properties:
                   hostname:
-                    description: |-
-                      Hostname recorded with each snapshot. With a ClusterRepository, must be `<namespace>` or
-                      `<namespace>.<cluster>`.
+                    description: >-
+                      Hostname recorded with each snapshot. With a ClusterRepository, must be
+                      `<namespace>` or `<namespace>.<cluster>`.
                     maxLength: 253
                     minLength: 1
                     nullable: true
@@ -468,9 +468,10 @@ spec:
                         nullable: true
                         type: integer
                       mode:
-                        description: |-
-                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent keeps the cache of backups
-                          and maintenance on a PVC that the SnapshotPolicy or Maintenance owns.
+                        description: >-
+                          Lifetime of the cache. Ephemeral (default) is deleted with the pod. Persistent
+                          keeps the cache of backups and maintenance on a PVC that the SnapshotPolicy or
+                          Maintenance owns.
                         enum:
                         - Ephemeral
                         - Persistent
@@ -721,9 +722,7 @@ spec:
                         type: object
                     type: object
                   privilegedMode:
-                    description: |-
-                      Run as root with the capabilities to read or restore any file. The namespace must have the annotation
-                      kopiur.home-operations.com/privileged-movers: "true". Defaults to true if runAsUser is 0.
+                    description: "Run as root with the capabilities to read or restore any file. The namespace must have the annotation kopiur.home-operations.com/privileged-movers: \"true\". Defaults to true if runAsUser is 0."
                     nullable: true
                     type: boolean
                   resources:
@@ -765,9 +764,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   securityContext:
-                    description: |-
-                      Container security context, as in a Pod. Defaults to UID and GID 65532 without privileges. Root and other
-                      elevated settings are allowed only for backups and restores, in namespaces that allow privileged movers.
+                    description: >-
+                      Container security context, as in a Pod. Defaults to UID and GID 65532 without
+                      privileges. Root and other elevated settings are allowed only for backups and
+                      restores, in namespaces that allow privileged movers.
                     nullable: true
                     properties:
                       allowPrivilegeEscalation:
@@ -927,9 +927,9 @@ spec:
                     nullable: true
                     type: array
                   ttlSecondsAfterFinished:
-                    description: |-
-                      Seconds to keep a finished backup or restore Job. A Job is always kept until its result is recorded.
-                      Defaults to 3600.
+                    description: >-
+                      Seconds to keep a finished backup or restore Job. A Job is always kept until
+                      its result is recorded. Defaults to 3600.
                     format: int32
                     maximum: 2147483647.0
                     minimum: 0.0
@@ -1016,9 +1016,9 @@ spec:
                 - message: "spec.repository.namespace is not allowed with kind ClusterRepository: remove it"
                   rule: self.kind != 'ClusterRepository' || !has(self.__namespace__)
               retention:
-                description: |-
-                  Successful snapshots to keep. A snapshot is kept if any rule selects it or it is pinned. Periods are
-                  in UTC. If unset, nothing is pruned.
+                description: >-
+                  Successful snapshots to keep. A snapshot is kept if any rule selects it or it
+                  is pinned. Periods are in UTC. If unset, nothing is pruned.
                 nullable: true
                 properties:
                   keepAnnual:
@@ -1099,9 +1099,10 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                     readOnly:
                       default: true
-                      description: |-
-                        If false, the kubelet applies the pod's fsGroup to the temporary copy, so that the backup can read every file.
-                        The backup then records the changed groups and modes. Must be true with copyMethod Direct.
+                      description: >-
+                        If false, the kubelet applies the pod's fsGroup to the temporary copy, so that
+                        the backup can read every file. The backup then records the changed groups and
+                        modes. Must be true with copyMethod Direct.
                       type: boolean
                     sourcePathOverride:
                       description: >-
@@ -1159,9 +1160,9 @@ spec:
                     nullable: true
                     type: string
                   timeout:
-                    description: |-
-                      Time allowed for the VolumeSnapshot to become ready, and again for the PVC to be provisioned. Defaults to
-                      10m; "0" is unlimited.
+                    description: >-
+                      Time allowed for the VolumeSnapshot to become ready, and again for the PVC to
+                      be provisioned. Defaults to 10m; "0" is unlimited.
                     maxLength: 16
                     nullable: true
                     pattern: ^(0|([0-9]{1,6}(s|m|h))+)$
@@ -1176,9 +1177,9 @@ spec:
                 nullable: true
                 properties:
                   forceHashPercent:
-                    description: |-
-                      Chance, in percent, that a backup reads a file again although its size and modification time are
-                      unchanged. 100 reads every file. Defaults to 0.
+                    description: >-
+                      Chance, in percent, that a backup reads a file again although its size and
+                      modification time are unchanged. 100 reads every file. Defaults to 0.
                     maximum: 100.0
                     minimum: 0.0
                     nullable: true
@@ -1319,9 +1320,9 @@ spec:
                     - message: "spec.verification.quick.jitter is not supported by this release: move it under quick.schedule"
                       rule: "!has(self.jitter)"
                   successExpr:
-                    description: |-
-                      CEL expression over `stats`, `snapshot`, `restored` and `tier` that must be true for a run to pass, such
-                      as `stats.files > 0`.
+                    description: >-
+                      CEL expression over `stats`, `snapshot`, `restored` and `tier` that must be
+                      true for a run to pass, such as `stats.files > 0`.
                     maxLength: 1024
                     minLength: 1
                     nullable: true
@@ -1536,9 +1537,9 @@ spec:
                 nullable: true
                 type: string
               lastVerified:
-                description: |-
-                  Time of the last successful verification. With several sources or repositories, the earliest such time, and
-                  unset until each has passed.
+                description: >-
+                  Time of the last successful verification. With several sources or repositories,
+                  the earliest such time, and unset until each has passed.
                 format: date-time
                 nullable: true
                 type: string
@@ -1646,9 +1647,9 @@ spec:
                     nullable: true
                     type: integer
                   prunedNames:
-                    description: |-
-                      Manual Snapshots pruned in the last day. If one is recreated, for example by GitOps, it does not run
-                      again.
+                    description: >-
+                      Manual Snapshots pruned in the last day. If one is recreated, for example by
+                      GitOps, it does not run again.
                     items:
                       description: A Snapshot that was pruned.
                       properties:

@@ -13,6 +13,8 @@ metadata:
 spec:
   group: kopiur.home-operations.com
   names:
+    categories:
+    - holdfast
     kind: Snapshot
     plural: snapshots
     shortNames:
@@ -57,19 +59,20 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: |-
-          Snapshot represents one backup. Creating a Snapshot runs the backup; deleting it deletes the data,
-          depending on `deletionPolicy`.
+        description: >-
+          Snapshot represents one backup. Creating a Snapshot runs the backup; deleting
+          it deletes the data, depending on `deletionPolicy`.
         properties:
           spec:
-            description: |-
-              Snapshot represents one backup. Creating a Snapshot runs the backup; deleting it deletes the data,
-              depending on `deletionPolicy`.
+            description: >-
+              Snapshot represents one backup. Creating a Snapshot runs the backup; deleting
+              it deletes the data, depending on `deletionPolicy`.
             properties:
               deletionPolicy:
-                description: |-
-                  Effect of deleting a Snapshot object on its data. Delete (default) removes the data, subject to deletion
-                  protection. Retain keeps it. Orphan keeps it without contacting the repository.
+                description: >-
+                  Effect of deleting a Snapshot object on its data. Delete (default) removes the
+                  data, subject to deletion protection. Retain keeps it. Orphan keeps it without
+                  contacting the repository.
                 enum:
                 - Delete
                 - Retain
@@ -100,9 +103,9 @@ spec:
                     nullable: true
                     type: integer
                   podStartupDeadlineSeconds:
-                    description: |-
-                      Seconds after which a Job whose pod cannot start fails. Defaults to 300 for backups and maintenance, and to
-                      no limit for restores.
+                    description: >-
+                      Seconds after which a Job whose pod cannot start fails. Defaults to 300 for
+                      backups and maintenance, and to no limit for restores.
                     format: int64
                     maximum: 2147483647.0
                     minimum: 1.0
@@ -110,18 +113,18 @@ spec:
                     type: integer
                 type: object
               onScheduleDelete:
-                description: |-
-                  Effect of deleting a Snapshot's owner on the data. Retain (default) keeps it. Delete allows deleting it,
-                  subject to deletion protection.
+                description: >-
+                  Effect of deleting a Snapshot's owner on the data. Retain (default) keeps it.
+                  Delete allows deleting it, subject to deletion protection.
                 enum:
                 - Retain
                 - Delete
                 nullable: true
                 type: string
               pin:
-                description: |-
-                  Pin the snapshot in the repository and exempt it from retention. Deleting this object still deletes
-                  the data.
+                description: >-
+                  Pin the snapshot in the repository and exempt it from retention. Deleting this
+                  object still deletes the data.
                 type: boolean
               policyRef:
                 description: SnapshotPolicy that defines the backup. Unset on discovered Snapshots.
@@ -141,9 +144,9 @@ spec:
                 - name
                 type: object
               pvc:
-                description: |-
-                  Selects one of the policy's sources. If unset, the operator selects the first and creates Snapshots for
-                  the others.
+                description: >-
+                  Selects one of the policy's sources. If unset, the operator selects the first
+                  and creates Snapshots for the others.
                 nullable: true
                 properties:
                   name:
@@ -155,9 +158,9 @@ spec:
                 - name
                 type: object
               repository:
-                description: |-
-                  Selects one of the policy's repositories. If unset, the operator selects the first and creates Snapshots
-                  for the others.
+                description: >-
+                  Selects one of the policy's repositories. If unset, the operator selects the
+                  first and creates Snapshots for the others.
                 nullable: true
                 properties:
                   kind:
@@ -269,9 +272,10 @@ spec:
                     nullable: true
                     type: string
                   restampedAt:
-                    description: |-
-                      Time the operator renewed the `pruned-at` annotation on an already terminating Snapshot after an
-                      upgrade. If both match, the deletion counts as a prune regardless of its age.
+                    description: >-
+                      Time the operator renewed the `pruned-at` annotation on an already terminating
+                      Snapshot after an upgrade. If both match, the deletion counts as a prune
+                      regardless of its age.
                     format: date-time
                     nullable: true
                     type: string
@@ -507,17 +511,17 @@ spec:
                     nullable: true
                     type: string
                   resultLostAt:
-                    description: |-
-                      Time a pin Job failed after possibly changing the snapshot ID. Retention does not rely on this
-                      snapshot until the ID is read again.
+                    description: >-
+                      Time a pin Job failed after possibly changing the snapshot ID. Retention does
+                      not rely on this snapshot until the ID is read again.
                     format: date-time
                     nullable: true
                     type: string
                 type: object
               pinned:
-                description: |-
-                  Whether the snapshot is pinned in the repository, by any client. Retention never prunes a pinned
-                  snapshot.
+                description: >-
+                  Whether the snapshot is pinned in the repository, by any client. Retention
+                  never prunes a pinned snapshot.
                 nullable: true
                 type: boolean
               resolved:

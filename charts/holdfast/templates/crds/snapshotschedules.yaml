@@ -13,6 +13,8 @@ metadata:
 spec:
   group: kopiur.home-operations.com
   names:
+    categories:
+    - holdfast
     kind: SnapshotSchedule
     plural: snapshotschedules
     shortNames:
@@ -57,9 +59,9 @@ spec:
                 properties:
                   onScheduleDelete:
                     default: Retain
-                    description: |-
-                      Retain (default) keeps the data of the schedule's Snapshots. Delete allows deleting it, subject to the
-                      repository's deletion protection.
+                    description: >-
+                      Retain (default) keeps the data of the schedule's Snapshots. Delete allows
+                      deleting it, subject to the repository's deletion protection.
                     enum:
                     - Retain
                     - Delete
@@ -143,9 +145,9 @@ spec:
                 properties:
                   concurrencyPolicy:
                     default: Forbid
-                    description: |-
-                      Action if the previous backup is still running. Forbid (default) waits, Allow runs concurrently, and
-                      Replace cancels the previous backup.
+                    description: >-
+                      Action if the previous backup is still running. Forbid (default) waits, Allow
+                      runs concurrently, and Replace cancels the previous backup.
                     enum:
                     - Forbid
                     - Allow
@@ -159,9 +161,9 @@ spec:
                     minLength: 1
                     type: string
                   jitter:
-                    description: |-
-                      Maximum delay added to each run, such as `5m`. At most 24h. Defaults to the repository's
-                      `scheduleDefaults.jitter`.
+                    description: >-
+                      Maximum delay added to each run, such as `5m`. At most 24h. Defaults to the
+                      repository's `scheduleDefaults.jitter`.
                     maxLength: 32
                     nullable: true
                     type: string
