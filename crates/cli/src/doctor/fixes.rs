@@ -387,9 +387,10 @@ impl Problem<'_> {
                 self.edit_settings("raise spec.mover.resources if the pod ran out of memory")
             }
 
-            "NamespaceNotAllowed" if repository.starts_with("clusterrepository/") => {
-                edit(&repository, &format!("add {namespace} to spec.allowedNamespaces"))
-            }
+            "NamespaceNotAllowed" if repository.starts_with("clusterrepository.") => edit(
+                &repository,
+                &format!("add {namespace} to spec.allowedNamespaces, only if that namespace is trusted"),
+            ),
             "NamespaceNotAllowed" | "RepositoryNotFound" => {
                 self.edit_settings("refer to an existing repository that this namespace may use")
             }
@@ -737,6 +738,14 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn excluded_namespace_is_fixed_on_the_cluster_repository() {
+        let spec = json!({ "repository": { "kind": "ClusterRepository", "name": "shared" } });
+        let found = commands("SnapshotPolicy", "NamespaceNotAllowed", "", spec, json!({}));
+        let expected = format!("kubectl edit clusterrepository.{GROUP}/shared  # add shop ");
+        assert!(found[0].starts_with(&expected), "{found:?}");
     }
 
     #[test]
