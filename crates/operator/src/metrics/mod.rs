@@ -254,7 +254,7 @@ maintenance_configured: runtime.leader_gauge(
         metrics
     }
 
-    /// Exports the series whose labels name no object from 0.
+    /// Creates the series with fixed label values, so that they start at 0.
     fn declare_fixed_series(&self) {
         for &outcome in BatchOutcome::ALL {
             declare(&self.batch_jobs, &ByBatchOutcome { outcome }, true);

@@ -107,7 +107,7 @@ pub enum PauseReason {
     /// This Snapshot has no status, so any listed snapshot could belong to it. True if the status is lost
     /// rather than not yet written.
     NoStatus(ObjectKey, bool),
-    /// This Snapshot has an unlisted ID and no start time, so it may be listed policy_uid a new ID.
+    /// This Snapshot has an unlisted ID and no start time, so it may be listed under a new ID.
     Renamed(ObjectKey),
 }
 
