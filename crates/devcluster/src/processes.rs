@@ -128,6 +128,8 @@ pub fn spawn(
         .env("PATH", sh::path())
         // Trade memory for CPU time, which limits the speed of the tests.
         .env("GOGC", "300")
+        // A soft limit. Without it, the API server grows past 20 GiB in the largest benchmark.
+        .env("GOMEMLIMIT", "12GiB")
         .stdin(Stdio::null())
         .stdout(out.try_clone()?)
         .stderr(out)

@@ -60,7 +60,7 @@ enum Name {
     /// API writes of an approved mass deletion, and its speed compared with one Job per Snapshot.
     Drain,
     /// Quota accounting with 100,000 Backups: startup time, memory, API writes and webhook latency. Needs
-    /// root; takes about 10 minutes.
+    /// 16 GiB of memory; takes about 20 minutes.
     Account,
     /// Backup and restore of 100,000 small files, compared with the restic and kopia CLIs, and the memory needed for
     /// a 5 GiB file. Needs 16 GiB of disk, and `KOPIA_BIN` for the Kopia parts; takes about 20 minutes.
