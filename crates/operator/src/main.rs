@@ -33,6 +33,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(8);
 async fn main() -> anyhow::Result<()> {
     let settings = Settings::parse();
     init_logging(settings.log_format);
+    // With huge pages, every partly used 2 MiB of the heap counts fully against the pod's memory limit.
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::debug!(%error, "cannot disable transparent huge pages");
+    }
     rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .map_err(|_| {
