@@ -105,7 +105,8 @@ impl Feed {
 }
 
 /// Polls `events` in a separate task, so that the API server prepares the next page of a list while this page is being
-/// cached. The task ends when the receiver is dropped.
+/// cached. The task ends when the receiver is dropped. The task also retries errors at once, so the receiver must not
+/// pause after an error.
 fn read_ahead<T: Send + 'static>(mut events: BoxStream<'static, T>) -> mpsc::Receiver<T> {
     const PAGE_SIZE: usize = 500;
     let (sender, receiver) = mpsc::channel(PAGE_SIZE);
