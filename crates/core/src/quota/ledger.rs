@@ -258,6 +258,14 @@ impl Ledger {
         self.namespaces.keys().map(String::as_str)
     }
 
+    /// Like [`Self::namespaces`], but visits only the names that start with `prefix`.
+    pub fn namespaces_with_prefix(&self, prefix: String) -> impl Iterator<Item = &str> {
+        self.namespaces
+            .range(prefix.clone()..)
+            .map(|(name, _)| name.as_str())
+            .take_while(move |name| name.starts_with(&prefix))
+    }
+
     /// The records of a namespace, sorted by name.
     pub fn of_namespace<'a>(&'a self, namespace: &str) -> impl Iterator<Item = &'a Record> {
         resolve(self.namespaces.get(namespace).map(|known| &known.records))

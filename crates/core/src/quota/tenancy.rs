@@ -30,13 +30,18 @@ fn parent(namespace: &str) -> Option<&str> {
     )
 }
 
-/// The namespaces in `live` below a tenant namespace.
-pub fn descendants<'a>(namespace: &'a str, live: &'a BTreeSet<String>) -> impl Iterator<Item = &'a String> {
-    let prefix = if namespace == ROOT {
+/// The prefix that the names of all descendants of a tenant namespace share.
+fn descendant_prefix(namespace: &str) -> String {
+    if namespace == ROOT {
         PREFIX.to_owned()
     } else {
         format!("{namespace}-")
-    };
+    }
+}
+
+/// The namespaces in `live` below a tenant namespace.
+pub fn descendants<'a>(namespace: &'a str, live: &'a BTreeSet<String>) -> impl Iterator<Item = &'a String> {
+    let prefix = descendant_prefix(namespace);
     live.range(prefix.clone()..)
         .take_while(move |name| name.starts_with(&prefix))
         .filter(move |name| *name != namespace)
@@ -46,6 +51,20 @@ pub fn descendants<'a>(namespace: &'a str, live: &'a BTreeSet<String>) -> impl I
 #[must_use]
 pub fn nearest_existing_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>) -> Option<&'a str> {
     ancestors(namespace).find(|ancestor| live.contains(*ancestor))
+}
+
+/// The usage that `ancestor` inherits from its descendants that are not in `live`.
+///
+/// Every admission request needs this value, so only the ancestor's descendants are visited.
+#[must_use]
+pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Usage {
+    ledger
+        .namespaces_with_prefix(descendant_prefix(ancestor))
+        .filter(|namespace| !live.contains(*namespace))
+        .filter(|namespace| nearest_existing_ancestor(namespace, live) == Some(ancestor))
+        .fold(Usage::default(), |sum, namespace| {
+            sum.plus(ledger.usage(namespace))
+        })
 }
 
 /// The usage of deleted namespaces.

@@ -15,7 +15,7 @@ use crate::runtime::write::WriteError;
 use holdfast_api::names;
 use holdfast_core::quota::admission::lowest_limit;
 use holdfast_core::quota::publish::{self, Published, WarningReason, Write, WriteReason};
-use holdfast_core::quota::{Dimension, Ledger, Usage, amount, tenancy};
+use holdfast_core::quota::{Dimension, amount, tenancy};
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::api::Api;
 use kube::runtime::events::EventType;
@@ -61,9 +61,12 @@ impl QuotaContext {
     #[must_use]
     pub fn published(&self, namespace: &str) -> Published {
         let live = self.cache.namespaces();
-        let (own, stranded) = self
-            .ledger
-            .read(|ledger| (ledger.usage(namespace), stranded(ledger, &live, namespace)));
+        let (own, stranded) = self.ledger.read(|ledger| {
+            (
+                ledger.usage(namespace),
+                tenancy::inherited(ledger, &live, namespace),
+            )
+        });
         Published {
             own,
             stranded,
@@ -85,16 +88,6 @@ impl QuotaContext {
         *self.publish_state() = PublishState::default();
         self.metrics.quota.clear();
     }
-}
-
-/// The usage that a namespace inherits from its deleted descendants.
-pub(super) fn stranded(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Usage {
-    let deleted = ledger.namespaces().filter(|namespace| !live.contains(*namespace));
-    deleted
-        .filter(|namespace| tenancy::nearest_existing_ancestor(namespace, live) == Some(ancestor))
-        .fold(Usage::default(), |sum, namespace| {
-            sum.plus(ledger.usage(namespace))
-        })
 }
 
 /// Reconciles the ResourceQuotas of a namespace.

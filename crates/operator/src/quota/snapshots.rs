@@ -6,14 +6,14 @@
 
 use super::cache::Kind;
 use super::ledger::{Item, persist};
-use super::{DIMENSIONS, QuotaContext, publisher};
+use super::{DIMENSIONS, QuotaContext};
 use crate::runtime::Error;
 use crate::runtime::queue::Next;
 use crate::runtime::snapshot_quota::{SnapshotQuota, SnapshotSource};
 use futures::future::BoxFuture;
 use holdfast_core::quota::admission::{Decision, LedgerState, Quota};
 use holdfast_core::quota::snapshots::{self, Listing, Run, Runs, SnapshotFact, Stage, Tenant};
-use holdfast_core::quota::{Location, Usage};
+use holdfast_core::quota::{Location, Usage, tenancy};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
@@ -273,7 +273,7 @@ impl SnapshotQuota for QuotaContext {
                 if let LedgerState::Current(usage) = &mut state {
                     *usage = ledger
                         .usage(namespace)
-                        .plus(publisher::stranded(ledger, &live, namespace));
+                        .plus(tenancy::inherited(ledger, &live, namespace));
                 }
                 pending.runs.admit(
                     ledger,

@@ -2,7 +2,7 @@
 
 use crate::quota::support::*;
 use holdfast_core::quota::Ledger;
-use holdfast_core::quota::tenancy::{nearest_existing_ancestor, stranded};
+use holdfast_core::quota::tenancy::{inherited, nearest_existing_ancestor, stranded};
 use std::collections::BTreeSet;
 
 fn live(names: &[&str]) -> BTreeSet<String> {
@@ -59,4 +59,36 @@ fn case_ledger_15_deleted_namespace_is_charged_to_ancestor_or_stranded() {
         2,
         "an existing namespace is not stranded"
     );
+}
+
+#[test]
+fn inherited_usage_of_one_namespace_matches_the_scan_of_all_namespaces() {
+    let names = [
+        "apart",
+        "apart-a",
+        "tenant-a",
+        "tenant-a-b",
+        "tenant-a-b-c",
+        "tenant-ab",
+        "tenant-root",
+        "tenant-root-a",
+    ];
+    let mut ledger = Ledger::default();
+    for (index, name) in names.into_iter().enumerate() {
+        let mut fact = backup(name, 1 << index);
+        fact.namespace = name.into();
+        observe(&mut ledger, &fact, 0);
+    }
+    for subset in 0..1 << names.len() {
+        let existing = names
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| subset & (1 << index) != 0);
+        let live = existing.map(|(_, name)| (*name).to_owned()).collect();
+        let all = stranded(&ledger, &live);
+        for name in names {
+            let expected = all.inherited.get(name).copied().unwrap_or_default();
+            assert_eq!(inherited(&ledger, &live, name), expected, "{name} in {live:?}");
+        }
+    }
 }

@@ -8,8 +8,8 @@ use crate::quota::QuotaContext;
 use crate::quota::cache::Kind;
 use crate::quota::ledger::Item;
 use holdfast_core::quota::admission::{Request, in_flight};
-use holdfast_core::quota::floor;
 use holdfast_core::quota::reservations::Reservations;
+use holdfast_core::quota::{floor, tenancy};
 
 impl QuotaSource for QuotaContext {
     fn namespace_state(&self, namespace: &str, reservations: &Reservations) -> NamespaceState {
@@ -18,7 +18,7 @@ impl QuotaSource for QuotaContext {
         let (usage, in_flight) = self.ledger.read(|ledger| {
             let usage = ledger
                 .usage(namespace)
-                .plus(crate::quota::publisher::stranded(ledger, &live, namespace));
+                .plus(tenancy::inherited(ledger, &live, namespace));
             let mut runs = in_flight(ledger, reservations, namespace);
             runs.extend(snapshots.in_flight(ledger, namespace));
             (usage, runs)
