@@ -10,6 +10,18 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 /// Job, so `kubectl holdfast doctor` relies on this prefix.
 pub const WAITING_FOR_JOB_PREFIX: &str = "Waiting for Job";
 
+// One reason can have several causes. The operator builds its messages from these phrases, and
+// `kubectl holdfast doctor` looks for them to choose a remedy.
+
+/// In a `MissingCredentialsSecret` message: the Secret must be created.
+pub const SECRET_MISSING_PHRASE: &str = "does not exist";
+/// In a `MissingCredentialsSecret` message: RBAC denies the operator access to the Secret.
+pub const SECRET_FORBIDDEN_PHRASE: &str = "may not read";
+/// In a `CredentialProjectionNotAllowed` message: the Helm value that must be set.
+pub const PROJECTION_HELM_VALUE: &str = "features.credentialProjection.enabled";
+/// In a `CredentialProjectionNotAllowed` message: the ClusterRepository field that must be set.
+pub const PROJECTION_ALLOWED_FIELD: &str = "spec.credentialProjection.allowed";
+
 /// kstatus: the object has reached its desired state.
 pub const READY: &str = "Ready";
 /// kstatus: reconciliation is in progress.

@@ -258,7 +258,6 @@ impl Problem<'_> {
     /// Problems that one change to an object or to the Helm release resolves.
     fn change(&self, reason: &str) -> Option<String> {
         let (this, namespace) = (self.this, self.namespace);
-        let (policy, repository) = (self.policy(), self.repository());
         let upgrade = |flags: &str, note: &str| helm(self.fixes.operator_namespace, flags, note);
         let secret = |reference: &Value| {
             format!(
@@ -267,14 +266,13 @@ impl Problem<'_> {
                 name(&reference["namespace"]).unwrap_or(namespace)
             )
         };
-        let storage = self.fixes.spec(&repository);
         Some(match reason {
             "Suspended" if self.kind == "BackupStore" => {
                 patch(this, json!({ "suspend": false }), "resumes listings")
             }
             "Suspended" => format!("kubectl holdfast resume {this}"),
-            "PolicySuspended" => format!("kubectl holdfast resume {policy}"),
-            "RepositorySuspended" => format!("kubectl holdfast resume {repository}"),
+            "PolicySuspended" => format!("kubectl holdfast resume {}", self.policy()),
+            "RepositorySuspended" => format!("kubectl holdfast resume {}", self.repository()),
             "ReleaseWaits" => format!("kubectl holdfast quota approve {}", self.object.name_any()),
             c::ADOPTION_HELD => self.scan(),
 
@@ -283,19 +281,24 @@ impl Problem<'_> {
             "NoPolicy" | "NotInPolicy" | "MadeAgainAfterPrune" | c::VANISHED | c::OWN_RETENTION => {
                 self.backup()
             }
-            "InvalidSpec" if self.kind == "Restore" => self.restore(),
+            "InvalidSpec" if self.kind == "Restore" => self.restore(false),
             "TargetExists" | "TargetNotEmpty" | "TargetIsRepository" | "TargetNotFound"
-            | "PopulateHijacked" => self.restore(),
-            "NotAllSet" => self.restore().replacen(" --to ", " --privileged --to ", 1),
+            | "PopulateHijacked" => self.restore(false),
+            "NotAllSet" => self.restore(true),
 
             "MissingCredentialsSecret" | "MissingCredentialsKey" | "SecretUnusable" => {
                 let (namespace, name) = self.mentioned("Secret ");
-                if self.message.contains("may not read") || self.message.contains("cannot be read") {
+                // The literal phrases are from a BackupStore's `SecretUnusable` messages.
+                if self.message.contains(c::SECRET_FORBIDDEN_PHRASE)
+                    || self.message.contains("cannot be read")
+                {
                     upgrade(
                         "--set 'rbac.secrets={NAMES}'",
                         "add this Secret to the current list",
                     )
-                } else if self.message.contains("does not exist") || self.message.contains("not found") {
+                } else if self.message.contains(c::SECRET_MISSING_PHRASE)
+                    || self.message.contains("not found")
+                {
                     format!(
                         "kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key"
                     )
@@ -307,22 +310,22 @@ impl Problem<'_> {
                 }
             }
             "InvalidPassword" => edit(
-                &secret(&storage["encryption"]["passwordSecretRef"]),
+                &secret(&self.repository_spec()["encryption"]["passwordSecretRef"]),
                 "correct the password",
             ),
             "CredentialsRefused" => edit(
-                &secret(&storage["backend"]["s3"]["auth"]["secretRef"]),
+                &secret(&self.repository_spec()["backend"]["s3"]["auth"]["secretRef"]),
                 "correct the keys, or else the bucket permissions",
             ),
             "MissingCaBundle" => {
                 let (namespace, name) = self.mentioned("ConfigMap ");
-                let key = &storage["backend"]["s3"]["tls"]["caBundleRef"]["key"];
+                let key = &self.repository_spec()["backend"]["s3"]["tls"]["caBundleRef"]["key"];
                 let key = key.as_str().and_then(word).unwrap_or("KEY");
                 format!("kubectl create configmap {name} -n {namespace} --from-file={key}=FILE")
             }
 
             "CopyMethodUnsupported" => patch(
-                &policy,
+                &self.policy(),
                 json!({ "copyMethod": "Direct" }),
                 "reads the live volume",
             ),
@@ -347,7 +350,7 @@ impl Problem<'_> {
                 "lets policies run commands in pods, see also features.hooks.namespaces",
             ),
             "FeatureDisabled" => upgrade("--set features.kopiaUi.enabled=true", "allows the web UI"),
-            "CredentialProjectionNotAllowed" if self.message.contains("features.") => upgrade(
+            "CredentialProjectionNotAllowed" if self.message.contains(c::PROJECTION_HELM_VALUE) => upgrade(
                 "--set features.credentialProjection.enabled=true",
                 "lets the operator copy repository credentials to tenants",
             ),
@@ -371,12 +374,12 @@ impl Problem<'_> {
             "TooManyIndexBlobs" => edit(this, "enable spec.maintenance, or schedule it more often"),
             "MaintenanceNamespaceUnresolved" => edit(this, "correct or remove spec.maintenance.namespace"),
 
-            "PolicyInvalid" => edit(&policy, "correct the field in the message"),
-            "IdentityInvalid" | "IdentityTaken" => edit(&policy, "change spec.identity"),
-            "SourcePvcMissing" => edit(&policy, "correct spec.sources, unless you create the PVC"),
-            "StagedClassMismatch" => edit(&policy, "correct spec.staging.storageClassName"),
-            "StagingTimedOut" => edit(&policy, "raise spec.staging.timeout"),
-            "HookFailed" => edit(&policy, "correct the command or timeout in spec.hooks"),
+            "PolicyInvalid" => edit(&self.policy(), "correct the field in the message"),
+            "IdentityInvalid" | "IdentityTaken" => edit(&self.policy(), "change spec.identity"),
+            "SourcePvcMissing" => edit(&self.policy(), "correct spec.sources, unless you create the PVC"),
+            "StagedClassMismatch" => edit(&self.policy(), "correct spec.staging.storageClassName"),
+            "StagingTimedOut" => edit(&self.policy(), "raise spec.staging.timeout"),
+            "HookFailed" => edit(&self.policy(), "correct the command or timeout in spec.hooks"),
             "SourcePodNotFound"
             | "SecurityContextNotInherited"
             | "SourceUnreadable"
@@ -387,26 +390,32 @@ impl Problem<'_> {
                 self.edit_settings("raise spec.mover.resources if the pod ran out of memory")
             }
 
-            "NamespaceNotAllowed" if repository.starts_with("clusterrepository.") => edit(
-                &repository,
+            "NamespaceNotAllowed" if self.uses_cluster_repository() => edit(
+                &self.repository(),
                 &format!("add {namespace} to spec.allowedNamespaces, only if that namespace is trusted"),
             ),
             "NamespaceNotAllowed" | "RepositoryNotFound" => {
                 self.edit_settings("refer to an existing repository that this namespace may use")
             }
-            "CredentialProjectionNotAllowed" if self.message.contains("credentialProjection.allowed") => {
-                edit(&repository, "set spec.credentialProjection.allowed")
+            "CredentialProjectionNotAllowed" if self.message.contains(c::PROJECTION_ALLOWED_FIELD) => {
+                edit(&self.repository(), "set spec.credentialProjection.allowed")
             }
             "RepositoryReadOnly" => edit(
-                &repository,
+                &self.repository(),
                 "set spec.mode to ReadWrite to allow backups and deletions",
             ),
-            "MissingRepositoryClaim" => edit(&repository, "correct spec.backend, unless you create the PVC"),
+            "MissingRepositoryClaim" => edit(
+                &self.repository(),
+                "correct spec.backend, unless you create the PVC",
+            ),
             "RepositoryNotInitialized" => edit(
-                &repository,
+                &self.repository(),
                 "correct spec.engine or spec.backend, or set spec.create.enabled for a new repository",
             ),
-            "RepositoryReplaced" => edit(&repository, "point spec.backend at the original repository"),
+            "RepositoryReplaced" => edit(
+                &self.repository(),
+                "point spec.backend at the original repository",
+            ),
             _ => return None,
         })
     }
@@ -498,12 +507,13 @@ impl Problem<'_> {
         format!("kubectl holdfast backup {}  # takes a new backup", self.policy())
     }
 
-    fn restore(&self) -> String {
+    fn restore(&self, privileged: bool) -> String {
         let source = name(&self.object.data["spec"]["source"]["snapshotRef"]["name"]).map_or_else(
             || self.policy(),
             |name| format!("snapshot/{name} -n {}", self.namespace),
         );
-        format!("kubectl holdfast restore {source} --to NEW-PVC  # restores into a new PVC")
+        let flag = if privileged { " --privileged" } else { "" };
+        format!("kubectl holdfast restore {source}{flag} --to NEW-PVC  # restores into a new PVC")
     }
 
     fn scan(&self) -> String {
@@ -584,6 +594,25 @@ impl Problem<'_> {
         if self.kind.ends_with("Repository") {
             return self.this.to_owned();
         }
+        let repository = name(&self.repository_ref()["name"]).unwrap_or("NAME");
+        if self.uses_cluster_repository() {
+            format!("clusterrepository.{GROUP}/{repository}")
+        } else {
+            format!("repository.{GROUP}/{repository} -n {}", self.namespace)
+        }
+    }
+
+    fn repository_spec(&self) -> &Value {
+        self.fixes.spec(&self.repository())
+    }
+
+    /// Whether the object is or uses a ClusterRepository.
+    fn uses_cluster_repository(&self) -> bool {
+        self.kind == "ClusterRepository" || self.repository_ref()["kind"] == "ClusterRepository"
+    }
+
+    /// The repository reference of the object or of its policy, or null.
+    fn repository_ref(&self) -> &Value {
         let data = &self.object.data;
         let references = [
             &data["status"]["resolved"]["repository"],
@@ -591,16 +620,10 @@ impl Problem<'_> {
             &data["spec"]["sourceRef"],
             &self.fixes.spec(&self.policy())["repository"],
         ];
-        let reference = references
+        references
             .into_iter()
             .find(|r| r.is_object())
-            .unwrap_or(&Value::Null);
-        let repository = name(&reference["name"]).unwrap_or("NAME");
-        if reference["kind"] == "ClusterRepository" {
-            format!("clusterrepository.{GROUP}/{repository}")
-        } else {
-            format!("repository.{GROUP}/{repository} -n {}", self.namespace)
-        }
+            .unwrap_or(&Value::Null)
     }
 }
 

@@ -5,6 +5,7 @@ use super::{BlockReason, Blocked, StartError, blocked, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::runtime::read::find;
+use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_MISSING_PHRASE};
 use holdfast_api::names;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
@@ -149,12 +150,15 @@ impl Credentials {
             Ok(Some(secret)) => secret,
             Ok(None) => {
                 let keys = required.join(" and ");
-                return missing(format!("Secret {source} does not exist. Create it with {keys}."));
+                return missing(format!(
+                    "Secret {source} {SECRET_MISSING_PHRASE}. Create it with {keys}."
+                ));
             }
             Err(kube::Error::Api(status)) if status.code == 403 => {
                 let cause = status.message.trim_end_matches('.');
                 return missing(format!(
-                    "The operator may not read Secret {source}: {cause}. Check the Helm value rbac.secrets."
+                    "The operator {SECRET_FORBIDDEN_PHRASE} Secret {source}: {cause}. Check the Helm value \
+                     rbac.secrets."
                 ));
             }
             Err(error) => return Err(error.into()),

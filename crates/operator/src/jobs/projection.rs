@@ -18,6 +18,7 @@ use crate::context::{Context, Error};
 use crate::repository::access;
 use crate::runtime::read::find;
 use crate::runtime::write::WriteError;
+use holdfast_api::conditions::{PROJECTION_ALLOWED_FIELD, PROJECTION_HELM_VALUE};
 use holdfast_api::names;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt;
@@ -34,9 +35,9 @@ pub(super) fn check_allowed(ctx: &Context, view: &RepositoryView) -> Result<(), 
         ));
     }
     let remedy = if !view.allows_projection {
-        "Set spec.credentialProjection.allowed: true on the ClusterRepository"
+        format!("Set {PROJECTION_ALLOWED_FIELD}: true on the ClusterRepository")
     } else if !ctx.settings.credential_projection {
-        "Set the Helm value features.credentialProjection.enabled: true"
+        format!("Set the Helm value {PROJECTION_HELM_VALUE}: true")
     } else {
         return Ok(());
     };

@@ -10,6 +10,7 @@ use crate::jobs::server::PORT;
 use crate::jobs::{Owner, blocked, job_name, short_hash};
 use crate::runtime::read::find;
 use crate::runtime::write::{Namespaced, WriteError};
+use holdfast_api::conditions::SECRET_FORBIDDEN_PHRASE;
 use holdfast_api::names;
 use holdfast_api::server::{LoginSecretRef, Server, ServerStatus};
 use holdfast_api::shared::LocalRef;
@@ -69,7 +70,8 @@ impl<'a> Ui<'a> {
         let existing = match find::<Secret>(&self.ctx.api(self.namespace), &name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => {
                 let message = format!(
-                    "The operator may not read Secret {name}. Add it to the Helm value rbac.secrets."
+                    "The operator {SECRET_FORBIDDEN_PHRASE} Secret {name}. Add it to the Helm value \
+                     rbac.secrets."
                 );
                 return Err(blocked("MissingCredentialsSecret", message));
             }
