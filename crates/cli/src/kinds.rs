@@ -84,17 +84,17 @@ impl Kind {
         }
     }
 
-    /// The object as kubectl arguments: `kind.group/name -n namespace`.
-    ///
-    /// Without the group, kubectl may choose another operator's Snapshot or Restore CRD.
+    /// Calls [`kubectl_argument`] for an object of this kind.
     pub fn argument(&self, object: &DynamicObject) -> String {
-        let scope = object.namespace().map(|namespace| format!(" -n {namespace}"));
-        format!(
-            "{}.{}/{}{}",
-            self.name.to_lowercase(),
-            self.resource.group,
-            object.name_any(),
-            scope.unwrap_or_default()
-        )
+        let namespace = object.metadata.namespace.as_deref();
+        kubectl_argument(&self.name, &self.resource.group, &object.name_any(), namespace)
     }
+}
+
+/// An object as kubectl arguments: `kind.group/name`, followed by `-n namespace` if a namespace is given.
+///
+/// Without the group, kubectl may choose another operator's Snapshot or Restore CRD.
+pub fn kubectl_argument(kind: &str, group: &str, name: &str, namespace: Option<&str>) -> String {
+    let scope = namespace.map_or_else(String::new, |namespace| format!(" -n {namespace}"));
+    format!("{}.{group}/{name}{scope}", kind.to_lowercase())
 }

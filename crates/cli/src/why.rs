@@ -14,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::Api;
 
 use crate::connect::{Connection, RequestInfo};
+use crate::kinds::kubectl_argument;
 use crate::output::Output;
 use crate::style::{Style, ago, bytes};
 use crate::target::Target;
@@ -194,10 +195,14 @@ fn ends_hold(held: &Condition, snapshot: &Snapshot, style: Style) -> String {
     text.push_str(&format!(
         "  or remove this Snapshot but keep its data:\n    {}\n\n",
         style.strong(&format!(
-            "kubectl -n {} annotate snapshot.{}/{} {}=\"\"",
+            "kubectl -n {} annotate {} {}=\"\"",
             metadata.namespace.as_deref().unwrap_or_default(),
-            names::GROUP,
-            metadata.name.as_deref().unwrap_or_default(),
+            kubectl_argument(
+                "Snapshot",
+                names::GROUP,
+                metadata.name.as_deref().unwrap_or_default(),
+                None
+            ),
             names::SKIP_SNAPSHOT_CLEANUP
         ))
     ));

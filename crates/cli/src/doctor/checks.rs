@@ -17,7 +17,7 @@ use super::Finding;
 use super::Severity::{self, Error, Warning};
 use super::fixes::{self, Fixes};
 use crate::inventory::{Inventory, conditions_of};
-use crate::kinds::Kind;
+use crate::kinds::{Kind, kubectl_argument};
 use crate::read::{DEPLOYMENT, is_paused};
 
 /// How long the operator may take to reconcile an object, or a pod to start.
@@ -58,11 +58,11 @@ pub fn all(inventory: &Inventory, operator_namespace: &str, now: Timestamp) -> V
     let policies = inventory.typed::<SnapshotPolicy>();
     for policy in &policies {
         if !all_schedules.iter().any(|schedule| schedules(schedule, policy)) {
-            let object = format!(
-                "snapshotpolicy.{}/{} -n {}",
+            let object = kubectl_argument(
+                "SnapshotPolicy",
                 names::GROUP,
-                policy.name_any(),
-                policy.namespace().unwrap_or_default()
+                &policy.name_any(),
+                policy.metadata.namespace.as_deref(),
             );
             let message = "No SnapshotSchedule runs this policy. Create one, or back up manually.";
             let schedule = json!({

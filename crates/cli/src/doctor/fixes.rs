@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::Finding;
 use crate::inventory::Inventory;
-use crate::kinds::Kind;
+use crate::kinds::{Kind, kubectl_argument};
 use crate::read::DEPLOYMENT;
 use crate::waves::without_commands;
 
@@ -568,11 +568,8 @@ impl Problem<'_> {
         }
         let spec = &self.object.data["spec"];
         let policy = name(&spec["policyRef"]["name"]).or(name(&spec["source"]["fromPolicy"]["name"]));
-        format!(
-            "snapshotpolicy.{GROUP}/{} -n {}",
-            policy.unwrap_or("NAME"),
-            self.object.metadata.namespace.as_deref().unwrap_or("NAMESPACE")
-        )
+        let namespace = self.object.metadata.namespace.as_deref().unwrap_or("NAMESPACE");
+        kubectl_argument("SnapshotPolicy", GROUP, policy.unwrap_or("NAME"), Some(namespace))
     }
 
     /// Edits the spec that configures the object's Jobs. Only a populator's Restore is mutable.
@@ -596,9 +593,9 @@ impl Problem<'_> {
         }
         let repository = name(&self.repository_ref()["name"]).unwrap_or("NAME");
         if self.uses_cluster_repository() {
-            format!("clusterrepository.{GROUP}/{repository}")
+            kubectl_argument("ClusterRepository", GROUP, repository, None)
         } else {
-            format!("repository.{GROUP}/{repository} -n {}", self.namespace)
+            kubectl_argument("Repository", GROUP, repository, Some(self.namespace))
         }
     }
 

@@ -5,6 +5,7 @@ use holdfast_api::names;
 use jiff::Timestamp;
 
 use super::{Held, Wave, WaveList, without_commands};
+use crate::kinds::kubectl_argument;
 use crate::style::{Style, ago, bytes};
 
 /// Maximum number of namespaces per table row.
@@ -27,8 +28,8 @@ pub fn table(found: &WaveList, namespace: Option<&str>, now: Timestamp, style: S
         text.push_str(&format!(
             "\nTo remove a single Snapshot but keep its data:\n    {}\n",
             style.strong(&format!(
-                "kubectl -n NAMESPACE annotate snapshot.{}/NAME {}=\"\"",
-                names::GROUP,
+                "kubectl -n NAMESPACE annotate {} {}=\"\"",
+                kubectl_argument("Snapshot", names::GROUP, "NAME", None),
                 names::SKIP_SNAPSHOT_CLEANUP
             ))
         ));
