@@ -102,15 +102,6 @@ pub fn record_pin(
     now: Timestamp,
 ) {
     if let Some(snapshot) = status.snapshot.as_mut() {
-        // Pinning changes the ID in a restic repository, and the Ready message quotes the ID.
-        let previous = format!("Snapshot {} ", snapshot.kopia_snapshot_id);
-        for condition in &mut status.conditions {
-            if condition.type_ == conditions::READY
-                && let Some(rest) = condition.message.strip_prefix(previous.as_str())
-            {
-                condition.message = format!("Snapshot {id} {rest}");
-            }
-        }
         id.clone_into(&mut snapshot.kopia_snapshot_id);
     }
     status.pinned = Some(observed.pinned);

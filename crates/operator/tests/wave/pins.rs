@@ -92,24 +92,6 @@ async fn start_pin_job(fixture: &Fixture, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn ready_message_follows_new_snapshot_id() {
-    let fixture = Fixture::new(10);
-    add_snapshot(&fixture, "a", |object| {
-        request_pin(object);
-        object["status"]["conditions"] = json!([{
-            "type": "Ready", "status": "True", "reason": "SnapshotCreated",
-            "message": "Snapshot id-a contains 1 B.", "lastTransitionTime": "2026-01-01T00:01:00Z",
-        }]);
-    });
-    let path = start_pin_job(&fixture, "a").await;
-    fixture.end(&path, &pin_result("a", "id-new", true, true), true);
-    fixture.reconcile_snapshot("a").await;
-    let object = fixture.server.get(&snapshot_path("a")).unwrap();
-    let (_, _, message) = fixture.condition(&object, "Ready");
-    assert_eq!(message, "Snapshot id-new contains 1 B.");
-}
-
-#[tokio::test]
 async fn pin_and_unpin_record_new_snapshot_id() {
     let fixture = Fixture::new(10);
     add_snapshot(&fixture, "a", request_pin);

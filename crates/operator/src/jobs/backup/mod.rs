@@ -283,6 +283,7 @@ fn identity(view: &SnapshotView, status: &mut SnapshotStatusView) -> Identity {
     })
 }
 
+/// Omits the snapshot ID, which changes when a snapshot in a restic repository is pinned.
 fn success_message(taken: &TakenSnapshot) -> String {
     let grew = taken.bytes_new.map_or_else(String::new, |bytes| {
         format!("; the repository grew by {}", units::bytes(bytes))
@@ -293,8 +294,7 @@ fn success_message(taken: &TakenSnapshot) -> String {
         .map_or_else(String::new, |omitted| format!(" Not stored: {omitted}."));
     let without = skipped_files(taken).map_or_else(String::new, |skipped_files| format!(" {skipped_files}"));
     format!(
-        "Snapshot {} contains {}{grew}.{without}{omitted}",
-        taken.snapshot_id,
+        "The snapshot contains {}{grew}.{without}{omitted}",
         units::bytes(taken.size_bytes)
     )
 }
