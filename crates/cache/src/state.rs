@@ -89,6 +89,17 @@ pub struct NamespaceView {
     pub labels: BTreeMap<String, String>,
 }
 
+impl NamespaceView {
+    /// Copies the cached fields from a namespace's metadata.
+    #[must_use]
+    pub fn of(metadata: &ObjectMeta) -> Self {
+        Self {
+            terminating: metadata.deletion_timestamp.is_some(),
+            labels: metadata.labels.clone().unwrap_or_default(),
+        }
+    }
+}
+
 /// A watch event.
 #[derive(Debug, Clone)]
 pub enum Change {

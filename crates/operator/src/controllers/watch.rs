@@ -44,10 +44,7 @@ pub fn start(ctx: &Arc<Context>, sink: Sink) -> JoinSet<()> {
     set.spawn(feed(Kind::Replication).run(Observed::Replication));
     set.spawn(feed(Kind::Job).run(Observed::Job));
     set.spawn(feed(Kind::Namespace).run::<PartialObjectMeta<Namespace>>(|o| {
-        let view = NamespaceView {
-            terminating: o.metadata.deletion_timestamp.is_some(),
-            labels: o.metadata.labels.unwrap_or_default(),
-        };
+        let view = NamespaceView::of(&o.metadata);
         Observed::Namespace(o.metadata.name.unwrap_or_default(), view)
     }));
     set

@@ -333,6 +333,11 @@ maintenance_configured: runtime.leader_gauge(
             .inc_by(members);
     }
 
+    /// Initializes a repository object's counter of reappeared snapshots to 0.
+    pub fn declare_reappeared(&self, repository: &RepositoryKey) {
+        declare(&self.reappeared, &ByRepository::of(repository), true);
+    }
+
     /// Counts deleted snapshots that reappeared.
     pub fn reappeared(&self, repository: &RepositoryKey, snapshots: u64) {
         let labels = ByRepository::of(repository);

@@ -189,8 +189,7 @@ impl Reconciler<'_> {
         };
         for repository in &plan.repositories {
             export(Some(&repository.key));
-            // PromQL's increase() misses the first event unless the series starts at 0.
-            self.ctx.metrics.reappeared(&repository.key, 0);
+            self.ctx.metrics.declare_reappeared(&repository.key);
         }
         if *self.key == QueueKey::Unresolved {
             export(None);

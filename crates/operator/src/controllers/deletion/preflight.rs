@@ -71,10 +71,9 @@ pub async fn read_related(
     let api: Api<PartialObjectMeta<Namespace>> = Api::all(ctx.client.clone());
     namespaces.retain(|name| !uncached.namespaces.contains_key(name));
     for name in namespaces {
-        let view = find(&api, &name).await?.map(|namespace| NamespaceView {
-            terminating: namespace.metadata.deletion_timestamp.is_some(),
-            labels: namespace.metadata.labels.unwrap_or_default(),
-        });
+        let view = find(&api, &name)
+            .await?
+            .map(|namespace| NamespaceView::of(&namespace.metadata));
         uncached.namespaces.insert(name, view);
     }
     Ok(())
@@ -97,7 +96,8 @@ pub async fn synchronize_snapshots(
     let starts: HashSet<_> = members.iter().filter_map(|view| source_and_start(view)).collect();
     for second in starts.iter().map(|(_, second)| *second).collect::<BTreeSet<_>>() {
         for view in ctx.cache.snapshots_with([Term::StartSecond(second)]) {
-            uncached.others.extend(confusable_id(ctx, key, &starts, &view));
+            let id = confusable_id(&starts, &view).filter(|_| ctx.cache.could_belong_to(&view, key));
+            uncached.others.extend(id);
         }
     }
     Ok(())
@@ -111,15 +111,10 @@ fn protected_id(view: &SnapshotView) -> Option<&str> {
 
 /// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
 /// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
-fn confusable_id(
-    ctx: &Context,
-    key: &QueueKey,
-    starts: &HashSet<(Source, i64)>,
-    view: &SnapshotView,
-) -> Option<String> {
+/// The caller checks that `view` could belong to the batch's repository.
+fn confusable_id(starts: &HashSet<(Source, i64)>, view: &SnapshotView) -> Option<String> {
     let id = protected_id(view)?;
-    let same_start = starts.contains(&source_and_start(view)?);
-    (same_start && ctx.cache.could_belong_to(view, key)).then(|| id.to_owned())
+    starts.contains(&source_and_start(view)?).then(|| id.to_owned())
 }
 
 /// Lists all Snapshots to find those that share data with the batch, those that the Job could confuse with a snapshot
@@ -142,8 +137,8 @@ pub async fn read_snapshots(
         let Ok(view) = item.0 else { return };
         if protected_id(&view).is_some_and(|id| ids.contains(id)) {
             sharing.push(view);
-        } else {
-            uncached.others.extend(confusable_id(ctx, key, &starts, &view));
+        } else if in_queue {
+            uncached.others.extend(confusable_id(&starts, &view));
         }
     })
     .await?;
