@@ -351,7 +351,7 @@ impl Cache {
         self.read().references(queue, snapshot_id).collect()
     }
 
-    /// Whether this repository object is known not to allow the namespace.
+    /// Whether the namespace is known not to be allowed to use the Repository or ClusterRepository.
     #[must_use]
     pub fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
         self.read().excludes(repository, namespace)

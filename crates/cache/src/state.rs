@@ -812,7 +812,7 @@ impl State {
         }
     }
 
-    /// Whether the repository object is known to be off limits for a namespace.
+    /// Whether the namespace is known not to be allowed to use the Repository or ClusterRepository.
     pub(super) fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
         let Some(allowed) = self.repositories.get(repository).and_then(|r| r.allowed.as_ref()) else {
             return repository.namespace().is_some_and(|own| own != namespace);

@@ -69,7 +69,8 @@ impl Inventory {
     /// Lists the objects. The label selector picks SnapshotPolicies, with their Snapshots and schedules.
     ///
     /// # Errors
-    /// If Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be listed.
+    /// Fails if Holdfast is not installed, the namespace does not exist, or Holdfast's namespaced kinds cannot be
+    /// listed.
     pub async fn read(connection: &Connection, scope: &Scope) -> Result<Self> {
         let (mut this, mut installed) = (Self::default(), false);
         for kind in KINDS.iter() {

@@ -536,7 +536,8 @@ impl Problem<'_> {
         ))
     }
 
-    /// The word after the last `prefix`. The operator's own command follows any text that a message quotes.
+    /// The word after the last `prefix`. The last match is used because tenant text can appear earlier in the
+    /// message.
     fn value_after(&self, prefix: &str) -> Option<&str> {
         word(
             self.message
@@ -561,7 +562,7 @@ impl Problem<'_> {
         found.unwrap_or((self.namespace, "NAME"))
     }
 
-    /// The policy that the object is or refers to, as kubectl arguments.
+    /// The SnapshotPolicy of the reported object, as `kind.group/name -n namespace`.
     fn policy(&self) -> String {
         if self.kind == "SnapshotPolicy" {
             return self.this.to_owned();
@@ -586,7 +587,7 @@ impl Problem<'_> {
         }
     }
 
-    /// The repository that the object is or uses, as kubectl arguments.
+    /// The repository of the reported object, as `kind.group/name -n namespace`. A ClusterRepository has no `-n`.
     fn repository(&self) -> String {
         if self.kind.ends_with("Repository") {
             return self.this.to_owned();

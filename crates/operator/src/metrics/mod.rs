@@ -270,7 +270,7 @@ maintenance_configured: runtime.leader_gauge(
         }
     }
 
-    /// Exports a policy's backup counters from 0 while the policy exists, and removes them afterwards.
+    /// Initializes a policy's backup counters to 0, or removes the counters if the policy no longer exists.
     pub fn declare_policy(&self, namespace: &str, policy: &str, exists: bool) {
         for &result in BackupResult::ALL {
             let labels = Completed {
@@ -423,7 +423,7 @@ maintenance_configured: runtime.leader_gauge(
         }
     }
 
-    /// Sets whether a Maintenance covers the repository object, and exports its run counters from 0.
+    /// Sets whether a Maintenance covers the repository object, and initializes the run counters to 0.
     pub fn maintenance_configured(&self, repository: &RepositoryKey, configured: bool) {
         self.declare_maintenance(repository, true);
         let labels = ByRepository::of(repository);

@@ -187,7 +187,7 @@ pub fn read<T: DeserializeOwned>(workspace: &Path, file: &str) -> Result<T> {
     serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {file}"))
 }
 
-/// The recorded report of `part`, if [`BOUNDS`] explains its missed goals.
+/// The recorded report of `part`, if `dev/bench-bounds.json` explains its missed goals.
 pub fn explained(workspace: &Path, part: &str) -> Result<Option<Report>> {
     let bounds: BTreeMap<String, String> = read(workspace, BOUNDS)?;
     let mut results: Results = read(workspace, RESULTS)?;
