@@ -84,17 +84,17 @@ fn sizing(report: &Report) -> Option<String> {
     let per_snapshot = (peak - base) / largest as f64;
     let mut text = format!(
         "\n## Sizing\n\nAn operator replica needs about {base:.0} MiB plus {:.1} MiB per 1,000 Snapshots, including a \
-         relist. Set the Helm value `resources` from this table. The request covers both that estimate and the measured \
-         peak. The limit is twice the request, which leaves room for repository scans; these runs include none. Allow for the start time of each replica in `helm --timeout`.\n\n\
-         | Snapshots | Memory request | Memory limit | Start time |\n|--:|--:|--:|--:|\n",
+         relist. Smaller fleets need more than that estimate, so set the Helm value `resources.requests.memory` from \
+         this table. Do not lower the chart's memory limit: repository scans and mass deletions need additional \
+         memory, and these runs include neither. Allow for the start time of each replica in `helm --timeout`.\n\n\
+         | Snapshots | Memory request | Start time |\n|--:|--:|--:|\n",
         per_snapshot * 1000.0
     );
     for ((size, [.., measured]), [.., seconds]) in SIZES.into_iter().zip(memory).zip(start) {
         let request = (measured.max(base + per_snapshot * size as f64) / 32.0).ceil() * 32.0;
         text += &format!(
-            "| {} | {request}Mi | {}Mi | {} s |\n",
+            "| {} | {request}Mi | {} s |\n",
             number(size as f64),
-            request * 2.0,
             seconds.ceil()
         );
     }
@@ -190,7 +190,7 @@ mod tests {
         );
         for expected in [
             "20 MiB plus 2.8 MiB per 1,000",
-            "| 100,000 | 320Mi | 640Mi | 20 s |",
+            "| 100,000 | 320Mi | 20 s |",
             "**A goal is missed.** A cause.",
             "No run is recorded. Run `cargo xtask bench drain`",
         ] {
