@@ -220,7 +220,8 @@ impl Bench<'_> {
         let mut report = self.report(
             "first start",
             "No Artifact exists. A start lasts until every ResourceQuota shows the correct usage and the \
-             webhook admits a BackupJob. The operator then creates the Artifacts in the background.",
+             webhook admits a BackupJob. The operator then creates the Artifacts in the background. \
+             By default, memory is measured only until the first Artifact exists.",
         );
         for remaining in (0..self.runs(FIRST_START)).rev() {
             seed::delete_ledger(&self.cluster, &self.etcd).await?;
