@@ -13,9 +13,9 @@ pub const WAITING_FOR_JOB_PREFIX: &str = "Waiting for Job";
 // One reason can have several causes. The operator builds its messages from these phrases, and
 // `kubectl holdfast doctor` looks for them to choose a remedy.
 
-/// In a `MissingCredentialsSecret` message: the Secret must be created.
+/// In a `MissingCredentialsSecret` or `SecretUnusable` message: the Secret must be created.
 pub const SECRET_MISSING_PHRASE: &str = "does not exist";
-/// In a `MissingCredentialsSecret` message: RBAC denies the operator access to the Secret.
+/// In a `MissingCredentialsSecret` or `SecretUnusable` message: RBAC denies the operator access to the Secret.
 pub const SECRET_FORBIDDEN_PHRASE: &str = "may not read";
 /// In a `CredentialProjectionNotAllowed` message: the Helm value that must be set.
 pub const PROJECTION_HELM_VALUE: &str = "features.credentialProjection.enabled";

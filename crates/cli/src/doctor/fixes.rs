@@ -288,17 +288,12 @@ impl Problem<'_> {
 
             "MissingCredentialsSecret" | "MissingCredentialsKey" | "SecretUnusable" => {
                 let (namespace, name) = self.mentioned("Secret ");
-                // The literal phrases are from a BackupStore's `SecretUnusable` messages.
-                if self.message.contains(c::SECRET_FORBIDDEN_PHRASE)
-                    || self.message.contains("cannot be read")
-                {
+                if self.message.contains(c::SECRET_FORBIDDEN_PHRASE) {
                     upgrade(
                         "--set 'rbac.secrets={NAMES}'",
                         "add this Secret to the current list",
                     )
-                } else if self.message.contains(c::SECRET_MISSING_PHRASE)
-                    || self.message.contains("not found")
-                {
+                } else if self.message.contains(c::SECRET_MISSING_PHRASE) {
                     format!(
                         "kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key"
                     )

@@ -91,7 +91,7 @@ impl StoreMetrics {
         }
     }
 
-    /// Sets the gauges from a BackupStore's status, and exports its listing counters from 0.
+    /// Sets the gauges from a BackupStore's status, and initializes the listing counters to 0.
     pub fn set_from_status(&self, store: &str, status: &BackupStoreStatus) {
         self.declare_listings(store, true);
         let labels = ByStore {

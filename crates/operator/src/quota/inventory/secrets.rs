@@ -3,6 +3,7 @@
 use super::bucket::Credentials;
 use super::reason::{ListingError, StoreReason};
 use crate::quota::QuotaContext;
+use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_MISSING_PHRASE};
 use holdfast_api::ledger::BackupStoreSpec;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
@@ -57,7 +58,8 @@ impl SecretRef<'_> {
         let api: Api<Secret> = Api::namespaced(ctx.client.clone(), self.namespace);
         match api.get_opt(self.name).await {
             Ok(Some(secret)) => Ok(secret),
-            Ok(None) => Err(self.unusable("not found: create it or fix its name in the BackupStore spec")),
+            Ok(None) => Err(self.unusable(&format!("{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec"))),
+            Err(kube::Error::Api(status)) if status.code == 403 => Err(self.unusable(&format!("cannot be read: the operator {SECRET_FORBIDDEN_PHRASE} it; add it to the Helm value rbac.secrets"))),
             Err(error) => Err(self.unusable(&format!("cannot be read: {error}"))),
         }
     }
