@@ -255,7 +255,7 @@ async fn failed_listing_keeps_usage_and_reports_error() {
             is_ready(status, "False", "SecretUnusable")
         })
         .await;
-    assert!(status.last_error.expect("why").contains("/keys not found"));
+    assert!(status.last_error.expect("why").contains("/keys does not exist"));
     assert_eq!(tenant.fixture.used("cap").await[SIZE], "1Mi");
     archive.close().await;
     tenant.operator.restart();
