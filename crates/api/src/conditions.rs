@@ -11,15 +11,19 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 pub const WAITING_FOR_JOB_PREFIX: &str = "Waiting for Job";
 
 // One reason can have several causes. The operator builds its messages from these phrases, and
-// `kubectl holdfast doctor` looks for them to choose a remedy.
+// `kubectl holdfast doctor` matches these substrings to choose a remedy.
 
-/// In a `MissingCredentialsSecret` or `SecretUnusable` message: the Secret must be created.
+/// Substring of a `MissingCredentialsSecret` or `SecretUnusable` message if the Secret must be created.
 pub const SECRET_MISSING_PHRASE: &str = "does not exist";
-/// In a `MissingCredentialsSecret` or `SecretUnusable` message: RBAC denies the operator access to the Secret.
+/// Substring of a `MissingCredentialsSecret`, `MissingCredentialsKey` or `SecretUnusable` message if a key of the
+/// Secret must be added or corrected.
+pub const SECRET_KEY_PHRASE: &str = "has no valid value for key";
+/// Substring of a `MissingCredentialsSecret` or `SecretUnusable` message if RBAC denies the operator access to the
+/// Secret.
 pub const SECRET_FORBIDDEN_PHRASE: &str = "may not read";
-/// In a `CredentialProjectionNotAllowed` message: the Helm value that must be set.
+/// Substring of a `CredentialProjectionNotAllowed` message if this Helm value must be set.
 pub const PROJECTION_HELM_VALUE: &str = "features.credentialProjection.enabled";
-/// In a `CredentialProjectionNotAllowed` message: the ClusterRepository field that must be set.
+/// Substring of a `CredentialProjectionNotAllowed` message if this ClusterRepository field must be set.
 pub const PROJECTION_ALLOWED_FIELD: &str = "spec.credentialProjection.allowed";
 
 /// kstatus: the object has reached its desired state.

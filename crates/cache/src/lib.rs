@@ -351,7 +351,8 @@ impl Cache {
         self.read().references(queue, snapshot_id).collect()
     }
 
-    /// Whether the namespace is known not to be allowed to use the Repository or ClusterRepository.
+    /// Returns true if the repository denies access to `namespace`. Returns false if access is allowed or cannot be
+    /// determined from the cache.
     #[must_use]
     pub fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
         self.read().excludes(repository, namespace)

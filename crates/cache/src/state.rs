@@ -812,7 +812,8 @@ impl State {
         }
     }
 
-    /// Whether the namespace is known not to be allowed to use the Repository or ClusterRepository.
+    /// Returns true if the repository denies access to `namespace`. Returns false if access is allowed or cannot be
+    /// determined from the cache.
     pub(super) fn excludes(&self, repository: &RepositoryKey, namespace: &str) -> bool {
         let Some(allowed) = self.repositories.get(repository).and_then(|r| r.allowed.as_ref()) else {
             return repository.namespace().is_some_and(|own| own != namespace);

@@ -281,10 +281,10 @@ impl Problem<'_> {
             "NoPolicy" | "NotInPolicy" | "MadeAgainAfterPrune" | c::VANISHED | c::OWN_RETENTION => {
                 self.backup()
             }
-            "InvalidSpec" if self.kind == "Restore" => self.restore(false),
+            "InvalidSpec" if self.kind == "Restore" => self.restore(&[]),
             "TargetExists" | "TargetNotEmpty" | "TargetIsRepository" | "TargetNotFound"
-            | "PopulateHijacked" => self.restore(false),
-            "NotAllSet" => self.restore(true),
+            | "PopulateHijacked" => self.restore(&[]),
+            "NotAllSet" => self.restore(&["--privileged"]),
 
             "MissingCredentialsSecret" | "MissingCredentialsKey" | "SecretUnusable" => {
                 let (namespace, name) = self.mentioned("Secret ");
@@ -297,11 +297,14 @@ impl Problem<'_> {
                     format!(
                         "kubectl create secret generic {name} -n {namespace} --from-env-file=FILE  # FILE has a KEY=VALUE line for each key"
                     )
-                } else {
+                } else if self.message.contains(c::SECRET_KEY_PHRASE) {
                     edit(
                         &format!("secret {name} -n {namespace}"),
-                        "add the missing key under stringData",
+                        "set the key under stringData",
                     )
+                } else {
+                    // The API server failed a read, or rejected the copy of the credentials.
+                    self.operator_logs()
                 }
             }
             "InvalidPassword" => edit(
@@ -346,7 +349,7 @@ impl Problem<'_> {
             ),
             "FeatureDisabled" => upgrade("--set features.kopiaUi.enabled=true", "allows the web UI"),
             "CredentialProjectionNotAllowed" if self.message.contains(c::PROJECTION_HELM_VALUE) => upgrade(
-                "--set features.credentialProjection.enabled=true",
+                &format!("--set {}=true", c::PROJECTION_HELM_VALUE),
                 "lets the operator copy repository credentials to tenants",
             ),
             "InvalidWork"
@@ -392,9 +395,10 @@ impl Problem<'_> {
             "NamespaceNotAllowed" | "RepositoryNotFound" => {
                 self.edit_settings("refer to an existing repository that this namespace may use")
             }
-            "CredentialProjectionNotAllowed" if self.message.contains(c::PROJECTION_ALLOWED_FIELD) => {
-                edit(&self.repository(), "set spec.credentialProjection.allowed")
-            }
+            "CredentialProjectionNotAllowed" if self.message.contains(c::PROJECTION_ALLOWED_FIELD) => edit(
+                &self.repository(),
+                &format!("set {}", c::PROJECTION_ALLOWED_FIELD),
+            ),
             "RepositoryReadOnly" => edit(
                 &self.repository(),
                 "set spec.mode to ReadWrite to allow backups and deletions",
@@ -448,10 +452,7 @@ impl Problem<'_> {
                 names::OP_LABEL,
                 names::OP_DELETE_BATCH
             ),
-            "NotReconciled" | "ListingFailed" | "QuotaUnknown" => format!(
-                "kubectl logs deployment/{DEPLOYMENT} -n {} --tail=100",
-                self.fixes.operator_namespace
-            ),
+            "NotReconciled" | "ListingFailed" | "QuotaUnknown" => self.operator_logs(),
             "QuotaExceeded" => format!("kubectl holdfast quota -n {namespace}  # shows how to free space"),
             "JobRefused"
             | "NoPlaceToRun"
@@ -502,13 +503,19 @@ impl Problem<'_> {
         format!("kubectl holdfast backup {}  # takes a new backup", self.policy())
     }
 
-    fn restore(&self, privileged: bool) -> String {
+    /// The command that restores the same source into a new PVC, with additional `flags`.
+    fn restore(&self, flags: &[&str]) -> String {
         let source = name(&self.object.data["spec"]["source"]["snapshotRef"]["name"]).map_or_else(
             || self.policy(),
             |name| format!("snapshot/{name} -n {}", self.namespace),
         );
-        let flag = if privileged { " --privileged" } else { "" };
-        format!("kubectl holdfast restore {source}{flag} --to NEW-PVC  # restores into a new PVC")
+        let arguments = [&[source.as_str()], flags].concat().join(" ");
+        format!("kubectl holdfast restore {arguments} --to NEW-PVC  # restores into a new PVC")
+    }
+
+    fn operator_logs(&self) -> String {
+        let namespace = self.fixes.operator_namespace;
+        format!("kubectl logs deployment/{DEPLOYMENT} -n {namespace} --tail=100")
     }
 
     fn scan(&self) -> String {
@@ -604,7 +611,8 @@ impl Problem<'_> {
         self.kind == "ClusterRepository" || self.repository_ref()["kind"] == "ClusterRepository"
     }
 
-    /// The repository reference of the object or of its policy, or null.
+    /// The reference to the reported object's repository, from the object or else from its SnapshotPolicy. JSON null
+    /// if neither has a reference.
     fn repository_ref(&self) -> &Value {
         let data = &self.object.data;
         let references = [
@@ -786,8 +794,13 @@ mod tests {
             ),
             (
                 "MissingCredentialsKey",
-                "Secret shop/keys has no key A.",
+                "Secret shop/keys has no valid value for key A.",
                 "kubectl edit secret keys -n shop ",
+            ),
+            (
+                "SecretUnusable",
+                "Secret shop/keys cannot be read: connection refused",
+                "kubectl logs deployment/",
             ),
             (
                 "Running",

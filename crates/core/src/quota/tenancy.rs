@@ -55,7 +55,8 @@ pub fn nearest_existing_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>
 
 /// The usage that `ancestor` inherits from its descendants that are not in `live`.
 ///
-/// Every admission request needs this value, so only the ancestor's descendants are visited.
+/// Every admission request needs this value, so only the ancestor's descendants are visited. For `tenant-root`,
+/// the descendants are all tenants.
 #[must_use]
 pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Usage {
     ledger
@@ -65,6 +66,12 @@ pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Us
         .fold(Usage::default(), |sum, namespace| {
             sum.plus(ledger.usage(namespace))
         })
+}
+
+/// The usage that counts against a namespace's quota: its own usage plus its [`inherited`] usage.
+#[must_use]
+pub fn charged(ledger: &Ledger, live: &BTreeSet<String>, namespace: &str) -> Usage {
+    ledger.usage(namespace).plus(inherited(ledger, live, namespace))
 }
 
 /// The usage of deleted namespaces.

@@ -5,7 +5,7 @@ use super::{BlockReason, Blocked, StartError, blocked, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::runtime::read::find;
-use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_MISSING_PHRASE};
+use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE};
 use holdfast_api::names;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
@@ -168,7 +168,8 @@ impl Credentials {
             .iter()
             .find(|k| data.get(**k).is_none_or(|v| v.0.is_empty()))
         {
-            let message = format!("Secret {source} has no key {key}, or its value is empty. Add it.");
+            let message =
+                format!("Secret {source} {SECRET_KEY_PHRASE} {key}. Add the key with a non-empty value.");
             return Err(blocked(BlockReason::MissingCredentialsKey, message));
         }
         self.version.extend(secret.metadata.resource_version);

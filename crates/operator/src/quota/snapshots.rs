@@ -271,9 +271,7 @@ impl SnapshotQuota for QuotaContext {
             };
             self.ledger.read(|ledger| {
                 if let LedgerState::Current(usage) = &mut state {
-                    *usage = ledger
-                        .usage(namespace)
-                        .plus(tenancy::inherited(ledger, &live, namespace));
+                    *usage = tenancy::charged(ledger, &live, namespace);
                 }
                 pending.runs.admit(
                     ledger,

@@ -111,7 +111,7 @@ fn protected_id(view: &SnapshotView) -> Option<&str> {
 
 /// The protected snapshot ID, if the delete Job could confuse that snapshot with a snapshot in the batch because both
 /// have the same source and start. `starts` holds the [`source_and_start`] of each Snapshot in the batch.
-/// The caller checks that `view` could belong to the batch's repository.
+/// Does not check which repository the Snapshot uses; callers must skip Snapshots of other repositories.
 fn confusable_id(starts: &HashSet<(Source, i64)>, view: &SnapshotView) -> Option<String> {
     let id = protected_id(view)?;
     starts.contains(&source_and_start(view)?).then(|| id.to_owned())

@@ -16,9 +16,7 @@ impl QuotaSource for QuotaContext {
         let live = self.cache.namespaces();
         let snapshots = self.snapshots.runs(namespace);
         let (usage, in_flight) = self.ledger.read(|ledger| {
-            let usage = ledger
-                .usage(namespace)
-                .plus(tenancy::inherited(ledger, &live, namespace));
+            let usage = tenancy::charged(ledger, &live, namespace);
             let mut runs = in_flight(ledger, reservations, namespace);
             runs.extend(snapshots.in_flight(ledger, namespace));
             (usage, runs)

@@ -3,7 +3,7 @@
 use super::bucket::Credentials;
 use super::reason::{ListingError, StoreReason};
 use crate::quota::QuotaContext;
-use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_MISSING_PHRASE};
+use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE};
 use holdfast_api::ledger::BackupStoreSpec;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
@@ -56,12 +56,21 @@ impl SecretRef<'_> {
 
     async fn get(&self, ctx: &QuotaContext) -> Result<Secret, ListingError> {
         let api: Api<Secret> = Api::namespaced(ctx.client.clone(), self.namespace);
-        match api.get_opt(self.name).await {
-            Ok(Some(secret)) => Ok(secret),
-            Ok(None) => Err(self.unusable(&format!("{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec"))),
-            Err(kube::Error::Api(status)) if status.code == 403 => Err(self.unusable(&format!("cannot be read: the operator {SECRET_FORBIDDEN_PHRASE} it; add it to the Helm value rbac.secrets"))),
-            Err(error) => Err(self.unusable(&format!("cannot be read: {error}"))),
-        }
+        api.get(self.name).await.map_err(|error| self.read_failed(&error))
+    }
+
+    fn read_failed(&self, error: &kube::Error) -> ListingError {
+        self.unusable(&match error {
+            kube::Error::Api(status) if status.code == 404 => {
+                format!("{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec")
+            }
+            kube::Error::Api(status) if status.code == 403 => format!(
+                "cannot be read: {}; the operator {SECRET_FORBIDDEN_PHRASE} the Secret until you add its name \
+                 to the Helm value rbac.secrets",
+                status.message.trim_end_matches('.')
+            ),
+            _ => format!("cannot be read: {error}; the listing will be retried"),
+        })
     }
 
     fn bytes(&self, secret: &Secret, key: &str) -> Result<Vec<u8>, ListingError> {
@@ -73,7 +82,7 @@ impl SecretRef<'_> {
             .filter(|value| !value.is_empty())
             .ok_or_else(|| {
                 self.unusable(&format!(
-                    "has no value for key {key}: add it or set another key in the BackupStore spec"
+                    "{SECRET_KEY_PHRASE} {key}: add the key or set another key in the BackupStore spec"
                 ))
             })
     }
@@ -82,6 +91,36 @@ impl SecretRef<'_> {
         let bytes = self.bytes(secret, key)?;
         String::from_utf8(bytes)
             .map(|text| text.trim().to_owned())
-            .map_err(|_| self.unusable(&format!("has a value for key {key} that is not valid UTF-8")))
+            .map_err(|_| self.unusable(&format!("{SECRET_KEY_PHRASE} {key}: the value must be UTF-8")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kube::core::Status;
+
+    #[test]
+    fn read_failure_has_only_the_phrase_for_its_cause() {
+        let secret = SecretRef {
+            namespace: "ops",
+            name: "keys",
+        };
+        for (code, expected) in [
+            (404, vec![SECRET_MISSING_PHRASE]),
+            (403, vec![SECRET_FORBIDDEN_PHRASE, "server cause"]),
+            (503, vec!["server cause"]),
+        ] {
+            let status = Status::failure("server cause", "Any").with_code(code);
+            let message = secret.read_failed(&kube::Error::Api(status.boxed())).message;
+            let mut found = vec![
+                SECRET_MISSING_PHRASE,
+                SECRET_FORBIDDEN_PHRASE,
+                SECRET_KEY_PHRASE,
+                "server cause",
+            ];
+            found.retain(|phrase| message.contains(phrase));
+            assert_eq!(found, expected, "{message}");
+        }
     }
 }
