@@ -60,16 +60,20 @@ impl SecretRef<'_> {
     }
 
     fn read_failed(&self, error: &kube::Error) -> ListingError {
-        self.unusable(&match error {
-            kube::Error::Api(status) if status.code == 404 => {
+        let transient = || format!("cannot be read: {error}; the listing will be retried");
+        let kube::Error::Api(status) = error else {
+            return self.unusable(&transient());
+        };
+        self.unusable(&match status.code {
+            404 => {
                 format!("{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec")
             }
-            kube::Error::Api(status) if status.code == 403 => format!(
+            403 => format!(
                 "cannot be read: {}; the operator {SECRET_FORBIDDEN_PHRASE} the Secret until you add its name \
                  to the Helm value rbac.secrets",
                 status.message.trim_end_matches('.')
             ),
-            _ => format!("cannot be read: {error}; the listing will be retried"),
+            _ => transient(),
         })
     }
 
