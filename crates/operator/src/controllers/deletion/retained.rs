@@ -54,9 +54,12 @@ impl Reconciler<'_> {
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.
     pub(super) async fn record_retained(&mut self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
-        let entries = plan.decisions.iter().filter_map(|d| self.entry(d)).collect();
-        let report = journal::record(self.ctx, entries).await?;
-        self.track_config_maps(&report).await?;
+        let mut report = self.write_entries(plan).await?;
+        let mut failed = report.failed.iter().filter_map(|uid| plan.decision(uid));
+        if failed.any(|decision| self.is_uninstalling(decision)) {
+            // An uninstall does not wait for a later reconcile, so a single transient error would lose the entries.
+            report = self.write_entries(plan).await?;
+        }
         if report.rejected.is_empty() && report.failed.is_empty() {
             return Ok(BTreeSet::new());
         }
@@ -66,6 +69,19 @@ impl Reconciler<'_> {
         let updates = blocked.iter().map(block).collect();
         self.write_statuses(updates).await?;
         Ok(blocked.iter().map(|view| view.uid().to_owned()).collect())
+    }
+
+    async fn write_entries(&mut self, plan: &Plan) -> Result<WriteReport, Error> {
+        let entries = plan.decisions.iter().filter_map(|d| self.entry(d)).collect();
+        let report = journal::record(self.ctx, entries).await?;
+        self.track_config_maps(&report).await?;
+        Ok(report)
+    }
+
+    /// Whether the Snapshot CRD or the operator's namespace is being deleted.
+    fn is_uninstalling(&self, decision: &Decision) -> bool {
+        decision.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway)
+            || self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live
     }
 
     fn entry(&self, decision: &Decision) -> Option<NewEntry> {
@@ -115,15 +131,13 @@ impl Reconciler<'_> {
         plan: &Plan,
         report: &WriteReport,
     ) -> Result<Vec<Arc<SnapshotView>>, Error> {
-        let namespace_gone = self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live;
         let mut blocked = Vec::new();
         let mut gaps: BTreeMap<String, Vec<(Arc<SnapshotView>, bool)>> = BTreeMap::new();
         for uid in report.rejected.union(&report.failed) {
             let (Some(view), Some(decision)) = (self.observed.views.get(uid), plan.decision(uid)) else {
                 continue;
             };
-            let uninstalling =
-                namespace_gone || decision.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway);
+            let uninstalling = self.is_uninstalling(decision);
             let deleted = view.metadata.deletion_timestamp.as_ref();
             let timed_out = deleted.is_some_and(|t| self.now.duration_since(t.0) >= RETRY_PERIOD);
             if !(report.rejected.contains(uid) || timed_out || uninstalling) {

@@ -225,6 +225,16 @@ fn sweep(scenario: &Scenario, sample: Option<usize>, tally: &Tally) {
     );
 }
 
+/// The sampled sweep skips most failed writes, and an uninstall has no later reconcile to repair them.
+#[test]
+fn uninstall_survives_every_failed_write() {
+    let scenarios = scenarios::all();
+    let scenario = scenarios.iter().find(|s| s.name == "CRDs deleted").unwrap();
+    let tally = Tally::default();
+    sweep(scenario, None, &tally);
+    assert_eq!(tally.failures.into_inner().unwrap(), Vec::<String>::new());
+}
+
 #[test]
 fn crash_after_any_request_converges_to_same_state() {
     let begin = Wall::now();
