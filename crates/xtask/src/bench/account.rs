@@ -280,7 +280,9 @@ impl Bench<'_> {
         let mut report = self.report(
             "steady state",
             "Writes are counted by the API server. Webhook latency is measured inside the operator while Backups \
-             change. Conflicts are 409 responses to creating Pods and Secrets while usage changes every second.",
+             change, and again with real-time priority, so that the load generator cannot preempt the operator. \
+             A p99 is the upper bound of a histogram bucket. Conflicts are 409 responses to creating Pods and \
+             Secrets while usage changes every second.",
         );
         let runs = self.harness.runs as i64;
         for run in 1..=runs {
@@ -302,6 +304,11 @@ impl Bench<'_> {
             report.sample("Webhook latency, mean", "ms", latency.mean);
             report
                 .sample("Webhook latency, p99", "ms", latency.p99)
+                .goal(Goal::AtMost(limits.admission_p99_millis));
+            let measurement = load::measure_admission(cluster, operator, REQUESTS);
+            let latency = operator.without_preemption(measurement).await?;
+            report
+                .sample("Webhook latency without preemption, p99", "ms", latency.p99)
                 .goal(Goal::AtMost(limits.admission_p99_millis));
             let conflicts = load::measure_conflicts(cluster, usage, CONFLICT_TIME, run).await?;
             report

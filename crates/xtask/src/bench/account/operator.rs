@@ -1,6 +1,7 @@
 //! Runs the operator as a child process for the quota benchmark, and reads its memory use and metrics.
 
 use crate::bench::measure;
+use crate::sh;
 use anyhow::{Context as _, Result, bail};
 use holdfast_api::names;
 use http::Request;
@@ -75,6 +76,24 @@ impl Operator {
     pub fn peak_mebibytes(&self) -> Result<f64> {
         self.is_alive()?;
         measure::peak_mebibytes(self.pid)
+    }
+
+    /// Runs `work` while the operator has real-time priority, so that no ordinary process preempts the operator.
+    /// Fails if `chrt` is missing or may not change the scheduling policy.
+    pub async fn without_preemption<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.set_scheduling("--rr", "1")?;
+        let result = work.await;
+        self.set_scheduling("--other", "0")?;
+        result
+    }
+
+    fn set_scheduling(&self, policy: &str, priority: &str) -> Result<()> {
+        let arguments = ["--all-tasks", policy, "--pid", priority, &self.pid.to_string()];
+        sh::run(
+            "set the operator's scheduling policy",
+            &mut sh::cmd("chrt", arguments),
+        )
+        .map(drop)
     }
 
     /// Scrapes the metrics.
