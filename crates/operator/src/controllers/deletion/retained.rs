@@ -54,11 +54,13 @@ impl Reconciler<'_> {
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.
     pub(super) async fn record_retained(&mut self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
-        let mut report = self.write_entries(plan).await?;
-        let mut failed = report.failed.iter().filter_map(|uid| plan.decision(uid));
-        if failed.any(|decision| self.is_uninstalling(decision)) {
+        let mut report = self.write_entries(&Vec::from_iter(&plan.decisions)).await?;
+        let failed = Vec::from_iter(plan.decisions.iter().filter(|d| report.failed.contains(&d.uid)));
+        if failed.iter().any(|decision| self.is_uninstalling(decision)) {
             // An uninstall does not wait for a later reconcile, so a single transient error would lose the entries.
-            report = self.write_entries(plan).await?;
+            let retried = self.write_entries(&failed).await?;
+            report.failed = retried.failed;
+            report.rejected.extend(retried.rejected);
         }
         if report.rejected.is_empty() && report.failed.is_empty() {
             return Ok(BTreeSet::new());
@@ -71,8 +73,8 @@ impl Reconciler<'_> {
         Ok(blocked.iter().map(|view| view.uid().to_owned()).collect())
     }
 
-    async fn write_entries(&mut self, plan: &Plan) -> Result<WriteReport, Error> {
-        let entries = plan.decisions.iter().filter_map(|d| self.entry(d)).collect();
+    async fn write_entries(&mut self, decisions: &[&Decision]) -> Result<WriteReport, Error> {
+        let entries = decisions.iter().filter_map(|d| self.entry(d)).collect();
         let report = journal::record(self.ctx, entries).await?;
         self.track_config_maps(&report).await?;
         Ok(report)

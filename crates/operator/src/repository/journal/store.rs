@@ -180,9 +180,9 @@ fn split(map: Option<&ConfigMap>, entries: BTreeMap<String, Entry>) -> Result<Sp
     for (key, entry) in entries {
         let before = existing(&key);
         let known = before.map(|text| Entry::parse(text));
-        // Another object's settings for the same snapshot still apply.
+        // The stored entry may include another object's settings for the same snapshot, even if this object wrote
+        // the entry, so a write never relaxes an entry.
         let merged = match &known {
-            Some(known) if known.snapshot_uid == entry.snapshot_uid => entry.clone(),
             Some(known) => known.clone().merge(entry.clone()),
             None => entry.clone(),
         };
@@ -288,10 +288,9 @@ mod tests {
             (both.policy, both.pinned, both.snapshot_uid.as_str()),
             (DeletionPolicy::Retain, true, "second")
         );
-        // The same object may relax its own entry.
-        let existing = map([(key.clone(), serde_json::to_string(&entry("second", 1)).unwrap())].into());
-        let (writes, _) = split(Some(&existing), [(key.clone(), loose)].into()).unwrap();
-        assert_eq!(Entry::parse(&writes[&key]).policy, DeletionPolicy::Delete);
+        // Repeating the write, as after a lost response, keeps the first object's settings.
+        let repeated = split(Some(&map(writes)), [(key, loose)].into()).unwrap();
+        assert_eq!(repeated, Split::default());
     }
 
     #[test]
