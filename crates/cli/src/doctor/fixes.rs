@@ -289,9 +289,10 @@ impl Problem<'_> {
             "MissingCredentialsSecret" | "MissingCredentialsKey" | "SecretUnusable" => {
                 let (namespace, name) = self.mentioned("Secret ");
                 if self.message.contains(c::SECRET_FORBIDDEN_PHRASE) {
+                    let entry = format!(r#"{{"namespace":"{namespace}","names":["{name}"]}}"#);
                     upgrade(
-                        "--set 'rbac.secrets={NAMES}'",
-                        "add this Secret to the current list",
+                        &format!("--set-json 'rbac.secrets=[ENTRIES,{entry}]'"),
+                        "ENTRIES are the current entries, from helm get values",
                     )
                 } else if self.message.contains(c::SECRET_MISSING_PHRASE) {
                     format!(
@@ -796,6 +797,12 @@ mod tests {
                 "MissingCredentialsKey",
                 "Secret shop/keys has no valid value for key A.",
                 "kubectl edit secret keys -n shop ",
+            ),
+            (
+                "MissingCredentialsSecret",
+                "The operator may not read Secret shop/keys: forbidden.",
+                "helm upgrade holdfast CHART -n ops --reuse-values --set-json \
+                 'rbac.secrets=[ENTRIES,{\"namespace\":\"shop\",\"names\":[\"keys\"]}]' ",
             ),
             (
                 "SecretUnusable",

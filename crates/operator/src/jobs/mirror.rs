@@ -66,6 +66,7 @@ pub(super) async fn apply(ctx: &Context, mover: &Mover) -> Result<(), StartError
     }
     match written.map_err(Error::from) {
         Err(error) if error.is_rejection() => {
+            tracing::warn!(namespace, name, %error, "cannot copy the repository credentials");
             let message = format!(
                 "Cannot copy the repository credentials to Secret {namespace}/{name}: {error}. If the Helm value \
                  rbac.secrets is set, move the repository's Secrets to namespace {namespace}."

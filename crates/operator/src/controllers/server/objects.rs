@@ -70,8 +70,9 @@ impl<'a> Ui<'a> {
         let existing = match find::<Secret>(&self.ctx.api(self.namespace), &name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => {
                 let message = format!(
-                    "The operator {SECRET_FORBIDDEN_PHRASE} Secret {name}. Add it to the Helm value \
-                     rbac.secrets."
+                    "The operator {SECRET_FORBIDDEN_PHRASE} Secret {}/{name}. Add it to the Helm value \
+                     rbac.secrets.",
+                    self.namespace
                 );
                 return Err(blocked("MissingCredentialsSecret", message));
             }
