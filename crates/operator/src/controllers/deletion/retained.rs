@@ -54,14 +54,9 @@ impl Reconciler<'_> {
 
     /// Writes the journal entries. Returns the UIDs of the Snapshots that must keep their finalizer for now.
     pub(super) async fn record_retained(&mut self, plan: &Plan) -> Result<BTreeSet<String>, Error> {
-        let mut report = self.write_entries(&Vec::from_iter(&plan.decisions)).await?;
-        let failed = Vec::from_iter(plan.decisions.iter().filter(|d| report.failed.contains(&d.uid)));
-        if failed.iter().any(|decision| self.is_uninstalling(decision)) {
-            // An uninstall does not wait for a later reconcile, so a single transient error would lose the entries.
-            let retried = self.write_entries(&failed).await?;
-            report.failed = retried.failed;
-            report.rejected.extend(retried.rejected);
-        }
+        let entries = plan.decisions.iter().filter_map(|d| self.entry(d)).collect();
+        let report = journal::record(self.ctx, entries).await?;
+        self.track_config_maps(&report).await?;
         if report.rejected.is_empty() && report.failed.is_empty() {
             return Ok(BTreeSet::new());
         }
@@ -71,19 +66,6 @@ impl Reconciler<'_> {
         let updates = blocked.iter().map(block).collect();
         self.write_statuses(updates).await?;
         Ok(blocked.iter().map(|view| view.uid().to_owned()).collect())
-    }
-
-    async fn write_entries(&mut self, decisions: &[&Decision]) -> Result<WriteReport, Error> {
-        let entries = decisions.iter().filter_map(|d| self.entry(d)).collect();
-        let report = journal::record(self.ctx, entries).await?;
-        self.track_config_maps(&report).await?;
-        Ok(report)
-    }
-
-    /// Whether the Snapshot CRD or the operator's namespace is being deleted.
-    fn is_uninstalling(&self, decision: &Decision) -> bool {
-        decision.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway)
-            || self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live
     }
 
     fn entry(&self, decision: &Decision) -> Option<NewEntry> {
@@ -133,13 +115,15 @@ impl Reconciler<'_> {
         plan: &Plan,
         report: &WriteReport,
     ) -> Result<Vec<Arc<SnapshotView>>, Error> {
+        let namespace_gone = self.ctx.cache.namespace(&self.ctx.settings.namespace) != CachedNamespace::Live;
         let mut blocked = Vec::new();
         let mut gaps: BTreeMap<String, Vec<(Arc<SnapshotView>, bool)>> = BTreeMap::new();
         for uid in report.rejected.union(&report.failed) {
             let (Some(view), Some(decision)) = (self.observed.views.get(uid), plan.decision(uid)) else {
                 continue;
             };
-            let uninstalling = self.is_uninstalling(decision);
+            let uninstalling =
+                namespace_gone || decision.verdict == Verdict::Orphan(OrphanReason::ApiGoingAway);
             let deleted = view.metadata.deletion_timestamp.as_ref();
             let timed_out = deleted.is_some_and(|t| self.now.duration_since(t.0) >= RETRY_PERIOD);
             if !(report.rejected.contains(uid) || timed_out || uninstalling) {

@@ -19,8 +19,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Data per ConfigMap. Leaves room below 1 MiB for metadata and for adding `missingSince` to every entry.
 const MAX_BYTES: usize = 800 << 10;
 const MAX_MAPS_PER_SHARD: usize = 64;
-/// Retries when a ConfigMap is created or deleted concurrently.
-const CONFLICT_RETRIES: usize = 2;
+/// Immediate retries after a conflict or a transient error. An uninstall removes the finalizers without waiting for
+/// a later reconcile, so a single failed request must not lose the entries.
+const RETRIES: usize = 2;
 
 /// An entry to write.
 pub struct NewEntry {
@@ -81,10 +82,11 @@ pub async fn record(ctx: &Context, entries: Vec<NewEntry>) -> Result<WriteReport
         new.entry.merge_into(&mut shard.entries, &key);
     }
     let write = |(name, shard): (String, Shard)| async move {
-        let mut retries = 0..CONFLICT_RETRIES;
+        let mut retries = 0..RETRIES;
         loop {
             match write_shard(ctx, &name, &shard).await {
-                Err(Error::Conflict) if retries.next().is_some() => {}
+                Err(error @ (Error::Conflict | Error::Api(_)))
+                    if !error.is_rejection() && retries.next().is_some() => {}
                 result => return (shard.unique_id, shard.uids, result),
             }
         }
