@@ -10,21 +10,34 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 /// Job, so `kubectl holdfast doctor` relies on this prefix.
 pub const WAITING_FOR_JOB_PREFIX: &str = "Waiting for Job";
 
-// One reason can have several causes. The operator builds its messages from these phrases, and
-// `kubectl holdfast doctor` matches these substrings to choose a remedy.
+// One reason can have several causes, so `kubectl holdfast doctor` searches the condition message for the following
+// text to choose a remedy.
 
-/// Substring of a `MissingCredentialsSecret` or `SecretUnusable` message if the Secret must be created.
+/// Text in a `MissingCredentialsSecret` or `SecretUnusable` message when the Secret does not exist. `doctor`
+/// suggests creating the Secret.
 pub const SECRET_MISSING_PHRASE: &str = "does not exist";
-/// Substring of a `MissingCredentialsSecret`, `MissingCredentialsKey` or `SecretUnusable` message if a key of the
-/// Secret must be added or corrected.
+/// Text in a `MissingCredentialsKey` or `SecretUnusable` message when a key of the Secret is missing, empty or
+/// invalid. `doctor` suggests setting the key.
 pub const SECRET_KEY_PHRASE: &str = "has no valid value for key";
-/// Substring of a `MissingCredentialsSecret` or `SecretUnusable` message if RBAC denies the operator access to the
-/// Secret.
+/// Text in a [`secret_forbidden`] message. `doctor` suggests extending the Helm value `rbac.secrets`.
 pub const SECRET_FORBIDDEN_PHRASE: &str = "may not read";
-/// Substring of a `CredentialProjectionNotAllowed` message if this Helm value must be set.
+/// Text in a `CredentialProjectionNotAllowed` message when this Helm value is false. `doctor` suggests enabling the
+/// Helm value.
 pub const PROJECTION_HELM_VALUE: &str = "features.credentialProjection.enabled";
-/// Substring of a `CredentialProjectionNotAllowed` message if this ClusterRepository field must be set.
+/// Text in a `CredentialProjectionNotAllowed` message when this ClusterRepository field is false. `doctor` suggests
+/// enabling the field.
 pub const PROJECTION_ALLOWED_FIELD: &str = "spec.credentialProjection.allowed";
+
+/// Returns the condition message for a Secret that the operator cannot read because the API server responded with
+/// 403 Forbidden. `cause` is the message of that response.
+#[must_use]
+pub fn secret_forbidden(namespace: &str, name: &str, cause: &str) -> String {
+    format!(
+        "The operator {SECRET_FORBIDDEN_PHRASE} Secret {namespace}/{name}: {}. Add the Secret's name to the Helm \
+         value rbac.secrets.",
+        cause.trim_end_matches('.')
+    )
+}
 
 /// kstatus: the object has reached its desired state.
 pub const READY: &str = "Ready";

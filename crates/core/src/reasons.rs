@@ -249,7 +249,7 @@ reasons! {
             needs an administrator's approval.",
         Suspended: "`spec.suspend` is set, so the BackupStore's bucket is not listed.",
         BadSpec: "The BackupStore's spec is invalid; the condition message has the error.",
-        SecretUnusable: "The Secret with the credentials or certificates is missing or lacks a required key.",
+        SecretUnusable: "The Secret with the credentials or certificates is missing, cannot be read or lacks a required key.",
         ListingFailed: "Listing the BackupStore's bucket failed, and the partial results were discarded. \
             The operator retries.",
     }

@@ -281,10 +281,10 @@ impl Problem<'_> {
             "NoPolicy" | "NotInPolicy" | "MadeAgainAfterPrune" | c::VANISHED | c::OWN_RETENTION => {
                 self.backup()
             }
-            "InvalidSpec" if self.kind == "Restore" => self.restore(&[]),
+            "InvalidSpec" if self.kind == "Restore" => self.restore(false),
             "TargetExists" | "TargetNotEmpty" | "TargetIsRepository" | "TargetNotFound"
-            | "PopulateHijacked" => self.restore(&[]),
-            "NotAllSet" => self.restore(&["--privileged"]),
+            | "PopulateHijacked" => self.restore(false),
+            "NotAllSet" => self.restore(true),
 
             "MissingCredentialsSecret" | "MissingCredentialsKey" | "SecretUnusable" => {
                 let (namespace, name) = self.mentioned("Secret ");
@@ -504,14 +504,14 @@ impl Problem<'_> {
         format!("kubectl holdfast backup {}  # takes a new backup", self.policy())
     }
 
-    /// The command that restores the same source into a new PVC, with additional `flags`.
-    fn restore(&self, flags: &[&str]) -> String {
+    /// The command that restores the same source into a new PVC.
+    fn restore(&self, privileged: bool) -> String {
         let source = name(&self.object.data["spec"]["source"]["snapshotRef"]["name"]).map_or_else(
             || self.policy(),
             |name| format!("snapshot/{name} -n {}", self.namespace),
         );
-        let arguments = [&[source.as_str()], flags].concat().join(" ");
-        format!("kubectl holdfast restore {arguments} --to NEW-PVC  # restores into a new PVC")
+        let flag = if privileged { " --privileged" } else { "" };
+        format!("kubectl holdfast restore {source}{flag} --to NEW-PVC  # restores into a new PVC")
     }
 
     fn operator_logs(&self) -> String {
@@ -612,8 +612,8 @@ impl Problem<'_> {
         self.kind == "ClusterRepository" || self.repository_ref()["kind"] == "ClusterRepository"
     }
 
-    /// The reference to the reported object's repository, from the object or else from its SnapshotPolicy. JSON null
-    /// if neither has a reference.
+    /// Returns the repository reference in the object's status or spec, falling back to its SnapshotPolicy. Returns
+    /// JSON null if there is none.
     fn repository_ref(&self) -> &Value {
         let data = &self.object.data;
         let references = [

@@ -5,7 +5,7 @@ use super::{BlockReason, Blocked, StartError, blocked, projection};
 use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::runtime::read::find;
-use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE};
+use holdfast_api::conditions::{SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE, secret_forbidden};
 use holdfast_api::names;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
@@ -144,7 +144,8 @@ impl Credentials {
         name: &str,
         required: &[&str],
     ) -> Result<BTreeMap<String, ByteString>, StartError> {
-        let source = format!("{}/{name}", api.namespace().unwrap_or_default());
+        let namespace = api.namespace().unwrap_or_default();
+        let source = format!("{namespace}/{name}");
         let missing = |message| Err(blocked(BlockReason::MissingCredentialsSecret, message));
         let secret = match find(api, name).await {
             Ok(Some(secret)) => secret,
@@ -155,11 +156,7 @@ impl Credentials {
                 ));
             }
             Err(kube::Error::Api(status)) if status.code == 403 => {
-                let cause = status.message.trim_end_matches('.');
-                return missing(format!(
-                    "The operator {SECRET_FORBIDDEN_PHRASE} Secret {source}: {cause}. Check the Helm value \
-                     rbac.secrets."
-                ));
+                return missing(secret_forbidden(namespace, name, &status.message));
             }
             Err(error) => return Err(error.into()),
         };

@@ -10,7 +10,7 @@ use crate::jobs::server::PORT;
 use crate::jobs::{Owner, blocked, job_name, short_hash};
 use crate::runtime::read::find;
 use crate::runtime::write::{Namespaced, WriteError};
-use holdfast_api::conditions::SECRET_FORBIDDEN_PHRASE;
+use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
 use holdfast_api::server::{LoginSecretRef, Server, ServerStatus};
 use holdfast_api::shared::LocalRef;
@@ -69,11 +69,7 @@ impl<'a> Ui<'a> {
         let name = self.secret_name();
         let existing = match find::<Secret>(&self.ctx.api(self.namespace), &name).await {
             Err(kube::Error::Api(status)) if status.code == 403 => {
-                let message = format!(
-                    "The operator {SECRET_FORBIDDEN_PHRASE} Secret {}/{name}. Add it to the Helm value \
-                     rbac.secrets.",
-                    self.namespace
-                );
+                let message = secret_forbidden(self.namespace, &name, &status.message);
                 return Err(blocked("MissingCredentialsSecret", message));
             }
             found => found?,

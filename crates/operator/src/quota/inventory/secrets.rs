@@ -3,7 +3,7 @@
 use super::bucket::Credentials;
 use super::reason::{ListingError, StoreReason};
 use crate::quota::QuotaContext;
-use holdfast_api::conditions::{SECRET_FORBIDDEN_PHRASE, SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE};
+use holdfast_api::conditions::{SECRET_KEY_PHRASE, SECRET_MISSING_PHRASE, secret_forbidden};
 use holdfast_api::ledger::BackupStoreSpec;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
@@ -60,21 +60,18 @@ impl SecretRef<'_> {
     }
 
     fn read_failed(&self, error: &kube::Error) -> ListingError {
-        let transient = || format!("cannot be read: {error}; the listing will be retried");
-        let kube::Error::Api(status) = error else {
-            return self.unusable(&transient());
-        };
-        self.unusable(&match status.code {
-            404 => {
-                format!("{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec")
+        if let kube::Error::Api(status) = error {
+            if status.code == 404 {
+                return self.unusable(&format!(
+                    "{SECRET_MISSING_PHRASE}: create it or fix its name in the BackupStore spec"
+                ));
             }
-            403 => format!(
-                "cannot be read: {}; the operator {SECRET_FORBIDDEN_PHRASE} the Secret until you add its name \
-                 to the Helm value rbac.secrets",
-                status.message.trim_end_matches('.')
-            ),
-            _ => transient(),
-        })
+            if status.code == 403 {
+                let message = secret_forbidden(self.namespace, self.name, &status.message);
+                return ListingError::new(StoreReason::SecretUnusable, message);
+            }
+        }
+        self.unusable(&format!("cannot be read: {error}; the listing will be retried"))
     }
 
     fn bytes(&self, secret: &Secret, key: &str) -> Result<Vec<u8>, ListingError> {
@@ -102,6 +99,7 @@ impl SecretRef<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_api::conditions::SECRET_FORBIDDEN_PHRASE;
     use kube::core::Status;
 
     #[test]
