@@ -55,8 +55,8 @@ pub fn nearest_existing_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>
 
 /// The usage that `ancestor` inherits from its descendants that are not in `live`.
 ///
-/// Every admission request needs this value, so only the ancestor's descendants are visited. For `tenant-root`,
-/// the descendants are all tenants.
+/// The quota webhook calls this function for every request, so the function scans only the namespaces below
+/// `ancestor`. For `tenant-root`, that is every tenant namespace.
 #[must_use]
 pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Usage {
     ledger
@@ -68,7 +68,8 @@ pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Us
         })
 }
 
-/// The usage that counts against a namespace's quota: its own usage plus its [`inherited`] usage.
+/// The usage that counts against a namespace's quota: the namespace's own backup usage plus the usage of its
+/// deleted child tenants.
 #[must_use]
 pub fn charged(ledger: &Ledger, live: &BTreeSet<String>, namespace: &str) -> Usage {
     ledger.usage(namespace).plus(inherited(ledger, live, namespace))

@@ -79,7 +79,7 @@ impl Operator {
     }
 
     /// Runs `work` while the operator has real-time priority, so that no ordinary process preempts the operator.
-    /// Fails if `chrt` is missing or may not change the scheduling policy.
+    /// Fails if `chrt` is not installed or the benchmark lacks CAP_SYS_NICE.
     pub async fn without_preemption<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         self.set_scheduling("--rr", "1")?;
         let result = work.await;
