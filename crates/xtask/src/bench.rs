@@ -45,9 +45,11 @@ pub struct Args {
 }
 
 impl Args {
-    /// Selects every benchmark at full size, without changing the recorded results.
-    pub fn everything() -> Self {
-        Self::parse_from(["bench", "--no-record"])
+    /// Selects the parts whose name contains one of `filters`, or every part if `filters` is empty. The parts run at
+    /// full size and do not change the recorded results.
+    pub fn unrecorded(filters: &[String]) -> Self {
+        let parts = filters.iter().flat_map(|filter| ["--part", filter]);
+        Self::parse_from(["bench", "--no-record"].into_iter().chain(parts))
     }
 }
 

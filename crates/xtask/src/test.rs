@@ -39,7 +39,7 @@ pub struct Args {
     /// Run only these stages, from any tier, and the stages they depend on.
     #[arg(long, value_name = "STAGE", value_delimiter = ',', value_parser = PossibleValuesParser::new(STAGES.iter().map(|stage| stage.name)))]
     only: Vec<String>,
-    /// Run only tests whose name contains one of these strings, such as `restore::`.
+    /// Run only tests and benchmarks whose name contains one of these strings, such as `restore::` or `fleet/`.
     #[arg(requires = "only")]
     filter: Vec<String>,
     /// Reuse the test cluster if it is running, and leave it running.

@@ -465,9 +465,9 @@ fn run_drill(name: &str, drill: &Drill) -> Outcome {
 }
 
 /// A goal that is out of reach is listed as skipped, so that the stage still detects regressions.
-fn bench(_: &Context) -> Result<Outcome> {
+fn bench(context: &Context) -> Result<Outcome> {
     let mut outcome = Outcome::of("bench", Ok(()));
-    for miss in bench::check_for_regressions(&bench::Args::everything())? {
+    for miss in bench::check_for_regressions(&bench::Args::unrecorded(&context.args.filter))? {
         let reason = "goal missed, as explained in docs/benchmarks.md";
         outcome.0.extend(Outcome::skip(&miss, reason).0);
     }
