@@ -68,8 +68,8 @@ pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Us
         })
 }
 
-/// The usage that counts against a namespace's quota: the namespace's own backup usage plus the usage of its
-/// deleted child tenants.
+/// The usage that counts against a namespace's quota: the namespace's own backup usage plus the usage of each
+/// deleted tenant whose nearest existing ancestor is this namespace.
 #[must_use]
 pub fn charged(ledger: &Ledger, live: &BTreeSet<String>, namespace: &str) -> Usage {
     ledger.usage(namespace).plus(inherited(ledger, live, namespace))

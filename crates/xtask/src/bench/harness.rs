@@ -135,7 +135,7 @@ impl Harness {
         let problems = self.problems.into_inner();
         ensure!(
             self.args.part.is_empty() || self.any_selected.get(),
-            "--part matches nothing; docs/benchmarks.md lists the parts"
+            "no benchmark part matches the filter; use a part name from docs/benchmarks.md"
         );
         ensure!(problems.is_empty(), "{}", problems.join("\n"));
         Ok(self.documented.into_inner())
