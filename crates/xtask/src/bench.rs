@@ -45,8 +45,8 @@ pub struct Args {
 }
 
 impl Args {
-    /// Selects the parts whose name contains one of `filters`, or every part if `filters` is empty. The parts run at
-    /// full size and do not change the recorded results.
+    /// Selects the benchmarks whose name, such as `fleet/scale`, contains one of `filters`, or every benchmark if
+    /// `filters` is empty. The benchmarks run at full size and do not change the recorded results.
     pub fn unrecorded(filters: &[String]) -> Self {
         let parts = filters.iter().flat_map(|filter| ["--part", filter]);
         Self::parse_from(["bench", "--no-record"].into_iter().chain(parts))

@@ -55,8 +55,8 @@ pub fn nearest_existing_ancestor<'a>(namespace: &'a str, live: &BTreeSet<String>
 
 /// The usage that `ancestor` inherits from its descendants that are not in `live`.
 ///
-/// The quota webhook calls this function for every request, so the function scans only the namespaces below
-/// `ancestor`. For `tenant-root`, that is every tenant namespace.
+/// The quota webhook calls this function for every request, so the function scans only the namespaces of the Cozystack
+/// Tenants nested under `ancestor`. Every Tenant is nested under `tenant-root`.
 #[must_use]
 pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Usage {
     ledger
@@ -69,7 +69,7 @@ pub fn inherited(ledger: &Ledger, live: &BTreeSet<String>, ancestor: &str) -> Us
 }
 
 /// The usage that counts against a namespace's quota: the namespace's own backup usage plus the usage of each
-/// deleted tenant whose nearest existing ancestor is this namespace.
+/// deleted Cozystack Tenant whose nearest existing ancestor is this namespace.
 #[must_use]
 pub fn charged(ledger: &Ledger, live: &BTreeSet<String>, namespace: &str) -> Usage {
     ledger.usage(namespace).plus(inherited(ledger, live, namespace))

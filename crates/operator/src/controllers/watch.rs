@@ -102,8 +102,8 @@ impl Feed {
 }
 
 /// Polls `events` in a separate task, so that the API server prepares the next page of a list while this page is being
-/// cached. The task ends when the receiver is dropped. The task retries a failed watch with its own backoff.
-/// Sleeping in the receiver does not slow the retries.
+/// cached. The task ends when the receiver is dropped. The task retries a failed watch with backoff, regardless of
+/// how often the caller reads from the channel.
 fn read_ahead<T: Send + 'static>(mut events: BoxStream<'static, T>) -> mpsc::Receiver<T> {
     const PAGE_SIZE: usize = 500;
     let (sender, receiver) = mpsc::channel(PAGE_SIZE);
