@@ -15,7 +15,8 @@ const INTRODUCTION: &str = "# Benchmarks
 
 These results come from `cargo xtask bench`, with release builds. The control plane, the operator, the Jobs and the
 benchmark share one machine, and etcd does not sync to disk, so the ratios carry over to other clusters better than
-the times. The goals are in `dev/bench-limits.json`, and every sample is in `dev/bench-results.json`.
+the times. The sections were recorded on CPUs of different speeds, so compare times only within a section. The goals
+are in `dev/bench-limits.json`, and every sample is in `dev/bench-results.json`.
 ";
 
 /// Returns the page, and the plot if `fleet/scale` is recorded.
