@@ -13,12 +13,15 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::LogParams;
 
-use super::TIMEOUT;
 use super::audit::{self, Recording};
 use super::harness::Harness;
 use super::report::Report;
+use super::{TIMEOUT, measure};
 use crate::cluster::{ClusterGuard, Running};
 use crate::{deploy, sh};
+
+/// The highest CPU use of an idle operator, as a percentage of one core.
+const IDLE_CPU_PERCENT: u64 = 10;
 
 /// A cluster with one operator replica. Dropping it deletes the cluster.
 pub struct Installation<'a> {
@@ -118,16 +121,25 @@ impl<'a> Installation<'a> {
             cached >= snapshots,
             "the operator cached {cached} of {snapshots} Snapshots"
         );
+        let pid = leader
+            .process
+            .context("cannot find the operator's process")?
+            .try_into()?;
+        // After the sync, the operator reconciles every object and can go for seconds without a request.
+        until_every(Duration::ZERO, "the first reconciles to end", TIMEOUT, || async {
+            Ok(match measure::cpu_percent(pid).await? {
+                ..=IDLE_CPU_PERCENT => Poll::Ready(()),
+                percent => Poll::Pending(format!("the operator uses {percent}% of a core")),
+            })
+        })
+        .await?;
         recording.until_quiet().await?;
         let first = recording
             .requests()?
             .first()
             .context("the audit log has no request of the operator")?;
         Ok(Operator {
-            pid: leader
-                .process
-                .context("cannot find the operator's process")?
-                .try_into()?,
+            pid,
             start_seconds: synced
                 .duration_since(first.request_received_timestamp)
                 .as_secs_f64(),

@@ -1,6 +1,6 @@
-//! Measures the memory of a process and the duration of a LIST request without client-side decoding.
+//! Measures the memory and CPU use of a process, and the duration of a LIST request without client-side decoding.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use futures::AsyncBufReadExt as _;
@@ -24,6 +24,29 @@ pub fn proc_mebibytes(file: &str, key: &str) -> Result<f64> {
         .trim()
         .parse::<f64>()?
         / 1024.0)
+}
+
+/// The percentage of one core that a process uses during the next second.
+pub async fn cpu_percent(pid: u32) -> Result<u64> {
+    let read = || {
+        let file = format!("/proc/{pid}/stat");
+        let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {file}"))?;
+        cpu_ticks(&text).with_context(|| format!("cannot parse {file}: {text}"))
+    };
+    let before = read()?;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    Ok(read()? - before)
+}
+
+/// The sum of `utime` and `stime` in a line of proc_pid_stat(5), in hundredths of a second.
+fn cpu_ticks(stat: &str) -> Option<u64> {
+    // The command name is in parentheses and may contain spaces.
+    let fields = stat.rsplit_once(')')?.1.split_whitespace();
+    fields
+        .skip(11)
+        .take(2)
+        .map(|ticks| ticks.parse::<u64>().ok())
+        .sum()
 }
 
 /// The cost of reading a whole collection.
@@ -65,4 +88,15 @@ fn continue_token(page: &[u8]) -> Result<String> {
         .rsplit_once(r#""continue":""#)
         .with_context(|| format!("the list does not end with its metadata: {tail}"))?;
     Ok(rest.split('"').next().unwrap_or_default().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpu_ticks_add_user_and_system_time() {
+        let stat = "42 (a) b) S 1 42 42 0 -1 4194560 900 8 3 1 250 17 4 5 20 0 6 0 1000";
+        assert_eq!(cpu_ticks(stat), Some(267));
+    }
 }

@@ -42,8 +42,10 @@ policy and schedule, in 20 namespaces with one Restic repository each. Every run
 - **Start** lasts from the operator's first request until its cache is synced. The **raw LIST** reads the same \
 Snapshots in pages of 500 and discards the bytes.
 - **Delete** lasts until the object is gone, and includes the 10-second batching window and a real Job. The Snapshot \
-has real data, and shares its namespace and repository with a twentieth of the fleet. The repository scan that \
-follows ten minutes later is cancelled, because the copies have no data.
+has real data, and shares its namespace and repository with a twentieth of the fleet. The deletion starts when the \
+operator is idle. After the sync, the operator first reconciles every object, which takes about 20 seconds at 100,000 \
+Snapshots and delays a deletion by several seconds. The repository scan that follows ten minutes later is cancelled, \
+because the copies have no data.
 - The **relist** is forced by closing the operator's connections and compacting etcd. In every measurement, the \
 API server runs without its watch cache, which would let the watch resume.
 - **Memory** is the process's peak resident set. Requests are counted in the API server's audit log.";
