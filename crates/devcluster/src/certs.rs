@@ -39,7 +39,7 @@ const NODE_USER: &str = "system:node:holdfast";
 impl Pki {
     /// Generates all files for an API server at `address`.
     pub fn create(paths: &ClusterPaths, address: Ipv4Addr) -> Result<Self> {
-        debug_assert!(NODE_USER.ends_with(NODE));
+        assert!(NODE_USER.ends_with(NODE));
         let pki = Self {
             dir: paths.data.join("pki"),
         };

@@ -144,7 +144,7 @@ fn existing(options: &Options, paths: &ClusterPaths) -> Result<Option<Running>> 
         );
     }
     publish(&running)?;
-    debug_assert_eq!(paths.id, running.paths.id);
+    assert_eq!(paths.id, running.paths.id);
     Ok(Some(running))
 }
 

@@ -226,7 +226,7 @@ async fn thousands_of_snapshots_are_adopted_in_one_scan() {
 }
 
 #[tokio::test]
-async fn only_snapshots_that_retention_keeps_are_adopted() {
+async fn of_thousands_of_snapshots_only_the_kept_are_adopted() {
     for deletion_policy in ["Retain", "Delete"] {
         assert_only_kept_are_adopted(deletion_policy).await;
     }

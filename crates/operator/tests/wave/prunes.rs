@@ -269,7 +269,7 @@ async fn crash_after_marking_vanished_converges() {
 }
 
 #[tokio::test]
-async fn batch_is_truncated_to_fit_kept_ids() {
+async fn batch_is_truncated_to_fit_thousands_of_kept_ids() {
     let fixture = Fixture::new(10);
     for n in 0..200 {
         // Each prune has its own 60 kept IDs of 16 characters.

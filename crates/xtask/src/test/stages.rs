@@ -74,9 +74,9 @@ pub const STAGES: &[Stage] = &[
     stage("format",         Tier::Quick,   Needs::Source,     Phase::First,        format),
     stage("source",         Tier::Quick,   Needs::Source,     Phase::First,        source),
     stage("generated",      Tier::Quick,   Needs::Source,     Phase::First,        generated),
-    stage("chart",          Tier::Quick,   Needs::Source,     Phase::First,        helm_chart),
     stage(BUILD,            Tier::Quick,   Needs::Source,     Phase::First,        build),
     stage("unit",           Tier::Quick,   Needs::Binaries,   Phase::First,        unit),
+    stage("chart",          Tier::Quick,   Needs::Source,     Phase::Background,   helm_chart),
     stage("clippy",         Tier::Quick,   Needs::Source,     Phase::Background,   clippy),
     stage("publishing",     Tier::Default, Needs::Source,     Phase::Background,   publishing),
     stage("exhaustive",     Tier::Default, Needs::Binaries,   Phase::Background,   exhaustive),
@@ -279,7 +279,12 @@ fn unit(context: &Context) -> Result<Outcome> {
         tools.push(cluster::restic()?);
         tools.extend(cluster::weed()?);
     }
-    let mut env: Env = vec![("PATH", cluster::path_with(&tools)?)];
+    // Some tests wait for a server or a timeout, so an additional test keeps the cores busy.
+    let threads = std::thread::available_parallelism()?.get() + 1;
+    let mut env: Env = vec![
+        ("PATH", cluster::path_with(&tools)?),
+        ("NEXTEST_TEST_THREADS", threads.to_string().into()),
+    ];
     if context.args.full {
         env.push(("HOLDFAST_DIFFERENTIAL_CASES", "20".into()));
     }

@@ -11,6 +11,7 @@ pub mod path;
 mod update;
 
 use axum::body::{Body, to_bytes};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{Method, Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use error::ApiError;
@@ -416,7 +417,8 @@ impl Server {
 
 fn respond(code: StatusCode, response: Result<Value, ApiError>) -> Response {
     match response {
-        Ok(body) => (code, axum::Json(body)).into_response(),
+        // `axum::Json` is generic and therefore compiled without optimization, unlike `Value::to_string`.
+        Ok(body) => (code, [(CONTENT_TYPE, "application/json")], body.to_string()).into_response(),
         Err(error) => error.into_response(),
     }
 }
