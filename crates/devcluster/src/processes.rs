@@ -31,17 +31,25 @@ pub struct Process {
 impl Process {
     /// Returns the process that currently has this PID.
     pub fn observe(name: impl Into<String>, pid: i32) -> Option<Self> {
-        let (_, start_time) = stat(pid)?;
         Some(Self {
             name: name.into(),
             pid,
-            start_time,
+            start_time: stat(pid)?.start_time,
         })
     }
 
     /// Whether the process is running; a zombie is not.
     pub fn alive(&self) -> bool {
-        stat(self.pid).is_some_and(|(state, start)| start == self.start_time && !ended(state))
+        self.stat().is_some_and(|stat| !ended(stat.state))
+    }
+
+    /// The user and system CPU time used so far, in hundredths of a second. `None` if the process is gone.
+    pub fn cpu_ticks(&self) -> Option<u64> {
+        Some(self.stat()?.cpu_ticks)
+    }
+
+    fn stat(&self) -> Option<Stat> {
+        stat(self.pid).filter(|stat| stat.start_time == self.start_time)
     }
 
     /// Sends `signal`; nothing happens if the process is gone.
@@ -62,17 +70,28 @@ fn ended(state: char) -> bool {
     matches!(state, 'Z' | 'X' | 'x')
 }
 
-/// State and start time out of `/proc/<pid>/stat`.
-fn stat(pid: i32) -> Option<(char, u64)> {
+/// Fields of proc_pid_stat(5).
+#[derive(Debug, PartialEq, Eq)]
+struct Stat {
+    state: char,
+    /// The sum of `utime` and `stime`.
+    cpu_ticks: u64,
+    start_time: u64,
+}
+
+fn stat(pid: i32) -> Option<Stat> {
     parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-fn parse_stat(text: &str) -> Option<(char, u64)> {
+fn parse_stat(text: &str) -> Option<Stat> {
     // The command name is in parentheses and may itself contain spaces and parentheses.
-    let mut fields = text[text.rfind(')')? + 1..].split_ascii_whitespace();
-    let state = fields.next()?.chars().next()?;
-    let start = fields.nth(18)?.parse().ok()?;
-    Some((state, start))
+    let fields: Vec<&str> = text.rsplit_once(')')?.1.split_ascii_whitespace().collect();
+    let number = |index: usize| fields.get(index)?.parse::<u64>().ok();
+    Some(Stat {
+        state: fields.first()?.chars().next()?,
+        cpu_ticks: number(11)? + number(12)?,
+        start_time: number(19)?,
+    })
 }
 
 /// The namespaces in which to run a command.
@@ -270,7 +289,12 @@ mod tests {
     #[test]
     fn stat_parser_handles_parentheses_in_names() {
         let line = "42 (a) b (c)) S 1 42 42 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 777 9 9";
-        assert_eq!(parse_stat(line), Some(('S', 777)));
+        let expected = Stat {
+            state: 'S',
+            cpu_ticks: 5 + 6,
+            start_time: 777,
+        };
+        assert_eq!(parse_stat(line), Some(expected));
         assert_eq!(parse_stat("nonsense"), None);
     }
 

@@ -8,6 +8,8 @@ use kube::Client;
 use kube::api::ListParams;
 use kube::core::Request;
 
+use crate::cluster::Process;
+
 /// The highest resident memory of a process since it started, in MiB.
 pub fn peak_mebibytes(pid: u32) -> Result<f64> {
     proc_mebibytes(&format!("/proc/{pid}/status"), "VmHWM:")
@@ -28,25 +30,12 @@ pub fn proc_mebibytes(file: &str, key: &str) -> Result<f64> {
 
 /// The percentage of one core that a process uses during the next second.
 pub async fn cpu_percent(pid: u32) -> Result<u64> {
-    let read = || {
-        let file = format!("/proc/{pid}/stat");
-        let text = std::fs::read_to_string(&file).with_context(|| format!("cannot read {file}"))?;
-        cpu_ticks(&text).with_context(|| format!("cannot parse {file}: {text}"))
-    };
+    let gone = || format!("process {pid} is not running");
+    let process = Process::observe("measured", pid.try_into()?).with_context(gone)?;
+    let read = || process.cpu_ticks().with_context(gone);
     let before = read()?;
     tokio::time::sleep(Duration::from_secs(1)).await;
     Ok(read()? - before)
-}
-
-/// The sum of `utime` and `stime` in a line of proc_pid_stat(5), in hundredths of a second.
-fn cpu_ticks(stat: &str) -> Option<u64> {
-    // The command name is in parentheses and may contain spaces.
-    let fields = stat.rsplit_once(')')?.1.split_whitespace();
-    fields
-        .skip(11)
-        .take(2)
-        .map(|ticks| ticks.parse::<u64>().ok())
-        .sum()
 }
 
 /// The cost of reading a whole collection.
@@ -88,15 +77,4 @@ fn continue_token(page: &[u8]) -> Result<String> {
         .rsplit_once(r#""continue":""#)
         .with_context(|| format!("the list does not end with its metadata: {tail}"))?;
     Ok(rest.split('"').next().unwrap_or_default().to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cpu_ticks_add_user_and_system_time() {
-        let stat = "42 (a) b) S 1 42 42 0 -1 4194560 900 8 3 1 250 17 4 5 20 0 6 0 1000";
-        assert_eq!(cpu_ticks(stat), Some(267));
-    }
 }
