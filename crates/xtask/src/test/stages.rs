@@ -279,12 +279,7 @@ fn unit(context: &Context) -> Result<Outcome> {
         tools.push(cluster::restic()?);
         tools.extend(cluster::weed()?);
     }
-    // Some tests wait for a server or a timeout, so an additional test keeps the cores busy.
-    let threads = std::thread::available_parallelism()?.get() + 1;
-    let mut env: Env = vec![
-        ("PATH", cluster::path_with(&tools)?),
-        ("NEXTEST_TEST_THREADS", threads.to_string().into()),
-    ];
+    let mut env: Env = vec![("PATH", cluster::path_with(&tools)?)];
     if context.args.full {
         env.push(("HOLDFAST_DIFFERENTIAL_CASES", "20".into()));
     }
