@@ -49,9 +49,9 @@ fn ids(plan: &Plan) -> Vec<&str> {
     plan.ids.iter().map(String::as_str).collect()
 }
 
-/// Case 82: given ids a, gone, c and a listing of a and c, a and c are deleted, `gone` is already done.
+/// Given ids a, gone, c and a listing of a and c, a and c are deleted, `gone` is already done.
 #[test]
-fn case_82_an_absent_id_is_already_done() {
+fn an_absent_id_is_already_done() {
     let members = [member("a"), member("gone"), member("c")];
     let plan = plan(&members, &[], &listing(&["a", "c"]), CLUSTER);
     assert_eq!(ids(&plan), ["a", "c"]);
@@ -83,9 +83,9 @@ fn absent_id_never_seen_in_repository_is_not_confirmed() {
     assert_eq!(codes(&["elsewhere"])[1], ResultCode::StillListed);
 }
 
-/// Case 83: two members on one snapshot are one id that serves both.
+/// Two members on one snapshot are one id that serves both.
 #[test]
-fn case_83_one_id_serves_two_members() {
+fn one_id_serves_two_members() {
     let mut second = member("a");
     second.uid = "another".to_owned();
     let members = [member("a"), second];
@@ -95,18 +95,18 @@ fn case_83_one_id_serves_two_members() {
     assert_eq!(result_codes, [ResultCode::Deleted, ResultCode::Deleted]);
 }
 
-/// Case 84 resolves a stale id to a unique match. With fixed ids, only the recorded id is ever deleted.
+/// With fixed ids, only the recorded id is ever deleted.
 #[test]
-fn case_84_nothing_is_deleted_under_another_id() {
+fn nothing_is_deleted_under_another_id() {
     let members = [member("stale")];
     let plan = plan(&members, &[], &listing(&["live"]), CLUSTER);
     assert_eq!(ids(&plan), [""; 0]);
     assert_eq!(plan.actions, [Action::AlreadyGone]);
 }
 
-/// Case 85: two ids that are both there are both deleted.
+/// Two ids that are both there are both deleted.
 #[test]
-fn case_85_recorded_and_live_are_both_deleted() {
+fn recorded_and_live_are_both_deleted() {
     let plan = plan(
         &[member("recorded"), member("live")],
         &[],
@@ -116,9 +116,9 @@ fn case_85_recorded_and_live_are_both_deleted() {
     assert_eq!(ids(&plan), ["recorded", "live"]);
 }
 
-/// Case 87: candidates of the same source and time are not touched for a member that names another id.
+/// Candidates of the same source and time are not touched for a member that names another id.
 #[test]
-fn case_87_two_candidates_resolve_nothing() {
+fn two_candidates_resolve_nothing() {
     let plan = plan(&[member("stale")], &[], &listing(&["one", "two"]), CLUSTER);
     assert_eq!(ids(&plan), [""; 0]);
 }

@@ -17,7 +17,7 @@ use serde_json::json;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Cases webhook 1 and 13: the test user is in `system:masters`.
+/// The test user is in `system:masters`.
 #[tokio::test]
 async fn dry_run_is_checked_without_reserving_even_for_cluster_admin() {
     let Some(tenant) = Tenant::new("dry-run").await else {
@@ -64,7 +64,6 @@ async fn dry_run_is_checked_without_reserving_even_for_cluster_admin() {
     tenant.end().await;
 }
 
-/// Cases real 11, webhook 10 and 11.
 #[tokio::test]
 async fn new_quota_below_usage_rejects_and_is_named() {
     let Some(tenant) = Tenant::new("appears").await else {
@@ -98,7 +97,7 @@ async fn new_quota_below_usage_rejects_and_is_named() {
     tenant.end().await;
 }
 
-/// Case webhook 14: `applicationRef` has no namespace field.
+/// `applicationRef` has no namespace field.
 #[tokio::test]
 async fn job_always_counts_in_its_own_namespace() {
     let Some(tenant) = Tenant::new("own").await else {
@@ -131,7 +130,6 @@ async fn job_always_counts_in_its_own_namespace() {
     tenant.end().await;
 }
 
-/// Case webhook 8.
 #[tokio::test]
 async fn webhook_outage_blocks_only_new_backup_jobs() {
     let Some(tenant) = Tenant::new("silent").await else {
@@ -178,7 +176,7 @@ async fn webhook_outage_blocks_only_new_backup_jobs() {
     tenant.end().await;
 }
 
-/// Cases real 22 and webhook 15: native quota admission runs after the webhook.
+/// Native quota admission runs after the webhook.
 #[tokio::test]
 async fn native_quota_rejection_leaks_no_reservation() {
     let Some(tenant) = Tenant::new("native").await else {
@@ -247,7 +245,7 @@ async fn native_quota_rejection_leaks_no_reservation() {
     tenant.end().await;
 }
 
-/// Case real 18: the webhook reads `spec.hard`, not `status.hard`.
+/// The webhook reads `spec.hard`, not `status.hard`.
 #[tokio::test]
 async fn raised_limit_applies_while_controller_manager_is_paused() {
     let Some(tenant) = Tenant::new("paused").await else {
@@ -277,7 +275,6 @@ async fn raised_limit_applies_while_controller_manager_is_paused() {
     tenant.end().await;
 }
 
-/// Case webhook 3.
 #[tokio::test]
 async fn job_deleted_after_admission_counts_until_run_ends() {
     let Some(tenant) = Tenant::new("deleted").await else {
@@ -302,7 +299,6 @@ async fn job_deleted_after_admission_counts_until_run_ends() {
     tenant.end().await;
 }
 
-/// Case webhook 4.
 #[tokio::test]
 async fn unstarted_job_stops_counting_after_a_day_with_event() {
     let Some(tenant) = Tenant::exclusive("never").await else {
@@ -368,7 +364,7 @@ fn rotation() -> [Material; 3] {
     [alone, published, rotated]
 }
 
-/// Case webhook 9: every request uses a new TLS handshake while the certificate and `caBundle` change.
+/// Every request uses a new TLS handshake while the certificate and `caBundle` change.
 #[tokio::test]
 async fn certificate_rotation_fails_no_request() {
     let Some(tenant) = Tenant::new("rotated").await else {

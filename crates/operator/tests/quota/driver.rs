@@ -164,7 +164,6 @@ async fn data_uploads_are_charged_until_velero_expires_the_backup() {
     tenant.end().await;
 }
 
-/// Case ledger 5.
 #[tokio::test]
 async fn requested_deletion_is_charged_until_driver_confirms() {
     let Some(tenant) = Tenant::new("velero").await else {

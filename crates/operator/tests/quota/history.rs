@@ -21,7 +21,7 @@ impl Rng {
     }
 }
 
-/// Case ledger 23. The model charges each URI once, at the largest size ever reported for it.
+/// The model charges each URI once, at the largest size ever reported for it.
 #[tokio::test]
 async fn usage_matches_recount_after_random_history() {
     use std::hash::{BuildHasher, Hasher, RandomState};

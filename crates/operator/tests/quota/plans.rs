@@ -173,7 +173,6 @@ async fn plan_events(tenant: &Tenant) -> Vec<Event> {
     all.items.into_iter().filter(on_plan).collect()
 }
 
-/// Case webhook 5.
 #[tokio::test]
 async fn rejected_run_emits_one_event_and_plan_is_annotated_when_quota_frees() {
     let Some(tenant) = full("plan-touched").await else {

@@ -8,7 +8,6 @@ use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use serde_json::json;
 
-/// Cases ledger 1, 2, 3 and 4.
 #[tokio::test]
 async fn deleting_backups_frees_no_quota_but_write_off_does() {
     let Some(tenant) = Tenant::new("ledger").await else {
@@ -44,7 +43,6 @@ async fn deleting_backups_frees_no_quota_but_write_off_does() {
     tenant.end().await;
 }
 
-/// Cases ledger 9, 18 and 19.
 #[tokio::test]
 async fn reported_size_only_grows_and_negative_size_is_unknown() {
     let Some(tenant) = Tenant::new("claims").await else {
@@ -88,7 +86,7 @@ async fn reported_size_only_grows_and_negative_size_is_unknown() {
     tenant.end().await;
 }
 
-/// Case ledger 10: a record keeps the capabilities that applied when it was created.
+/// A record keeps the capabilities that applied when it was created.
 #[tokio::test]
 async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     let Some(tenant) = Tenant::new("declared").await else {
@@ -188,7 +186,7 @@ async fn unknown_driver_retains_and_annotation_affects_only_new_records() {
     tenant.end().await;
 }
 
-/// Cases ledger 12 and 13: each distinct URI is one artifact.
+/// Each distinct URI is one artifact.
 #[tokio::test]
 async fn shared_uri_is_charged_once_and_retained_after_last_backup() {
     let Some(tenant) = Tenant::new("shared").await else {
@@ -227,7 +225,6 @@ async fn shared_uri_is_charged_once_and_retained_after_last_backup() {
     tenant.end().await;
 }
 
-/// Case ledger 14.
 #[tokio::test]
 async fn backup_blocked_by_finalizer_stays_attributed() {
     let Some(tenant) = Tenant::new("waits").await else {
@@ -351,7 +348,7 @@ async fn externally_deleted_artifact_is_recreated() {
     tenant.end().await;
 }
 
-/// Cases real 24 and ledger 15 and 25: namespace deletion is not blocked.
+/// Namespace deletion is not blocked.
 #[tokio::test]
 async fn records_outlive_namespace_and_are_inherited_on_recreation() {
     let Some(tenant) = Tenant::new("again").await else {

@@ -9,7 +9,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, DeleteParams, ListParams, PostParams};
 use std::time::Duration;
 
-/// Case ledger 7.
 #[tokio::test]
 async fn changes_during_downtime_are_reconciled() {
     let Some(tenant) = Tenant::exclusive("down").await else {
@@ -89,7 +88,7 @@ async fn missing_artifact_status_is_rebuilt_from_backup() {
     tenant.end().await;
 }
 
-/// Case ledger 8: existing Backups are recorded again, but retained usage is lost.
+/// Existing Backups are recorded again, but retained usage is lost.
 #[tokio::test]
 async fn lost_ledger_is_rebuilt_and_reported() {
     let Some(tenant) = Tenant::exclusive("lost").await else {

@@ -17,7 +17,7 @@ async fn version(fixture: &Fixture) -> String {
     quota.metadata.resource_version.expect("a version")
 }
 
-/// Cases real 2 and 10: usage, including retained bytes, survives resyncs and recreation of the quota.
+/// Usage, including retained bytes, survives resyncs and recreation of the quota.
 #[tokio::test]
 async fn usage_survives_resyncs_and_quota_recreation() {
     let Some(tenant) = Tenant::new("returns").await else {
@@ -71,7 +71,6 @@ async fn usage_survives_resyncs_and_quota_recreation() {
     tenant.end().await;
 }
 
-/// Cases real 8 and 9.
 #[tokio::test]
 async fn usage_follows_keys_removed_from_and_added_to_spec_hard() {
     let Some(tenant) = Tenant::new("leaves").await else {
@@ -89,7 +88,6 @@ async fn usage_follows_keys_removed_from_and_added_to_spec_hard() {
     tenant.end().await;
 }
 
-/// Cases real 11 and 12.
 #[tokio::test]
 async fn usage_is_published_to_every_unscoped_quota() {
     let Some(tenant) = Tenant::new("several").await else {
@@ -124,7 +122,6 @@ async fn usage_is_published_to_every_unscoped_quota() {
     tenant.end().await;
 }
 
-/// Case real 21.
 #[tokio::test]
 async fn equal_quantity_is_not_rewritten() {
     let Some(tenant) = Tenant::new("spelling").await else {
@@ -146,7 +143,6 @@ async fn equal_quantity_is_not_rewritten() {
     tenant.end().await;
 }
 
-/// Case real 23.
 #[tokio::test]
 async fn usage_is_published_across_controller_manager_restart() {
     let Some(tenant) = Tenant::new("kcm").await else {
@@ -165,7 +161,6 @@ async fn usage_is_published_across_controller_manager_restart() {
     tenant.end().await;
 }
 
-/// Case real 27.
 #[tokio::test]
 async fn manual_status_edit_is_reverted_with_event() {
     let Some(tenant) = Tenant::new("hand").await else {
@@ -274,7 +269,6 @@ async fn breakdown_annotation_and_metrics_show_usage_components() {
     tenant.end().await;
 }
 
-/// Cases real 17 and ledger 16, status writes.
 #[tokio::test]
 async fn thousand_backups_cause_one_write_per_debounce_window() {
     let Some(tenant) = Tenant::new("thousand").await else {

@@ -4,7 +4,6 @@ use serde_json::json;
 
 use super::fixture::{CONTROLLER_MANAGER, COUNT, Fixture, SIZE, rejection};
 
-/// Case real 5.
 #[tokio::test]
 async fn unpublished_backup_usage_blocks_no_pod() {
     let Some(fixture) = Fixture::new("lags").await else {
@@ -38,7 +37,7 @@ async fn exceeded_backup_limit_blocks_no_other_object() {
     fixture.end().await;
 }
 
-/// Case real 7: Kubernetes treats a key with the `requests.` prefix as a Pod resource.
+/// Kubernetes treats a key with the `requests.` prefix as a Pod resource.
 #[tokio::test]
 async fn requests_prefix_blocks_pods_and_loses_usage() {
     let Some(fixture) = Fixture::new("requests").await else {

@@ -25,7 +25,6 @@ fn owners(quota: &ResourceQuota) -> Vec<String> {
         .collect()
 }
 
-/// Cases real 1 and 2.
 #[tokio::test]
 async fn published_usage_and_its_ownership_survive_resyncs() {
     let Some(fixture) = Fixture::new("resync").await else {
@@ -54,7 +53,6 @@ async fn published_usage_and_its_ownership_survive_resyncs() {
     fixture.end().await;
 }
 
-/// Cases real 3 and 4.
 #[tokio::test]
 async fn usage_survives_pod_admission_and_resync() {
     let Some(fixture) = Fixture::new("pods").await else {
@@ -86,7 +84,6 @@ async fn usage_survives_pod_admission_and_resync() {
     fixture.end().await;
 }
 
-/// Cases real 8 and 9.
 #[tokio::test]
 async fn removed_key_loses_usage_until_published_again() {
     let Some(fixture) = Fixture::new("key").await else {
@@ -129,7 +126,7 @@ async fn removed_key_loses_usage_until_published_again() {
     fixture.end().await;
 }
 
-/// Case real 10: this is why the ledger cannot be stored in the quota.
+/// This behaviour is why the ledger cannot be stored in the quota.
 #[tokio::test]
 async fn recreated_quota_loses_usage() {
     let Some(fixture) = Fixture::new("anew").await else {
@@ -151,7 +148,6 @@ async fn recreated_quota_loses_usage() {
     fixture.end().await;
 }
 
-/// Case real 12.
 #[tokio::test]
 async fn scoped_quota_accepts_key_and_has_no_usage() {
     let Some(fixture) = Fixture::new("scoped").await else {
@@ -163,7 +159,6 @@ async fn scoped_quota_accepts_key_and_has_no_usage() {
     fixture.end().await;
 }
 
-/// Case real 23.
 #[tokio::test]
 async fn usage_survives_controller_manager_restart() {
     let Some(fixture) = Fixture::new("restart").await else {
@@ -185,7 +180,6 @@ async fn usage_survives_controller_manager_restart() {
     fixture.end().await;
 }
 
-/// Case real 25.
 #[tokio::test]
 async fn quota_with_only_backup_keys_is_not_rewritten() {
     let Some(fixture) = Fixture::new("quiet").await else {
@@ -216,7 +210,7 @@ async fn quota_with_only_backup_keys_is_not_rewritten() {
     fixture.end().await;
 }
 
-/// Case real 18, Kubernetes behaviour: only `spec.hard` changes immediately.
+/// Only `spec.hard` changes immediately.
 #[tokio::test]
 async fn status_hard_lags_while_controller_manager_is_paused() {
     let Some(fixture) = Fixture::new("raised").await else {

@@ -4,7 +4,6 @@ use serde_json::json;
 
 use super::fixture::{COUNT, Fixture, SIZE, rejection};
 
-/// Cases real 14 and 15, and the maximum value.
 #[tokio::test]
 async fn limits_must_be_non_negative_integers_up_to_eight_pebibytes() {
     let Some(fixture) = Fixture::new("values").await else {

@@ -14,7 +14,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::fixture::{COUNT, Fixture, MANAGER, SIZE, rejection};
 
-/// Case real 16.
 #[tokio::test]
 async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
     let Some(fixture) = Fixture::new("writers").await else {
@@ -52,7 +51,6 @@ async fn stale_put_conflicts_and_apply_keeps_other_writers_keys() {
     fixture.end().await;
 }
 
-/// Case real 27, Kubernetes behaviour.
 #[tokio::test]
 async fn manual_edit_conflicts_unless_apply_is_forced() {
     let Some(fixture) = Fixture::new("edit").await else {
@@ -79,7 +77,6 @@ async fn manual_edit_conflicts_unless_apply_is_forced() {
     fixture.end().await;
 }
 
-/// Case real 19.
 #[tokio::test]
 async fn breakdown_annotation_needs_only_status_permission() {
     let Some(fixture) = Fixture::new("annotation").await else {
@@ -182,7 +179,7 @@ async fn conflicts(fixture: &Fixture, prefix: &str) -> usize {
     clients.fold(0, async |sum, count| sum + count).await
 }
 
-/// Case real 17: Holdfast's maximum rate of one write per second causes no conflicts. The result for an
+/// Holdfast's maximum rate of one write per second causes no conflicts. The result for an
 /// unthrottled writer is printed for comparison.
 #[tokio::test]
 async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
@@ -221,7 +218,6 @@ async fn one_write_per_second_causes_no_conflicts_for_fifty_clients() {
     fixture.end().await;
 }
 
-/// Case real 24, Kubernetes behaviour.
 #[tokio::test]
 async fn publishing_in_deleted_namespace_fails_permanently() {
     let Some(fixture) = Fixture::new("goes").await else {

@@ -1,5 +1,4 @@
-//! The numbered deletion cases that need the controller. The others are tested in `holdfast-core` and the
-//! mover. `design` in a name marks a case whose expected result is a decision in `docs/design.md`.
+//! Tests which Snapshots the deletion controller considers pending, and how it tracks their delete Jobs.
 
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};
 use crate::server::{Handling, Server};
@@ -38,7 +37,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn case_04_non_terminating_snapshot_is_not_pending() {
+async fn non_terminating_snapshot_is_not_pending() {
     let fixture = Fixture::with_one_more(1, 2, |s| {
         s["metadata"].as_object_mut().unwrap().remove("deletionTimestamp");
     });
@@ -47,7 +46,7 @@ async fn case_04_non_terminating_snapshot_is_not_pending() {
 }
 
 #[tokio::test]
-async fn case_05_snapshot_without_finalizer_is_not_pending() {
+async fn snapshot_without_finalizer_is_not_pending() {
     let fixture = Fixture::with_one_more(1, 2, |s| s["metadata"]["finalizers"] = json!(["somebody.else/s"]));
     fixture.reconcile().await;
     assert_eq!(fixture.members(), ["u-m0"]);
@@ -55,7 +54,7 @@ async fn case_05_snapshot_without_finalizer_is_not_pending() {
 }
 
 #[tokio::test]
-async fn case_10_snapshot_of_other_repository_is_not_pending() {
+async fn snapshot_of_other_repository_is_not_pending() {
     let fixture = Fixture::with_one_more(1, 2, |s| {
         s["status"]["resolved"]["repository"]["name"] = json!("another");
     });
@@ -64,7 +63,7 @@ async fn case_10_snapshot_of_other_repository_is_not_pending() {
 }
 
 #[tokio::test]
-async fn case_12_schedule_owner_must_match_group_and_kind() {
+async fn schedule_owner_must_match_group_and_kind() {
     for (version, kind, kept) in [
         ("kopiur.home-operations.com/v1alpha1", "SnapshotSchedule", true),
         ("kopiur.home-operations.com/v2", "SnapshotSchedule", true),
@@ -82,7 +81,7 @@ async fn case_12_schedule_owner_must_match_group_and_kind() {
 }
 
 #[tokio::test]
-async fn case_15_only_namespaces_of_the_batch_are_read_once() {
+async fn only_namespaces_of_the_batch_are_read_once() {
     let mut fixture = Fixture::new(10);
     let reads: Arc<Mutex<Vec<String>>> = Arc::default();
     let log = Arc::clone(&reads);
@@ -143,14 +142,14 @@ async fn is_synced(lists: StatusCode) -> bool {
 }
 
 #[tokio::test]
-async fn case_59_empty_list_syncs_cache_and_failed_list_does_not() {
+async fn empty_list_syncs_cache_and_failed_list_does_not() {
     assert!(is_synced(StatusCode::OK).await);
     assert!(!is_synced(StatusCode::INTERNAL_SERVER_ERROR).await);
     assert!(!is_synced(StatusCode::FORBIDDEN).await);
 }
 
 #[tokio::test]
-async fn case_66_design_existing_job_is_not_overwritten_and_requeues() {
+async fn existing_job_is_not_overwritten_and_requeues() {
     let fixture = Fixture::new(10);
     fixture.snapshot("a", json!({}));
     fixture.server.on_write(|write, objects| {
@@ -171,7 +170,7 @@ async fn case_66_design_existing_job_is_not_overwritten_and_requeues() {
 }
 
 #[tokio::test]
-async fn case_68_design_recorded_success_removes_finalizer() {
+async fn recorded_success_removes_finalizer() {
     let fixture = Fixture::new(10);
     fixture.snapshot("a", json!({}));
     fixture.server.edit(&snapshot_path("a"), |s| {
@@ -185,7 +184,7 @@ async fn case_68_design_recorded_success_removes_finalizer() {
 }
 
 #[tokio::test]
-async fn case_69_design_retried_deletion_is_in_flight() {
+async fn retried_deletion_is_in_flight() {
     let fixture = Fixture::new(10);
     fixture.snapshot("a", json!({}));
     fixture.server.edit(&snapshot_path("a"), |s| {
@@ -207,7 +206,7 @@ async fn case_69_design_retried_deletion_is_in_flight() {
 }
 
 #[tokio::test]
-async fn case_70_new_deletion_waits_for_active_job() {
+async fn new_deletion_waits_for_active_job() {
     let fixture = Fixture::new(10);
     fixture.snapshot("a", json!({}));
     fixture.reconcile().await;
@@ -228,7 +227,7 @@ async fn case_70_new_deletion_waits_for_active_job() {
 
 /// Job cleanup does not wait for finalizer removal.
 #[tokio::test]
-async fn case_72_design_job_is_kept_until_all_outcomes_are_recorded() {
+async fn job_is_kept_until_all_outcomes_are_recorded() {
     let trouble = StatusCode::INTERNAL_SERVER_ERROR;
     for (rejected, with, kept) in [
         ("snapshots/a", trouble, true),
@@ -265,7 +264,7 @@ async fn case_72_design_job_is_kept_until_all_outcomes_are_recorded() {
 }
 
 #[tokio::test]
-async fn case_73_design_failed_job_is_deleted_once_recorded() {
+async fn failed_job_is_deleted_once_recorded() {
     let fixture = Fixture::new(10);
     for name in ["a", "b"] {
         fixture.snapshot(name, json!({}));
@@ -288,7 +287,7 @@ async fn case_73_design_failed_job_is_deleted_once_recorded() {
 }
 
 #[tokio::test]
-async fn case_74_job_without_terminal_condition_is_kept() {
+async fn job_without_terminal_condition_is_kept() {
     for status in [
         json!({ "active": 1 }),
         json!({ "succeeded": 1 }),

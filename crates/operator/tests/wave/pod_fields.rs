@@ -1,6 +1,4 @@
 //! Tests that spec fields for mover pods and restore targets reach the resulting Job or PVC.
-//!
-//! `dev/fields.json` refers to these tests as evidence that each field has an effect.
 
 use crate::cluster_repository::{SHARED, shared};
 use crate::fixture::{Fixture, JOBS, repository_path, snapshot_path};

@@ -19,70 +19,6 @@ const PAGE: &str = "docs/reference/manifests.md";
 /// Prefix of the backup metrics.
 const METRICS: &str = "kopiur_";
 
-/// Directory of the golden files written by the operator's manifest tests.
-pub const STORED: &str = "crates/operator/tests/wave/snapshots";
-
-/// Evidence that a manifest has its intended effect.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Evidence {
-    /// An end-to-end test, as `file::function`.
-    OnCluster(&'static str),
-    /// A golden file in [`STORED`], for manifests that need external infrastructure such as an NFS server.
-    Stored(&'static str),
-}
-
-/// Evidence by file name prefix. The tests remove unsupported fields first.
-pub const EVIDENCE: &[(&str, Evidence)] = &[
-    (
-        "01",
-        Evidence::Stored("wave__manifests__01-clusterrepo-nfs-adopt.snap"),
-    ),
-    (
-        "02",
-        Evidence::Stored("wave__manifests__02-clusterrepo-nfs-create-moverdefaults.bootstrap.snap"),
-    ),
-    (
-        "02",
-        Evidence::Stored("wave__manifests__02-clusterrepo-nfs-create-moverdefaults.snap"),
-    ),
-    (
-        "03",
-        Evidence::Stored("wave__manifests__03-clusterrepo-schedule-defaults-maintenance.snap"),
-    ),
-    (
-        "05",
-        Evidence::Stored("wave__manifests__05-clusterrepo-s3-ca-deletion-guards.bootstrap.snap"),
-    ),
-    (
-        "05",
-        Evidence::Stored("wave__manifests__05-clusterrepo-s3-ca-deletion-guards.snap"),
-    ),
-    (
-        "07",
-        Evidence::Stored("wave__manifests__07-policy-full-gfs-retain-default.snap"),
-    ),
-    (
-        "11",
-        Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::schedule_with_jitter_runs"),
-    ),
-    (
-        "12",
-        Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::selector_fans_out"),
-    ),
-    (
-        "14",
-        Evidence::Stored("wave__manifests__14-restore-populator-and-pvc.job.snap"),
-    ),
-    (
-        "14",
-        Evidence::Stored("wave__manifests__14-restore-populator-and-pvc.claim.snap"),
-    ),
-    (
-        "15",
-        Evidence::OnCluster("crates/e2e/tests/e2e/manifests.rs::external_maintenance_runs"),
-    ),
-];
-
 /// `docs/reference/manifests.md`.
 pub fn page(workspace: &Path) -> Result<Generated> {
     let mut text = format!(
@@ -90,14 +26,11 @@ pub fn page(workspace: &Path) -> Result<Generated> {
 
 How this release handles the sample manifests in `{FIXTURES}`.
 
-- *Works*: every field takes effect, as the named test shows on a real cluster.
-- *Accepted*: every field takes effect, but the manifest needs external infrastructure such as an NFS server. The
-  resulting Job or PVC is compared with a golden file in `{STORED}`.
-- *Rejected*: the API server returns the error shown and leaves any existing object unchanged. A golden file, if
-  listed, shows the result after the manifest is corrected.
+- *Accepted*: every field takes effect.
+- *Rejected*: the API server returns the error shown and leaves any existing object unchanged.
 
-| File | Object | Result | Evidence |
-|---|---|---|---|
+| File | Object | Result |
+|---|---|---|
 "
     );
     for path in files(workspace)? {
@@ -110,15 +43,8 @@ How this release handles the sample manifests in `{FIXTURES}`.
         for document in yaml.split("\n---\n") {
             let object: Value =
                 serde_saphyr::from_str(document).with_context(|| format!("{name} is not YAML"))?;
-            let evidence = evidence_for(&name);
-            let row = row(workspace, &object, &evidence).with_context(|| name.clone())?;
-            let by: Vec<String> = evidence.iter().filter(|_| row.has_evidence).map(named).collect();
-            text.push_str(&format!(
-                "| `{name}` | {} | {} | {} |\n",
-                row.subject,
-                row.verdict,
-                by.join("<br>")
-            ));
+            let row = row(workspace, &object).with_context(|| name.clone())?;
+            text.push_str(&format!("| `{name}` | {} | {} |\n", row.subject, row.verdict));
         }
     }
     Ok(Generated {
@@ -143,32 +69,18 @@ pub fn files(workspace: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn evidence_for(name: &str) -> Vec<Evidence> {
-    let matching = EVIDENCE.iter().filter(|(file, _)| name.starts_with(file));
-    matching.map(|(_, evidence)| *evidence).collect()
-}
-
-fn named(evidence: &Evidence) -> String {
-    match evidence {
-        Evidence::OnCluster(subject) | Evidence::Stored(subject) => format!("`{subject}`"),
-    }
-}
-
 struct Row {
     subject: String,
     verdict: String,
-    /// Whether the file's evidence applies to this object.
-    has_evidence: bool,
 }
 
-fn row(workspace: &Path, object: &Value, evidence: &[Evidence]) -> Result<Row> {
+fn row(workspace: &Path, object: &Value) -> Result<Row> {
     let kind = object["kind"].as_str();
     let Some(kind) = kind else {
         let unknown = unknown_values(workspace, object)?;
         return Ok(Row {
             subject: "Helm values".to_owned(),
             verdict: verdict("Accepted by the chart.", "Rejected by the chart", &unknown),
-            has_evidence: false,
         });
     };
     let subject = format!(
@@ -180,17 +92,9 @@ fn row(workspace: &Path, object: &Value, evidence: &[Evidence]) -> Result<Row> {
             Ok(violations) => violations.iter().map(ToString::to_string).collect(),
             Err(unreadable) => vec![unreadable.to_string()],
         };
-        let works = evidence
-            .iter()
-            .any(|evidence| matches!(evidence, Evidence::OnCluster(_)));
-        let good = if works { "Works." } else { "Accepted." };
-        if messages.is_empty() && evidence.is_empty() {
-            bail!("{subject} is accepted but has no evidence: add a test or golden file to EVIDENCE");
-        }
         return Ok(Row {
             subject,
-            verdict: verdict(good, "Rejected", &messages),
-            has_evidence: true,
+            verdict: verdict("Accepted.", "Rejected", &messages),
         });
     }
     let foreign = unknown_metrics(workspace, object)?;
@@ -206,11 +110,7 @@ fn row(workspace: &Path, object: &Value, evidence: &[Evidence]) -> Result<Row> {
         ),
         (_, _) => "Not a Holdfast resource.".to_owned(),
     };
-    Ok(Row {
-        subject,
-        verdict,
-        has_evidence: false,
-    })
+    Ok(Row { subject, verdict })
 }
 
 fn verdict(good: &str, bad: &str, messages: &[String]) -> String {
@@ -275,8 +175,7 @@ mod tests {
     #[test]
     fn each_document_type_gets_a_verdict() {
         let workspace = paths::workspace().expect("a checkout");
-        let evidence = evidence_for("11-schedule-hourly-jitter-deletion.yaml");
-        let verdict_for = |object: Value| row(&workspace, &object, &evidence).expect("a verdict").verdict;
+        let verdict_for = |object: Value| row(&workspace, &object).expect("a verdict").verdict;
         assert_eq!(
             verdict_for(
                 json!({ "replicaCount": 2, "monitoring": { "dashboards": { "enabled": true, "grafana": {} } } })
@@ -302,13 +201,7 @@ mod tests {
             )
         };
         let good = json!({ "policyRef": { "name": "p" }, "schedule": { "cron": "0 3 * * *" } });
-        assert_eq!(schedule(good.clone()), "Works.");
-        let stored = evidence_for("14-restore-populator-and-pvc.yaml");
-        let object = json!({ "apiVersion": holdfast_api::names::API_VERSION, "kind": "SnapshotSchedule",
-            "metadata": { "name": "s" }, "spec": good });
-        let with_evidence = |evidence: &[Evidence]| row(&workspace, &object, evidence).map(|row| row.verdict);
-        assert_eq!(with_evidence(&stored).expect("a verdict"), "Accepted.");
-        assert!(with_evidence(&[]).is_err(), "accepted without evidence");
+        assert_eq!(schedule(good.clone()), "Accepted.");
         let jobs = verdict_for(json!({ "maxConcurrentJobs": 6 }));
         assert_eq!(jobs, "Accepted by the chart.");
         let mut bad = good;

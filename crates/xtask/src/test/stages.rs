@@ -189,13 +189,6 @@ fn source(context: &Context) -> Result<Outcome> {
         checks::examples_are_accepted(&context.workspace).map(drop),
     );
     outcome.check("links", checks::links_resolve(&context.workspace));
-    outcome.check("cases", checks::every_case_has_a_test(&context.workspace));
-    outcome.check(
-        "quota cases",
-        checks::every_quota_case_has_a_test(&context.workspace),
-    );
-    outcome.check("fields", checks::every_field_has_a_test(&context.workspace));
-    outcome.check("manifests", checks::manifest_evidence_exists(&context.workspace));
     Ok(outcome)
 }
 

@@ -5,7 +5,7 @@ use holdfast_core::deletion::ack::{parse, render};
 use holdfast_core::deletion::*;
 
 #[test]
-fn case_18_acknowledgement_covers_deletions_up_to_its_second() {
+fn acknowledgement_covers_deletions_up_to_its_second() {
     let mut pending = members(11, 100);
     pending[10].deleted_at = t(101);
     let mut queue = queue_with_threshold(1, pending);
@@ -20,14 +20,14 @@ fn case_18_acknowledgement_covers_deletions_up_to_its_second() {
 }
 
 #[test]
-fn case_19_acknowledged_deletions_do_not_count() {
+fn acknowledged_deletions_do_not_count() {
     let mut queue = queue(vec![member("a", 100), member("b", 200), member("c", 300)]);
     acknowledge(&mut queue.repositories[0], 200);
     assert_eq!(decide(&queue).repositories[0].count, 1);
 }
 
 #[test]
-fn case_22_near_future_value_is_clamped_once() {
+fn near_future_value_is_clamped_once() {
     let mut queue = queue(members(10, 100));
     queue.repositories[0].acknowledgement = Some(t(1_250).to_string());
     let plan = decide(&queue);
@@ -58,7 +58,7 @@ fn case_22_near_future_value_is_clamped_once() {
 }
 
 #[test]
-fn case_22_clamp_allows_for_api_server_clock_skew() {
+fn clamp_allows_for_api_server_clock_skew() {
     let mut queue = queue(members(10, 1_030));
     queue.repositories[0].acknowledgement = Some(t(1_330).to_string());
     let plan = decide(&queue);
@@ -75,7 +75,7 @@ fn case_22_clamp_allows_for_api_server_clock_skew() {
 }
 
 #[test]
-fn case_22_malformed_value_is_ignored_and_reported() {
+fn malformed_value_is_ignored_and_reported() {
     let mut queue = queue(members(10, 100));
     queue.repositories[0].acknowledgement = Some("yes".into());
     let plan = decide(&queue);
@@ -192,7 +192,7 @@ fn acknowledgement_does_not_cover_other_repository_object() {
 }
 
 #[test]
-fn case_22_far_future_value_is_clamped_unless_rejected_before() {
+fn far_future_value_is_clamped_unless_rejected_before() {
     let mut queue = queue(members(10, 100));
     for value in [
         "9999-12-31T23:59:59Z".to_owned(),

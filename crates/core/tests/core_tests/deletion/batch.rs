@@ -8,7 +8,7 @@ fn at(queue: &DeletionQueue, second: i64) -> Plan {
 }
 
 #[test]
-fn case_51_only_prunes_are_submitted_during_hold() {
+fn only_prunes_are_submitted_during_hold() {
     let mut pending = members(2, 100);
     pending.push(prune("p", 500));
     let plan = decide(&queue_with_threshold(2, pending));
@@ -17,7 +17,7 @@ fn case_51_only_prunes_are_submitted_during_hold() {
 }
 
 #[test]
-fn case_53_all_are_submitted_below_threshold_or_at_zero() {
+fn all_are_submitted_below_threshold_or_at_zero() {
     let mut pending = members(4, 100);
     pending.push(prune("p", 100));
     assert_eq!(
@@ -28,7 +28,7 @@ fn case_53_all_are_submitted_below_threshold_or_at_zero() {
 }
 
 #[test]
-fn case_54_snapshot_without_recorded_repository_gets_own_job() {
+fn snapshot_without_recorded_repository_gets_own_job() {
     let mut pending = members(2, 100);
     pending.push(MemberFacts {
         pin: None,
@@ -45,7 +45,7 @@ fn case_54_snapshot_without_recorded_repository_gets_own_job() {
 }
 
 #[test]
-fn case_55_terminating_namespace_requires_opt_in() {
+fn terminating_namespace_requires_opt_in() {
     let mut queue = torn_down(OnNamespaceDelete::Orphan, member("n", 100));
     queue.members.push(member("a", 100));
     assert_eq!(submitted(&decide(&queue)), ["a"]);
@@ -54,7 +54,7 @@ fn case_55_terminating_namespace_requires_opt_in() {
 }
 
 #[test]
-fn case_56_unreadable_namespace_is_never_submitted() {
+fn unreadable_namespace_is_never_submitted() {
     let mut queue = queue(vec![
         MemberFacts {
             namespace_state: NamespaceState::Unreadable,
@@ -72,7 +72,7 @@ fn case_56_unreadable_namespace_is_never_submitted() {
 }
 
 #[test]
-fn case_58_uncertain_deletions_are_not_submitted() {
+fn uncertain_deletions_are_not_submitted() {
     let uncertain: [(&str, MemberFacts, Wait); 5] = [
         (
             "owner",
@@ -127,13 +127,13 @@ fn case_58_uncertain_deletions_are_not_submitted() {
 }
 
 #[test]
-fn case_60_empty_queue_is_not_requeued() {
+fn empty_queue_is_not_requeued() {
     let plan = decide(&queue(vec![]));
     assert_eq!((plan.submit, plan.wake_at), (None, None));
 }
 
 #[test]
-fn case_61_quiet_window_is_ten_seconds_from_first_seen() {
+fn quiet_window_is_ten_seconds_from_first_seen() {
     let mut a = member("a", 500);
     a.first_seen = t(100);
     let queue = queue(vec![a]);
@@ -147,13 +147,13 @@ fn case_61_quiet_window_is_ten_seconds_from_first_seen() {
 }
 
 #[test]
-fn case_61_newer_deletions_join_oldest_batch() {
+fn newer_deletions_join_oldest_batch() {
     let queue = queue(vec![member("a", 100), member("b", 109)]);
     assert_eq!(submitted(&at(&queue, 110)), ["a", "b"]);
 }
 
 #[test]
-fn case_61_acknowledged_and_retried_deletions_skip_window() {
+fn acknowledged_and_retried_deletions_skip_window() {
     let mut acked = queue_with_threshold(1, members(2, 100));
     acknowledge(&mut acked.repositories[0], 100);
     assert_eq!(submitted(&at(&acked, 101)).len(), 2);
@@ -185,7 +185,7 @@ fn older_prune_does_not_shorten_cascade_window() {
 }
 
 #[test]
-fn case_62_full_batch_waits_for_window_and_takes_oldest() {
+fn full_batch_waits_for_window_and_takes_oldest() {
     let mut pending = members(250, 100);
     for (n, member) in pending.iter_mut().enumerate() {
         member.deleted_at = t(100 - i64::try_from(n / 50).unwrap());
@@ -213,7 +213,7 @@ fn batch_is_limited_by_job_spec_size() {
 }
 
 #[test]
-fn case_67_cluster_job_limit_defers_batch() {
+fn cluster_job_limit_defers_batch() {
     let settings = Settings {
         max_jobs: 3,
         ..Settings::default()
@@ -231,7 +231,7 @@ fn case_67_cluster_job_limit_defers_batch() {
 }
 
 #[test]
-fn case_77_single_manual_deletion_is_one_batch() {
+fn single_manual_deletion_is_one_batch() {
     let plan = decide(&queue(vec![member("a", 100)]));
     let batch = plan.submit.unwrap();
     assert_eq!(batch.members, ["uid-a"]);

@@ -24,13 +24,13 @@ fn marked(mut queue: DeletionQueue) -> DeletionQueue {
 }
 
 #[test]
-fn case_16_all_deletions_are_held_at_threshold() {
+fn all_deletions_are_held_at_threshold() {
     assert_eq!(held(&decide(&queue_with_threshold(5, members(4, 100)))), 0);
     assert_eq!(held(&decide(&queue_with_threshold(5, members(5, 100)))), 5);
 }
 
 #[test]
-fn case_17_threshold_zero_allows_any_number() {
+fn threshold_zero_allows_any_number() {
     let plan = decide(&queue_with_threshold(0, members(10_000, 100)));
     assert_eq!(held(&plan), 0);
     assert!(
@@ -48,7 +48,7 @@ fn default_threshold_is_ten() {
 }
 
 #[test]
-fn case_20_prunes_neither_count_nor_set_the_value_to_acknowledge() {
+fn prunes_neither_count_nor_set_the_value_to_acknowledge() {
     let mut pending = members(10, 100);
     pending.push(prune("p", 900));
     let plan = decide(&queue(pending));
@@ -57,13 +57,13 @@ fn case_20_prunes_neither_count_nor_set_the_value_to_acknowledge() {
 }
 
 #[test]
-fn case_21_without_external_deletions_there_is_no_value_to_acknowledge() {
+fn without_external_deletions_there_is_no_value_to_acknowledge() {
     let plan = decide(&queue(vec![prune("p", 900)]));
     assert_eq!(plan.repositories[0].hold, None);
 }
 
 #[test]
-fn case_24_held_event_is_emitted_only_on_transition() {
+fn held_event_is_emitted_only_on_transition() {
     let first = queue(members(10, 100));
     assert!(
         decide(&first)
@@ -81,7 +81,7 @@ fn case_24_held_event_is_emitted_only_on_transition() {
 }
 
 #[test]
-fn case_27_the_repository_condition_follows_the_hold() {
+fn the_repository_condition_follows_the_hold() {
     let condition = |queue: &DeletionQueue| decide(queue).repositories[0].condition();
     assert_eq!(
         condition(&queue(members(10, 100))),
@@ -102,7 +102,7 @@ fn case_27_the_repository_condition_follows_the_hold() {
 }
 
 #[test]
-fn case_28_unsynced_cache_waits_and_requeues_in_15_seconds() {
+fn unsynced_cache_waits_and_requeues_in_15_seconds() {
     let mut cold = queue(members(3, 100));
     cold.cache = CacheSync::Cold;
     cold.members.push(prune("p", 100));
@@ -145,7 +145,7 @@ fn other_operator_blocks_all_decisions() {
 }
 
 #[test]
-fn case_47_snapshots_retained_on_schedule_delete_do_not_count() {
+fn snapshots_retained_on_schedule_delete_do_not_count() {
     let mut pending: Vec<MemberFacts> = members(50, 100)
         .into_iter()
         .map(|m| MemberFacts {

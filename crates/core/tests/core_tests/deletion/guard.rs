@@ -16,14 +16,14 @@ fn owned(owner: Owner, cascade: Cascade) -> MemberFacts {
 }
 
 #[test]
-fn case_03_external_destructive_deletion_counts() {
+fn external_destructive_deletion_counts() {
     let plan = decide(&queue(vec![member("a", 100)]));
     assert_eq!(plan.repositories[0].count, 1);
     assert_eq!(decision_for(&plan, "a").verdict, BELOW);
 }
 
 #[test]
-fn case_06_retain_and_orphan_do_not_count() {
+fn retain_and_orphan_do_not_count() {
     for policy in [Policy::Retain, Policy::Orphan] {
         let plan = decide(&queue(vec![MemberFacts {
             policy,
@@ -35,7 +35,7 @@ fn case_06_retain_and_orphan_do_not_count() {
 }
 
 #[test]
-fn case_07_the_skip_annotation_excludes_from_the_count() {
+fn the_skip_annotation_excludes_from_the_count() {
     let plan = decide(&queue(vec![MemberFacts {
         skip: true,
         ..member("a", 100)
@@ -44,7 +44,7 @@ fn case_07_the_skip_annotation_excludes_from_the_count() {
 }
 
 #[test]
-fn case_08_retention_prune_is_deleted_but_not_counted() {
+fn retention_prune_is_deleted_but_not_counted() {
     let plan = decide(&queue(vec![prune("a", 100)]));
     assert_eq!(plan.repositories[0].count, 0);
     assert_eq!(
@@ -54,7 +54,7 @@ fn case_08_retention_prune_is_deleted_but_not_counted() {
 }
 
 #[test]
-fn case_09_finalizer_is_removed_without_snapshot_id() {
+fn finalizer_is_removed_without_snapshot_id() {
     let plan = decide(&queue(vec![MemberFacts {
         snapshot: None,
         ..member("a", 100)
@@ -68,7 +68,7 @@ fn case_09_finalizer_is_removed_without_snapshot_id() {
 }
 
 #[test]
-fn case_09_unfinished_backup_job_waits_and_counts() {
+fn unfinished_backup_job_waits_and_counts() {
     for (mover, wait) in [
         (OwnMover::Running, Wait::OwnMoverRunning),
         (OwnMover::Unread, Wait::OwnResultUnread),
@@ -85,7 +85,7 @@ fn case_09_unfinished_backup_job_waits_and_counts() {
 }
 
 #[test]
-fn case_11_unresolved_snapshot_counts_in_every_candidate_queue() {
+fn unresolved_snapshot_counts_in_every_candidate_queue() {
     let unrecorded = MemberFacts {
         pin: None,
         repository: Resolution::Unreadable,
@@ -117,7 +117,7 @@ fn case_11_unresolved_snapshot_counts_in_every_candidate_queue() {
 }
 
 #[test]
-fn case_14_unreadable_namespace_counts_but_is_not_submitted() {
+fn unreadable_namespace_counts_but_is_not_submitted() {
     let unreadable = MemberFacts {
         namespace_state: NamespaceState::Unreadable,
         ..member("a", 100)
@@ -132,7 +132,7 @@ fn case_14_unreadable_namespace_counts_but_is_not_submitted() {
 }
 
 #[test]
-fn case_14_schedule_retain_applies_in_unreadable_namespace() {
+fn schedule_retain_applies_in_unreadable_namespace() {
     let child = MemberFacts {
         namespace_state: NamespaceState::Unreadable,
         ..owned(Owner::Gone, Cascade::Retain)
@@ -152,7 +152,7 @@ fn case_14_schedule_retain_applies_in_unreadable_namespace() {
 }
 
 #[test]
-fn case_29_deleted_schedule_retains_data() {
+fn deleted_schedule_retains_data() {
     assert_eq!(
         verdict_alone(owned(Owner::Gone, Cascade::Retain)),
         KEPT_BY_SCHEDULE
@@ -160,7 +160,7 @@ fn case_29_deleted_schedule_retains_data() {
 }
 
 #[test]
-fn case_30_terminating_schedule_retains_data() {
+fn terminating_schedule_retains_data() {
     assert_eq!(
         verdict_alone(owned(Owner::Terminating, Cascade::Retain)),
         KEPT_BY_SCHEDULE
@@ -168,7 +168,7 @@ fn case_30_terminating_schedule_retains_data() {
 }
 
 #[test]
-fn case_31_recreated_schedule_retains_data() {
+fn recreated_schedule_retains_data() {
     assert_eq!(
         verdict_alone(owned(Owner::Replaced, Cascade::Retain)),
         KEPT_BY_SCHEDULE
@@ -176,7 +176,7 @@ fn case_31_recreated_schedule_retains_data() {
 }
 
 #[test]
-fn case_32_cascade_delete_is_subject_to_threshold() {
+fn cascade_delete_is_subject_to_threshold() {
     let children = |count: usize| -> Vec<MemberFacts> {
         members(count, 100)
             .into_iter()
@@ -194,12 +194,12 @@ fn case_32_cascade_delete_is_subject_to_threshold() {
 }
 
 #[test]
-fn case_33_manual_deletion_with_existing_schedule_deletes_data() {
+fn manual_deletion_with_existing_schedule_deletes_data() {
     assert_eq!(verdict_alone(owned(Owner::Alive, Cascade::Retain)), BELOW);
 }
 
 #[test]
-fn case_34_unowned_snapshot_follows_deletion_policy() {
+fn unowned_snapshot_follows_deletion_policy() {
     for (policy, verdict) in [
         (Policy::Delete, BELOW),
         (Policy::Retain, Verdict::Retain(RetainReason::Policy)),
@@ -216,7 +216,7 @@ fn case_34_unowned_snapshot_follows_deletion_policy() {
 }
 
 #[test]
-fn case_35_operator_deletions_follow_prune_table_and_are_not_held() {
+fn operator_deletions_follow_prune_table_and_are_not_held() {
     let table = [
         (
             PrunedBy::Retention,
@@ -299,7 +299,7 @@ fn case_35_operator_deletions_follow_prune_table_and_are_not_held() {
 }
 
 #[test]
-fn case_36_unknown_prune_annotation_is_external() {
+fn unknown_prune_annotation_is_external() {
     assert_eq!(PrunedBy::parse(Some("garbage")), PrunedBy::Unknown);
     let annotated = |pruned_by| MemberFacts {
         pruned_by,
@@ -362,7 +362,7 @@ fn upgrade_prune_annotation_never_expires() {
 }
 
 #[test]
-fn case_38_skip_overrides_prune_hold_and_namespace_deletion() {
+fn skip_overrides_prune_hold_and_namespace_deletion() {
     let all = MemberFacts {
         skip: true,
         held: HeldCondition::Held { since: t(200) },
@@ -393,7 +393,7 @@ fn crd_deletion_keeps_data() {
 }
 
 #[test]
-fn case_39_terminating_namespace_without_repository_orphans() {
+fn terminating_namespace_without_repository_orphans() {
     for policy in [Policy::Delete, Policy::Retain, Policy::Orphan, Policy::Unknown] {
         for repository in [Resolution::Gone, Resolution::Unreadable] {
             let gone = MemberFacts {
@@ -416,7 +416,7 @@ fn case_39_terminating_namespace_without_repository_orphans() {
 }
 
 #[test]
-fn case_40_namespace_orphan_overrides_cascade_and_prune() {
+fn namespace_orphan_overrides_cascade_and_prune() {
     for on_namespace_delete in [OnNamespaceDelete::Orphan, OnNamespaceDelete::Unknown] {
         for m in [owned(Owner::Gone, Cascade::Delete), prune("a", 100)] {
             let plan = decide(&torn_down(on_namespace_delete, m));
@@ -429,7 +429,7 @@ fn case_40_namespace_orphan_overrides_cascade_and_prune() {
 }
 
 #[test]
-fn case_41_namespace_delete_bypasses_schedule_guard_but_not_breaker() {
+fn namespace_delete_bypasses_schedule_guard_but_not_breaker() {
     let child = owned(Owner::Gone, Cascade::Retain);
     let plan = decide(&torn_down(OnNamespaceDelete::Delete, child.clone()));
     assert_eq!(decision_for(&plan, "a").verdict, BELOW);
@@ -439,7 +439,7 @@ fn case_41_namespace_delete_bypasses_schedule_guard_but_not_breaker() {
 }
 
 #[test]
-fn case_43_namespace_delete_allows_prune_during_hold() {
+fn namespace_delete_allows_prune_during_hold() {
     let mut queue = torn_down(OnNamespaceDelete::Delete, prune("p", 500));
     queue.members.extend(members(10, 100));
     let plan = decide(&queue);
@@ -459,7 +459,7 @@ fn policy_cascade_is_external_under_namespace_delete() {
 }
 
 #[test]
-fn case_44_retain_and_orphan_are_never_held() {
+fn retain_and_orphan_are_never_held() {
     let mut pending = members(10, 100);
     pending.push(MemberFacts {
         policy: Policy::Retain,
@@ -475,7 +475,7 @@ fn case_44_retain_and_orphan_are_never_held() {
 }
 
 #[test]
-fn case_45_discovered_unknown_or_conflicting_origin_is_retained() {
+fn discovered_unknown_or_conflicting_origin_is_retained() {
     let policy = |label: Option<&str>, status: Option<&str>| {
         effective_policy(Some(Policy::Delete), Origin::parse(label), Origin::parse(status))
     };
@@ -502,7 +502,7 @@ fn case_45_discovered_unknown_or_conflicting_origin_is_retained() {
 }
 
 #[test]
-fn case_48_completed_replaced_run_keeps_snapshot() {
+fn completed_replaced_run_keeps_snapshot() {
     let replaced = MemberFacts {
         pruned_by: PrunedBy::ReplacedRun,
         ..prune("a", 100)
@@ -514,7 +514,7 @@ fn case_48_completed_replaced_run_keeps_snapshot() {
 }
 
 #[test]
-fn case_80_unusable_job_namespace_orphans_and_unreadable_waits() {
+fn unusable_job_namespace_orphans_and_unreadable_waits() {
     for (job_namespace, verdict) in [
         (
             JobNamespace::Terminating,
@@ -540,7 +540,7 @@ fn case_80_unusable_job_namespace_orphans_and_unreadable_waits() {
 }
 
 #[test]
-fn case_80_cluster_repository_deletes_for_terminating_namespace() {
+fn cluster_repository_deletes_for_terminating_namespace() {
     let key = RepositoryKey::ClusterRepository { name: "nas".into() };
     let m = MemberFacts {
         pin: Some(key.clone()),
@@ -583,7 +583,7 @@ fn shared_snapshot_is_retained() {
 }
 
 #[test]
-fn case_83_objects_sharing_a_snapshot_share_a_batch() {
+fn objects_sharing_a_snapshot_share_a_batch() {
     let mut pair = members(2, 100);
     pair[1].snapshot = pair[0].snapshot.clone();
     assert_eq!(submitted(&decide(&queue(pair))).len(), 2);

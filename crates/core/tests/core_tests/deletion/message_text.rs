@@ -11,7 +11,7 @@ pub const KEYS: AnnotationKeys<'static> = AnnotationKeys {
 };
 
 #[test]
-fn case_25_approval_command_has_namespace_only_for_repository() {
+fn approval_command_has_namespace_only_for_repository() {
     assert_eq!(
         acknowledge_command(KEYS, &nas(), t(0)),
         "kubectl -n backup annotate repository/nas kopiur.home-operations.com/allow-mass-deletion=\"2027-01-15T08:00:00Z\" --overwrite"
@@ -24,7 +24,7 @@ fn case_25_approval_command_has_namespace_only_for_repository() {
 }
 
 #[test]
-fn case_26_hold_message_has_count_threshold_and_commands() {
+fn hold_message_has_count_threshold_and_commands() {
     let queue = queue(members(12, 0));
     let plan = decide(&queue);
     let message = describe(
@@ -72,7 +72,7 @@ fn hold_below_threshold_is_explained() {
 }
 
 #[test]
-fn case_49_message_reports_no_completed_backup() {
+fn message_reports_no_completed_backup() {
     let early = MemberFacts {
         owner: Owner::Gone,
         snapshot: None,
@@ -86,7 +86,7 @@ fn case_49_message_reports_no_completed_backup() {
 }
 
 #[test]
-fn case_50_the_retain_message_promises_no_timer() {
+fn the_retain_message_promises_no_timer() {
     for owner in [Owner::Gone, Owner::Replaced, Owner::Terminating] {
         let m = MemberFacts {
             owner,

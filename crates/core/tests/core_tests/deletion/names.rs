@@ -14,7 +14,7 @@ fn is_dns_label(name: &str) -> bool {
 }
 
 #[test]
-fn case_01_repository_key_includes_kind_and_namespace() {
+fn repository_key_includes_kind_and_namespace() {
     let cluster = RepositoryKey::ClusterRepository { name: "nas".into() };
     assert!(nas() != other() && nas() != cluster && other() != cluster);
     let labels = [
@@ -26,7 +26,7 @@ fn case_01_repository_key_includes_kind_and_namespace() {
 }
 
 #[test]
-fn case_02_a_long_name_gives_a_stable_label_that_differs_by_namespace() {
+fn a_long_name_gives_a_stable_label_that_differs_by_namespace() {
     let key = |namespace: &str| RepositoryKey::Repository {
         namespace: namespace.into(),
         name: "a.b".repeat(84),
@@ -43,7 +43,7 @@ fn case_02_a_long_name_gives_a_stable_label_that_differs_by_namespace() {
 }
 
 #[test]
-fn case_64_job_name_depends_on_uid_set() {
+fn job_name_depends_on_uid_set() {
     let key = nas();
     let name = job_name(&key, &["b", "a", "c"]).unwrap();
     assert_eq!(name, job_name(&key, &["c", "b", "a"]).unwrap());
@@ -61,7 +61,7 @@ fn case_64_job_name_depends_on_uid_set() {
 }
 
 #[test]
-fn case_65_an_empty_set_has_no_name() {
+fn an_empty_set_has_no_name() {
     assert_eq!(job_name::<&str>(&nas(), &[]), Err(EmptyBatch));
 }
 

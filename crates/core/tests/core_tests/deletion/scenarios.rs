@@ -55,7 +55,7 @@ fn apply(queue: &mut DeletionQueue, plan: &Plan, second: i64) -> usize {
 }
 
 #[test]
-fn case_78_recreated_schedule_removes_objects_and_keeps_data() {
+fn recreated_schedule_removes_objects_and_keeps_data() {
     let queue = queue(children(700, Cascade::Retain));
     for second in 100..125 {
         let mut so_far = queue.clone();
@@ -72,7 +72,7 @@ fn case_78_recreated_schedule_removes_objects_and_keeps_data() {
 }
 
 #[test]
-fn case_79_cascade_of_700_is_held_then_deleted_in_four_batches() {
+fn cascade_of_700_is_held_then_deleted_in_four_batches() {
     let all = children(700, Cascade::Delete);
     let mut queue = queue(vec![]);
     let mut pruned = 0;

@@ -71,9 +71,8 @@ fn message(decision: &Decision) -> &str {
     }
 }
 
-/// Case number, size limit, used size, count limit, used count, running backups, and the exceeded keys.
+/// Size limit, used size, count limit, used count, running backups, and the exceeded keys.
 type Row = (
-    u32,
     Option<&'static str>,
     i64,
     Option<&'static str>,
@@ -82,34 +81,31 @@ type Row = (
     Option<&'static str>,
 );
 
-/// Cases gate 1, 2, 3, 4, 5, 7, 8, 9, 10 and 11.
 #[test]
-fn case_gate_decision_table() {
+fn decision_table() {
     let allow = None;
     let (size, count) = ("backups.cozystack.io/size", "backups.cozystack.io/count");
     let both = "backups.cozystack.io/count=1,backups.cozystack.io/size=unknown";
     let rows: &[Row] = &[
-        (1, None, 50 * GI, None, 50, 7, allow),
-        (2, Some("10Gi"), 9 * GI, None, 1, 0, allow),
-        (3, Some("10Gi"), 10 * GI, None, 1, 0, Some(size)),
-        (4, Some("10Gi"), 12 * GI, None, 1, 0, Some(size)),
-        (5, Some("0"), 0, None, 0, 0, Some(size)),
-        (7, None, 0, Some("5"), 4, 0, allow),
-        (8, None, 0, Some("5"), 4, 1, Some(count)),
-        (9, None, 0, Some("0"), 0, 0, Some(count)),
-        (10, Some("10Gi"), GI, Some("5"), 5, 0, Some(count)),
-        (11, Some("10Gi"), 10 * GI, Some("5"), 5, 0, Some(both)),
+        (None, 50 * GI, None, 50, 7, allow),
+        (Some("10Gi"), 9 * GI, None, 1, 0, allow),
+        (Some("10Gi"), 10 * GI, None, 1, 0, Some(size)),
+        (Some("10Gi"), 12 * GI, None, 1, 0, Some(size)),
+        (Some("0"), 0, None, 0, 0, Some(size)),
+        (None, 0, Some("5"), 4, 0, allow),
+        (None, 0, Some("5"), 4, 1, Some(count)),
+        (None, 0, Some("0"), 0, 0, Some(count)),
+        (Some("10Gi"), GI, Some("5"), 5, 0, Some(count)),
+        (Some("10Gi"), 10 * GI, Some("5"), 5, 0, Some(both)),
     ];
-    for (number, hard_size, used_size, hard_count, used_count, in_flight, rejected) in rows {
+    for (hard_size, used_size, hard_count, used_count, in_flight, rejected) in rows {
         let quota = quota("tenant-quota", *hard_size, *hard_count);
         let decision = decide_with(
             &[quota],
             used(*used_size, *used_count),
             &running(*in_flight, Estimate::OfNamespace(0)),
         );
-        let row = format!(
-            "row {number}: {hard_size:?} {used_size} {hard_count:?} {used_count} {in_flight}: {decision:?}"
-        );
+        let row = format!("{hard_size:?} {used_size} {hard_count:?} {used_count} {in_flight}: {decision:?}");
         match rejected {
             None => assert!(matches!(decision, Decision::Admit(_)), "{row}"),
             Some(keys) => {
@@ -132,9 +128,9 @@ fn case_gate_decision_table() {
     }
 }
 
-/// Case gate 6: admission uses the ledger, not `status.used`.
+/// Admission uses the ledger, not `status.used`.
 #[test]
-fn case_gate_unknown_usage_rejects_only_limited_namespaces() {
+fn unknown_usage_rejects_only_limited_namespaces() {
     let limited = quota("tenant-quota", Some("10Gi"), None);
     for (ledger_state, reason) in [
         (LedgerState::NotYetCounted, "NotYetCounted"),
@@ -162,9 +158,8 @@ fn case_gate_unknown_usage_rejects_only_limited_namespaces() {
     }
 }
 
-/// Case gate 12.
 #[test]
-fn case_gate_message_names_exceeded_quota() {
+fn message_names_exceeded_quota() {
     let quotas = [quota("a", Some("10Gi"), None), quota("b", Some("4Gi"), None)];
     let decision = decide_with(&quotas, used(5 * GI, 1), &[]);
     assert_eq!(
@@ -174,9 +169,8 @@ fn case_gate_message_names_exceeded_quota() {
     );
 }
 
-/// Case gate 13.
 #[test]
-fn case_gate_scoped_quota_is_ignored() {
+fn scoped_quota_is_ignored() {
     let mut scoped = quota("besteffort-only", Some("0"), Some("0"));
     scoped.scoped = true;
     assert_eq!(
@@ -185,9 +179,8 @@ fn case_gate_scoped_quota_is_ignored() {
     );
 }
 
-/// Case gate 8, the message.
 #[test]
-fn case_gate_message_shows_running_backups() {
+fn message_shows_running_backups() {
     let decision = decide_with(
         &[quota("q", None, Some("5"))],
         used(0, 4),
@@ -271,7 +264,7 @@ fn existing_name_returns_409_without_reserving() {
 }
 
 #[test]
-fn case_webhook_1_dry_run_reserves_nothing() {
+fn dry_run_reserves_nothing() {
     let mut request = request();
     let room = [quota("q", None, Some("1"))];
     for dry_run in [true, false] {
@@ -297,7 +290,7 @@ fn case_webhook_1_dry_run_reserves_nothing() {
 }
 
 #[test]
-fn case_webhook_2_parallel_creates_for_one_slot_admit_exactly_one() {
+fn parallel_creates_for_one_slot_admit_exactly_one() {
     let quotas = [quota("q", None, Some("5"))];
     let (mut ledger, mut reservations) = (Ledger::default(), Reservations::default());
     for n in 0..4 {
@@ -331,7 +324,7 @@ fn case_webhook_2_parallel_creates_for_one_slot_admit_exactly_one() {
 }
 
 #[test]
-fn case_webhook_7_application_change_does_not_count_job_twice() {
+fn application_change_does_not_count_job_twice() {
     let quotas = [quota("q", Some("10Gi"), Some("2"))];
     let mut own = running(1, Estimate::None);
     own[0].uid = "new".into();
@@ -348,7 +341,7 @@ fn case_webhook_7_application_change_does_not_count_job_twice() {
 }
 
 #[test]
-fn case_webhook_10_new_quota_below_usage_rejects_next_request() {
+fn new_quota_below_usage_rejects_next_request() {
     assert_eq!(
         decide_with(&[], used(5 * GI, 5), &[]),
         Decision::Admit(AdmitReason::NoLimit)
@@ -360,7 +353,7 @@ fn case_webhook_10_new_quota_below_usage_rejects_next_request() {
 }
 
 #[test]
-fn case_webhook_11_message_names_first_quota_alphabetically() {
+fn message_names_first_quota_alphabetically() {
     let quotas = [
         quota("z", None, Some("1")),
         quota("a", None, Some("2")),
@@ -375,14 +368,14 @@ fn case_webhook_11_message_names_first_quota_alphabetically() {
 }
 
 #[test]
-fn case_webhook_13_decision_is_independent_of_user() {
+fn decision_is_independent_of_user() {
     // A request has no user field, so system:masters is not exempt.
     let decision = decide_with(&[quota("q", None, Some("0"))], used(0, 0), &[]);
     assert_eq!(decision.reason(), "ExceededQuota");
 }
 
 #[test]
-fn case_webhook_15_reservation_of_uncreated_job_expires_after_90_seconds() {
+fn reservation_of_uncreated_job_expires_after_90_seconds() {
     let mut reservations = Reservations::default();
     reservations.reserve(Reservation {
         uid: "x".into(),

@@ -4,7 +4,7 @@ use holdfast_core::quota::amount::{AmountError, MAX_QUANTITY, bytes, clamp, coun
 use proptest::prelude::*;
 
 #[test]
-fn case_real_14_fractional_and_negative_limits_are_rejected() {
+fn fractional_and_negative_limits_are_rejected() {
     assert!(matches!(limit("0.1Gi"), Err(AmountError::Fraction(_))));
     assert!(matches!(limit("1500m"), Err(AmountError::Fraction(_))));
     assert!(matches!(limit("3.5"), Err(AmountError::Fraction(_))));
@@ -13,13 +13,13 @@ fn case_real_14_fractional_and_negative_limits_are_rejected() {
 }
 
 #[test]
-fn case_real_15_count_must_be_a_whole_number() {
+fn count_must_be_a_whole_number() {
     assert_eq!(limit("2.0"), Ok(2));
     assert!(matches!(limit("2.5"), Err(AmountError::Fraction(_))));
 }
 
 #[test]
-fn case_real_21_quantities_are_compared_by_value() {
+fn quantities_are_compared_by_value() {
     assert!(same("1Gi", "1073741824"));
     assert!(same("1.5Gi", "1536Mi"));
     assert!(same("1k", "1000"));

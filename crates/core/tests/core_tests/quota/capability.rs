@@ -48,7 +48,7 @@ fn each_cozystack_strategy_has_one_row() {
 }
 
 #[test]
-fn case_ledger_10_unknown_kind_or_group_gets_conservative_defaults() {
+fn unknown_kind_or_group_gets_conservative_defaults() {
     for (group, kind) in [
         (GROUP, "TapeLibrary"),
         ("strategies.vendor.example", "Velero"),

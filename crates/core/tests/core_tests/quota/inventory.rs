@@ -269,7 +269,7 @@ fn empty_listing_requires_approval() {
 }
 
 #[test]
-fn case_ledger_21_interrupted_listing_changes_nothing() {
+fn interrupted_listing_changes_nothing() {
     let (ledger, _) = listed(3, GI);
     let before = ledger.clone();
     let mut fold = ListingAccumulator::begin(&ledger, scope(), t(200));
@@ -280,7 +280,7 @@ fn case_ledger_21_interrupted_listing_changes_nothing() {
 }
 
 #[test]
-fn case_ledger_22_unaccounted_bytes_are_reported_but_not_charged() {
+fn unaccounted_bytes_are_reported_but_not_charged() {
     let (mut ledger, keys) = listed(2, GI);
     let (complete, _) = listing(
         &mut ledger,

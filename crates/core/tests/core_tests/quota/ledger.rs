@@ -8,7 +8,7 @@ use holdfast_core::quota::transitions::*;
 use holdfast_core::quota::{DeclaredBy, Deletion, EffectiveCapabilities, Ledger};
 
 #[test]
-fn case_ledger_1_new_backup_is_attributed() {
+fn new_backup_is_attributed() {
     let mut ledger = Ledger::default();
     let record = observe(&mut ledger, &backup("a", 48 * MI), 0);
     assert_eq!(usage(&ledger), (48 * MI, 0, 1));
@@ -20,7 +20,7 @@ fn case_ledger_1_new_backup_is_attributed() {
 }
 
 #[test]
-fn case_ledger_2_deleted_backup_is_retained_and_still_charged() {
+fn deleted_backup_is_retained_and_still_charged() {
     let mut ledger = Ledger::default();
     let fact = backup("a", 48 * MI);
     observe(&mut ledger, &fact, 0);
@@ -42,7 +42,7 @@ fn case_ledger_2_deleted_backup_is_retained_and_still_charged() {
 }
 
 #[test]
-fn case_ledger_3_write_off_frees_quota_and_is_idempotent() {
+fn write_off_frees_quota_and_is_idempotent() {
     let mut ledger = Ledger::default();
     let fact = backup("a", 48 * MI);
     observe(&mut ledger, &fact, 0);
@@ -81,7 +81,7 @@ fn write_off_rejects_referenced_running_and_missing_artifacts() {
 }
 
 #[test]
-fn case_ledger_4_recreated_backup_with_new_key_is_charged_separately() {
+fn recreated_backup_with_new_key_is_charged_separately() {
     let mut ledger = Ledger::default();
     let first = backup("a", 48 * MI);
     observe(&mut ledger, &first, 0);
@@ -94,7 +94,7 @@ fn case_ledger_4_recreated_backup_with_new_key_is_charged_separately() {
 }
 
 #[test]
-fn case_ledger_4_recreated_backup_with_same_key_is_charged_larger_size() {
+fn recreated_backup_with_same_key_is_charged_larger_size() {
     let mut ledger = Ledger::default();
     let first = backup("a", 48 * MI);
     observe(&mut ledger, &first, 0);
@@ -114,7 +114,7 @@ fn case_ledger_4_recreated_backup_with_same_key_is_charged_larger_size() {
 }
 
 #[test]
-fn case_ledger_5_requested_deletion_is_pending_until_driver_reports() {
+fn requested_deletion_is_pending_until_driver_reports() {
     for (evidence, state, reason) in [
         (Evidence::Succeeded, State::Released, Reason::PurgeProven),
         (Evidence::DriverRecordGone, State::Released, Reason::PurgeProven),
@@ -144,7 +144,7 @@ fn case_ledger_5_requested_deletion_is_pending_until_driver_reports() {
 }
 
 #[test]
-fn case_ledger_6_confirmed_deletion_requires_verification() {
+fn confirmed_deletion_requires_verification() {
     let mut ledger = Ledger::default();
     let mut fact = backup("k", GI);
     fact.effective = deleting(Deletion::Confirmed);
@@ -204,7 +204,7 @@ fn unconfirmed_deletion_times_out_but_accepts_late_evidence() {
 }
 
 #[test]
-fn case_ledger_7_missed_deletion_is_found_after_restart() {
+fn missed_deletion_is_found_after_restart() {
     let mut ledger = Ledger::default();
     let (kept, gone) = (backup("kept", GI), backup("gone", 2 * GI));
     observe(&mut ledger, &kept, 0);
@@ -219,7 +219,7 @@ fn case_ledger_7_missed_deletion_is_found_after_restart() {
 }
 
 #[test]
-fn case_ledger_8_lost_ledger_is_detected_and_rebuilt() {
+fn lost_ledger_is_detected_and_rebuilt() {
     assert_eq!(start(None, false), Start::First);
     assert_eq!(
         start(Some(false), false),
@@ -236,7 +236,7 @@ fn case_ledger_8_lost_ledger_is_detected_and_rebuilt() {
 }
 
 #[test]
-fn case_ledger_9_reported_size_only_raises_charge() {
+fn reported_size_only_raises_charge() {
     let mut ledger = Ledger::default();
     let reported = |bytes: Option<i64>| {
         let mut fact = backup("a", 0);
@@ -257,7 +257,7 @@ fn case_ledger_9_reported_size_only_raises_charge() {
 }
 
 #[test]
-fn case_ledger_10_unknown_driver_retains_data() {
+fn unknown_driver_retains_data() {
     let mut ledger = Ledger::default();
     let mut fact = backup("a", GI);
     fact.strategy.kind = "TapeLibrary".into();
@@ -296,7 +296,7 @@ fn backups_sharing_uri_are_charged_once() {
 }
 
 #[test]
-fn case_ledger_12_shared_artifact_is_retained_after_last_backup() {
+fn shared_artifact_is_retained_after_last_backup() {
     let (mut ledger, facts) = shared_artifact();
     delete(&mut ledger, &facts[0], 1);
     delete(&mut ledger, &facts[2], 2);
@@ -371,7 +371,7 @@ fn size_reported_after_release_is_never_charged() {
 }
 
 #[test]
-fn case_ledger_13_moved_backup_is_charged_at_both_locations() {
+fn moved_backup_is_charged_at_both_locations() {
     let mut ledger = Ledger::default();
     let mut fact = backup("a", GI);
     let before = observe(&mut ledger, &fact, 0);
@@ -388,7 +388,7 @@ fn case_ledger_13_moved_backup_is_charged_at_both_locations() {
 }
 
 #[test]
-fn case_ledger_14_terminating_backup_stays_attributed() {
+fn terminating_backup_stays_attributed() {
     // The ledger ignores `deletionTimestamp`.
     let mut ledger = Ledger::default();
     let fact = backup("a", GI);
@@ -398,7 +398,7 @@ fn case_ledger_14_terminating_backup_stays_attributed() {
 }
 
 #[test]
-fn case_ledger_18_negative_size_is_unknown_and_flagged() {
+fn negative_size_is_unknown_and_flagged() {
     let mut ledger = Ledger::default();
     let fact = backup("a", -7);
     assert!(fact.has_negative_size());
@@ -427,7 +427,7 @@ fn huge_sizes_are_clamped_without_overflow() {
 }
 
 #[test]
-fn case_ledger_19_backup_is_charged_in_any_phase() {
+fn backup_is_charged_in_any_phase() {
     // The ledger ignores the phase.
     let mut ledger = Ledger::default();
     observe(&mut ledger, &backup("failed", GI), 0);
@@ -435,7 +435,7 @@ fn case_ledger_19_backup_is_charged_in_any_phase() {
 }
 
 #[test]
-fn case_ledger_25_recreated_namespace_inherits_records() {
+fn recreated_namespace_inherits_records() {
     let mut ledger = Ledger::default();
     let fact = backup("a", GI);
     observe(&mut ledger, &fact, 0);

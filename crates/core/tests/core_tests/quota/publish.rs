@@ -63,13 +63,13 @@ fn write_contains_exactly_the_backup_keys_in_spec_hard() {
 }
 
 #[test]
-fn case_real_8_key_removed_from_spec_hard_is_not_written() {
+fn key_removed_from_spec_hard_is_not_written() {
     let gone = quota(&[], &[("backups.cozystack.io/size", "1Gi")]);
     assert!(writes(DIMENSIONS, &[gone], &published(2 * GI), None).is_empty());
 }
 
 #[test]
-fn case_real_11_all_quotas_get_same_usage() {
+fn all_quotas_get_same_usage() {
     let mut second = quota(BOTH, &[]);
     second.name = "tenant-quota-allocated".into();
     let all = writes(DIMENSIONS, &[quota(BOTH, &[]), second], &published(5 * GI), None);
@@ -78,14 +78,14 @@ fn case_real_11_all_quotas_get_same_usage() {
 }
 
 #[test]
-fn case_real_12_scoped_quota_is_skipped() {
+fn scoped_quota_is_skipped() {
     let mut scoped = quota(BOTH, &[]);
     scoped.scoped = true;
     assert!(writes(DIMENSIONS, &[scoped], &published(GI), None).is_empty());
 }
 
 #[test]
-fn case_real_21_equal_quantity_is_not_rewritten() {
+fn equal_quantity_is_not_rewritten() {
     let desired = published(GI);
     let mut current = quota(
         BOTH,
@@ -104,7 +104,7 @@ fn case_real_21_equal_quantity_is_not_rewritten() {
 }
 
 #[test]
-fn case_real_27_external_edit_is_detected_as_drift() {
+fn external_edit_is_detected_as_drift() {
     let current = |size: &str| {
         quota(
             BOTH,

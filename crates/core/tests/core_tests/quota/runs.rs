@@ -148,7 +148,7 @@ fn job_that_predates_ledger_is_ignored() {
 }
 
 #[test]
-fn case_webhook_3_deleted_job_counts_until_run_ends() {
+fn deleted_job_counts_until_run_ends() {
     let mut ledger = Ledger::default();
     seen(&mut ledger, &run("r", "Velero"), 0);
     ledger.apply(&job_deleted(COZYSTACK_GROUP, &ledger, "job-r", JobStart::Unknown, t(1)).unwrap());
@@ -366,7 +366,7 @@ fn missed_job_deletion_is_found_by_comparison() {
 }
 
 #[test]
-fn case_webhook_4_unstarted_job_stops_counting_after_a_day() {
+fn unstarted_job_stops_counting_after_a_day() {
     let mut ledger = Ledger::default();
     let mut fact = run("r", "Etcd");
     fact.strategy = None;

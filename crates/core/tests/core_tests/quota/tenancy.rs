@@ -31,7 +31,7 @@ fn nearest_ancestor_is_derived_from_name() {
 }
 
 #[test]
-fn case_ledger_15_deleted_namespace_is_charged_to_ancestor_or_stranded() {
+fn deleted_namespace_is_charged_to_ancestor_or_stranded() {
     let mut ledger = Ledger::default();
     for (namespace, size) in [
         ("tenant-acme-qa", 3),

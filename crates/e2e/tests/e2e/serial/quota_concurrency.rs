@@ -20,7 +20,6 @@ const JOBS: usize = 200;
 /// The round in which the leader is killed.
 const KILLED: usize = 1;
 
-/// Case webhook 2: exactly one.
 #[tokio::test]
 async fn concurrent_requests_never_exceed_the_quota() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {

@@ -16,7 +16,6 @@ use serde_json::json;
 
 const MIB: u64 = 1 << 20;
 
-/// Case webhook 8, with the real operator gone.
 #[tokio::test]
 async fn outage_rejects_only_new_backup_jobs() -> Result<()> {
     let Some(lab) = Lab::for_test().await? else {

@@ -34,7 +34,7 @@ fn plan_rewritten(members: &[BatchMember], listing: &Listing) -> Plan {
 }
 
 #[test]
-fn case_84_stale_id_resolves_to_unique_match() {
+fn stale_id_resolves_to_unique_match() {
     let members = [stale("stale")];
     let plan = plan_rewritten(&members, &stored(vec![snapshot("live", Some("uid-of-stale"))]));
     assert_eq!(ids(&plan), ["live"]);
@@ -54,7 +54,7 @@ fn case_84_stale_id_resolves_to_unique_match() {
 }
 
 #[test]
-fn case_85_recorded_and_live_are_both_deleted() {
+fn recorded_and_live_are_both_deleted() {
     let members = [stale("recorded")];
     let plan = plan_rewritten(
         &members,
@@ -103,7 +103,7 @@ fn both_ids_of_adopted_snapshot_are_deleted() {
 }
 
 #[test]
-fn case_87_two_candidates_resolve_nothing() {
+fn two_candidates_resolve_nothing() {
     let plan = plan_rewritten(&[stale("stale")], &listing(&["one", "two"]));
     assert_eq!(ids(&plan), [""; 0]);
     assert_eq!(

@@ -155,7 +155,6 @@ fn admitted(decision: &Decision) -> bool {
     }
 }
 
-/// Case webhook 2.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn fifty_concurrent_requests_for_one_slot_admit_exactly_one() {
     for _ in 0..20 {
@@ -176,7 +175,6 @@ async fn fifty_concurrent_requests_for_one_slot_admit_exactly_one() {
     }
 }
 
-/// Case webhook 1.
 #[tokio::test]
 async fn dry_run_is_decided_without_reserving() {
     let fixture = fixture("1", Server::default());
@@ -305,7 +303,7 @@ async fn reservation_expires_only_after_stalled_watch_recovers() {
     ));
 }
 
-/// Case webhook 15: a job rejected by a later admission plugin does not leak its reservation.
+/// A job rejected by a later admission plugin does not leak its reservation.
 #[tokio::test(start_paused = true)]
 async fn reservation_expires_after_ninety_seconds_unless_job_exists() {
     let fixture = fixture("2", Server::default());
@@ -494,7 +492,7 @@ async fn post(admission: &Arc<AdmissionWebhook>, review: Value) -> (StatusCode, 
     (status, value)
 }
 
-/// Cases webhook 11 and 13: the message matches native quota errors, and administrators are not exempt.
+/// The message matches native quota errors, and administrators are not exempt.
 #[tokio::test]
 async fn rejection_matches_native_format_and_notifies_plan_unless_dry_run() {
     let mut fixture = fixture("0", Server::default());
@@ -540,7 +538,6 @@ async fn existing_name_response_is_already_exists() {
     assert_eq!(result["response"]["status"]["reason"], "AlreadyExists");
 }
 
-/// Case webhook 7.
 #[tokio::test]
 async fn only_updates_that_change_application_are_checked() {
     let fixture = fixture("0", Server::default());

@@ -277,7 +277,7 @@ fn kept(view: &BackupView) -> usize {
     size_of::<BackupView>() + size_of_val(&*view.location_metadata) + strings
 }
 
-/// Case ledger 16, memory: a cached Backup takes a few hundred bytes regardless of the object's size.
+/// A cached Backup takes a few hundred bytes regardless of the object's size.
 #[test]
 fn ten_thousand_large_backups_are_cached_compactly() {
     const COUNT: usize = 10_000;

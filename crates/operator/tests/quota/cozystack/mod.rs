@@ -237,7 +237,6 @@ async fn every_driver_is_charged_its_bytes_and_tenant_limits_reject_the_next_run
     test.cozystack.end().await;
 }
 
-/// Case real 28.
 #[tokio::test]
 async fn child_usage_reduces_parent_allocation_within_a_minute() {
     let Some(cozystack) = Box::pin(Cozystack::start(json!({ SIZE: "10Gi" }))).await else {
