@@ -1,5 +1,10 @@
 //! Integration tests of `holdfast-core`. The model check of snapshot deletion is a separate binary, `model`.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "tests use threads and read the environment"
+)]
 #![allow(clippy::unwrap_used)]
 
 mod adopt;

@@ -6,6 +6,8 @@
 //! loses. It uses the real decision function; the controller's write order is modeled in [`reconcile`] and
 //! [`writes`]. Further tests show that injected bugs and violated assumptions are detected.
 
+#![allow(clippy::disallowed_types, reason = "the model check reports its duration")]
+
 mod bugs;
 mod drain;
 mod facts;
