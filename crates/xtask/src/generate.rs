@@ -171,7 +171,6 @@ mod tests {
             "charts/holdfast/values.schema.json",
             "dev/mutants.json",
             "dev/bench-results.json",
-            "dev/bench-bounds.json",
         ]
         .map(PathBuf::from)
         .into_iter()

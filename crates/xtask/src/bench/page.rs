@@ -1,6 +1,5 @@
 //! Renders `docs/benchmarks.md` and its plot from the recorded benchmark results.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::Result;
@@ -19,16 +18,44 @@ the times. The sections were recorded on CPUs of different speeds, so compare ti
 are in `dev/bench-limits.json`, and every sample is in `dev/bench-results.json`.
 ";
 
+/// Why `part` misses a goal, if the cause is known.
+pub(super) fn cause_of_miss(part: &str) -> Option<&'static str> {
+    Some(match part {
+        "account/load" => {
+            "The load generator runs on the same two cores and preempts the operator during requests. With \
+             real-time priority for the operator, the same requests meet the goal."
+        }
+        "data-path/small-kopia-filesystem" | "data-path/small-kopia-s3" => {
+            "A backup Job takes about four seconds longer than the CLI, whether or not files have changed. \
+             The Job runs 11 to 14 kopia processes instead of 2, to verify the repository and the new \
+             snapshot, and scans the source for data that kopia would omit. See [ADR \
+             24](adr/0024-data-path-costs.md)."
+        }
+        "data-path/small-restic-filesystem" => {
+            "rustic_core rebuilds its chunker tables and creates a zstd context for every new file, which \
+             dominates a first backup of small files. See [ADR 24](adr/0024-data-path-costs.md)."
+        }
+        "data-path/small-restic-s3" => {
+            "rustic_core rebuilds its chunker tables and creates a zstd context for every new file, which \
+             dominates a first backup of small files. See [ADR 24](adr/0024-data-path-costs.md). The \
+             restore is at its limit: the runs fall on both sides of the goal."
+        }
+        "fleet/scale" => {
+            "The raw LIST discards each page. The watcher of the kube crate decodes a page before it \
+             requests the next page, so decoding adds to the API server's time. Only caching overlaps with \
+             the next request."
+        }
+        _ => return None,
+    })
+}
+
 /// Returns the page, and the plot if `fleet/scale` is recorded.
 pub fn render(workspace: &Path) -> Result<(String, Option<String>)> {
     let results: Results = report::read(workspace, report::RESULTS)?;
-    Ok((
-        page(&results, &report::read(workspace, report::BOUNDS)?),
-        results.get(scale::PART).and_then(plot),
-    ))
+    Ok((page(&results), results.get(scale::PART).and_then(plot)))
 }
 
-fn page(results: &Results, bounds: &BTreeMap<String, String>) -> String {
+fn page(results: &Results) -> String {
     let mut page = INTRODUCTION.to_owned();
     if let Some(advice) = results.get(scale::PART).and_then(sizing) {
         page += "\n![Deletion time, start time and memory against the number of Snapshots](benchmarks.svg)\n";
@@ -44,10 +71,8 @@ fn page(results: &Results, bounds: &BTreeMap<String, String>) -> String {
         for (part, report) in parts {
             page += &format!("\n## {}\n\n{}\n\n{}", report.title, report.method, report.table());
             if report.metrics.iter().any(Metric::missed) {
-                let bound = bounds
-                    .get(part)
-                    .map_or("The cause has not been determined.", String::as_str);
-                page += &format!("\n**A goal is missed.** {bound}\n");
+                let cause = cause_of_miss(part).unwrap_or("The cause has not been determined.");
+                page += &format!("\n**A goal is missed.** {cause}\n");
             }
             let versions: Vec<_> = report
                 .versions
@@ -184,15 +209,11 @@ mod tests {
             .sample(scale::metric(RELIST_MEMORY, 100_000), "MiB", 300.0)
             .goal(Goal::AtMost(256.0));
         assert!(plot(&report).is_some_and(|svg| svg.contains("0,0 22,0 88,0 220,0")));
-        let part = scale::PART.to_owned();
-        let page = page(
-            &[(part.clone(), report)].into(),
-            &[(part, "A cause.".to_owned())].into(),
-        );
+        let page = page(&[(scale::PART.to_owned(), report)].into());
         for expected in [
             "20 MiB plus 2.8 MiB per 1,000",
             "| 100,000 | 320Mi | 20 s |",
-            "**A goal is missed.** A cause.",
+            "**A goal is missed.** The raw LIST",
             "No run is recorded. Run `cargo xtask bench drain`",
         ] {
             assert!(page.contains(expected), "{expected}: {page}");

@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 /// The recorded results, relative to the workspace.
 pub const RESULTS: &str = "dev/bench-results.json";
 
-/// Hand-written explanations of missed goals, by part.
-pub const BOUNDS: &str = "dev/bench-bounds.json";
 /// How much worse than the worst recorded run a documented miss may be before it counts as a regression.
 const NOISE: f64 = 1.25;
 
@@ -187,11 +185,12 @@ pub fn read<T: DeserializeOwned>(workspace: &Path, file: &str) -> Result<T> {
     serde_json::from_slice(&bytes).with_context(|| format!("cannot parse {file}"))
 }
 
-/// The recorded report of `part`, if `dev/bench-bounds.json` explains its missed goals.
+/// The recorded report of `part`, if `docs/benchmarks.md` explains its missed goals.
 pub fn explained(workspace: &Path, part: &str) -> Result<Option<Report>> {
-    let bounds: BTreeMap<String, String> = read(workspace, BOUNDS)?;
     let mut results: Results = read(workspace, RESULTS)?;
-    Ok(results.remove(part).filter(|_| bounds.contains_key(part)))
+    Ok(results
+        .remove(part)
+        .filter(|_| super::page::cause_of_miss(part).is_some()))
 }
 
 /// Replaces the recorded report of `part` and keeps the other reports.
