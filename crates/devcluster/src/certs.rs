@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use k8s_openapi::ByteString;
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
@@ -116,11 +116,7 @@ impl Pki {
     }
 
     fn kubeconfig_text(&self, client: &str, address: Ipv4Addr) -> Result<String> {
-        let data = |file: &str| -> Result<String> {
-            let bytes = ByteString(fs::read(self.file(file))?);
-            let text = serde_json::to_value(bytes)?;
-            Ok(text.as_str().unwrap_or_default().to_owned())
-        };
+        let data = |file: &str| -> Result<String> { Ok(BASE64_STANDARD.encode(fs::read(self.file(file))?)) };
         let ca = data("ca.crt")?;
         let certificate = data(&format!("{client}.crt"))?;
         let key = data(&format!("{client}.key"))?;

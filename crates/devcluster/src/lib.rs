@@ -4,14 +4,14 @@
 //! Each cluster has its own network namespace, Service DNS and dynamic volumes. Requires Linux, root, and
 //! micromamba or Go; see [`preflight`].
 
-mod addons;
+pub mod addons;
 mod binaries;
+pub mod cargo;
 mod certs;
 mod components;
 mod conda;
 mod control_plane;
 pub mod csi;
-mod dns;
 mod down;
 pub mod image;
 mod netns;
@@ -21,7 +21,6 @@ pub mod paths;
 pub mod preflight;
 mod processes;
 pub mod progress;
-mod provisioner;
 pub mod seaweed;
 mod selftest;
 pub mod sh;
@@ -99,9 +98,6 @@ enum Action {
     Status,
     /// Check that two clusters can run concurrently and leave nothing behind.
     Selftest,
-    /// Run the volume provisioner and DNS server (started by `up`).
-    #[command(hide = true)]
-    Addons(addons::Args),
 }
 
 /// Runs `cargo xtask cluster …`.
@@ -139,7 +135,6 @@ pub fn run(args: Args) -> Result<()> {
             Ok(())
         }
         Action::Selftest => selftest(&workspace()?),
-        Action::Addons(args) => addons::run(&args),
     }
 }
 

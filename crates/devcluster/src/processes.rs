@@ -236,7 +236,7 @@ const PROGRAMS: [&str; 9] = [
     "kubelet",
     "containerd",
     "containerd-shim-runc-v2",
-    "xtask",
+    "devtools",
 ];
 
 /// Finds the cluster's processes that the state file does not list, such as shims and containers, by their

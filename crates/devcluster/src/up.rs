@@ -9,7 +9,8 @@ use anyhow::{Context, Result, bail};
 use super::certs::Pki;
 use super::state::State;
 use super::{
-    Running, addons, binaries, control_plane, down, netns, node, packages, processes, require_root, sysctls,
+    Running, addons, binaries, cargo, control_plane, down, netns, node, packages, processes, require_root,
+    sysctls,
 };
 use crate::paths::{ClusterPaths, DEFAULT_CLUSTER, RUN_ROOT};
 use crate::progress::{print_line, seconds};
@@ -25,6 +26,12 @@ pub struct Options {
     pub minor: Option<String>,
     /// Whether to leave out the node.
     pub control_plane_only: bool,
+}
+
+/// The programs that only a cluster with a node needs.
+struct NodePrograms {
+    containerd: PathBuf,
+    devtools: PathBuf,
 }
 
 /// Starts the cluster and waits until it is ready, or returns the already running cluster.
@@ -56,9 +63,12 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
     let etcd = packages::etcd()?;
     let minor = options.minor.as_deref().unwrap_or(binaries::DEFAULT_MINOR);
     let kubernetes = binaries::kubernetes(&options.workspace, minor, node)?;
-    let containerd = if node {
+    let node_programs = if node {
         packages::busybox()?;
-        Some(binaries::containerd(&options.workspace, minor)?)
+        Some(NodePrograms {
+            containerd: binaries::containerd(&options.workspace, minor)?,
+            devtools: cargo::devtools(&options.workspace)?,
+        })
     } else {
         None
     };
@@ -70,7 +80,7 @@ pub fn up_with(options: &Options, api_server_flags: &[String]) -> Result<Running
         &paths,
         kubernetes,
         &etcd,
-        containerd.as_deref(),
+        node_programs,
         api_server_flags,
     );
     let running = match outcome {
@@ -153,12 +163,12 @@ fn assemble(
     paths: &ClusterPaths,
     kubernetes: binaries::Kubernetes,
     etcd: &std::path::Path,
-    containerd: Option<&std::path::Path>,
+    node_programs: Option<NodePrograms>,
     api_server_flags: &[String],
 ) -> Result<Running> {
     let pair = {
         let _machine = machine_lock()?;
-        if containerd.is_some() {
+        if node_programs.is_some() {
             sysctls::save()?;
         }
         netns::create(paths)?
@@ -182,9 +192,9 @@ fn assemble(
     };
     running.state.save(paths)?;
     control_plane::start(&mut running, &pki, etcd, api_server_flags)?;
-    if let Some(containerd) = containerd {
-        addons::start(&mut running)?;
-        node::start(&mut running, &pki, containerd)?;
+    if let Some(programs) = node_programs {
+        addons::start(&mut running, &programs.devtools)?;
+        node::start(&mut running, &pki, &programs.containerd)?;
     }
     running.state.ready = true;
     running.state.save(paths)?;

@@ -12,12 +12,8 @@ const BATCH_WINDOW: &str = "HOLDFAST_BATCH_WINDOW_SECONDS";
 const DELETE_START_TIMEOUT: &str = "HOLDFAST_DELETE_START_TIMEOUT_SECONDS";
 const SCAN_DELAY: &str = "HOLDFAST_SCAN_DELAY_SECONDS";
 
-/// The operator's environment in the default tier. The full tier keeps the production defaults.
-pub const SHORT_TIMERS: [(&str, &str); 3] = [
-    (BATCH_WINDOW, "5"),
-    (DELETE_START_TIMEOUT, "90"),
-    (SCAN_DELAY, "6"),
-];
+/// The operator's environment variables that the default tier sets to shorten its timers.
+pub const TIMER_VARIABLES: [&str; 3] = [BATCH_WINDOW, DELETE_START_TIMEOUT, SCAN_DELAY];
 
 /// Whether the full tier is running.
 #[must_use]

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use crate::checks;
 use crate::cluster::{self, Running};
 use crate::image::{self, Content, Image};
 use crate::paths::{self, DEFAULT_CLUSTER};
@@ -43,7 +42,9 @@ pub struct Args {
 /// Holdfast's container images.
 #[derive(Clone, Debug)]
 pub struct Images {
+    /// The image of the operator Deployment.
     pub operator: Image,
+    /// The image of the Jobs.
     pub mover: Image,
 }
 
@@ -84,9 +85,14 @@ fn deploy_external(workspace: &Path, kubeconfig: &Path, prefix: &str, set: &[Str
     Ok(())
 }
 
+/// Whether `KOPIA_BIN` is set.
+pub fn has_kopia() -> bool {
+    std::env::var_os("KOPIA_BIN").is_some_and(|program| !program.is_empty())
+}
+
 /// Warns if the image for backup Jobs would not contain kopia.
 pub fn warn_without_kopia() {
-    if !crate::demo::has_kopia() {
+    if !has_kopia() {
         print_line(
             "warning: KOPIA_BIN is not set, so the mover image will not contain kopia. Only repositories with \
              `engine: Restic` will work; the default engine is Kopia.",
@@ -164,9 +170,7 @@ pub fn build_testkit(workspace: &Path, prefix: &str) -> Result<Image> {
     Ok(image)
 }
 
-/// Builds binaries and returns their paths. Selecting the whole workspace keeps the dependencies' features
-/// the same as in tests, so nothing is compiled twice. If `HOLDFAST_PREBUILT` names a directory, its binaries
-/// are used instead.
+/// Builds binaries and returns their paths. If `HOLDFAST_PREBUILT` names a directory, its binaries are used instead.
 pub fn build_binaries(
     workspace: &Path,
     step: &Step,
@@ -176,27 +180,7 @@ pub fn build_binaries(
     if let Some(directory) = std::env::var_os("HOLDFAST_PREBUILT").map(PathBuf::from) {
         return Ok(names.iter().map(|name| directory.join(name)).collect());
     }
-    let mut command = checks::cargo();
-    command
-        .args(["build", "--workspace"])
-        .args(names.iter().map(|name| format!("--bin={name}")))
-        .args(cargo_args)
-        .arg("--message-format=json-render-diagnostics")
-        .current_dir(workspace);
-    let action = format!("build {}", names.join(" and "));
-    let messages = sh::run_streaming(&action, &mut command, |line| step.note(line.trim()))?;
-    let program =
-        |name: &&str| executable(&messages, name).with_context(|| format!("cargo built no binary {name}"));
-    names.iter().map(program).collect()
-}
-
-/// Finds the path of the binary `name` in cargo's JSON messages.
-fn executable(messages: &str, name: &str) -> Option<PathBuf> {
-    messages
-        .lines()
-        .filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok())
-        .filter(|message| message["target"]["name"] == name)
-        .find_map(|message| message["executable"].as_str().map(PathBuf::from))
+    cluster::cargo::build(workspace, step, "bin", names, cargo_args)
 }
 
 /// Loads the images into the node of `running`.
@@ -263,22 +247,4 @@ pub fn install_chart(
     })?;
     step.done(format!("Holdfast runs in {NAMESPACE}"));
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn finds_executable_in_cargo_messages() {
-        let messages = r#"{"reason":"compiler-artifact","target":{"name":"other"},"executable":"/x/other"}
-{"reason":"compiler-artifact","target":{"name":"holdfast-mover"},"executable":null}
-{"reason":"compiler-artifact","target":{"name":"holdfast-mover"},"executable":"/x/holdfast-mover"}
-{"reason":"build-finished","success":true}"#;
-        assert_eq!(
-            executable(messages, "holdfast-mover"),
-            Some(PathBuf::from("/x/holdfast-mover"))
-        );
-        assert_eq!(executable(messages, "holdfast-operator"), None);
-    }
 }

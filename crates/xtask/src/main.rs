@@ -1,34 +1,20 @@
 //! Holdfast's development commands: `cargo xtask <command>`. Progress goes to standard error, results to
 //! standard output.
 
-mod bench;
-mod checks;
-mod demo;
-mod deploy;
-mod dist;
-mod docs;
-mod drill;
-mod generate;
-mod mutants;
-mod test;
-
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
-use holdfast_devcluster::{self as cluster, image, paths, progress, sh};
+use anyhow::{Context as _, Result};
+use clap::Parser;
+use holdfast_devcluster::{self as cluster, cargo, paths};
+use xtask::{DEVTOOLS_COMMANDS, deploy, dist, exit_code, test};
 
 /// Development commands of Holdfast.
 #[derive(Debug, Parser)]
-#[command(name = "cargo xtask", bin_name = "cargo xtask")]
-struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, Subcommand)]
+#[command(name = "cargo xtask", bin_name = "cargo xtask", next_display_order = None)]
+#[command(subcommands = DEVTOOLS_COMMANDS.map(|(name, about)| clap::Command::new(name).about(about)))]
 enum Command {
-    /// Run benchmarks and check them against dev/bench-limits.json.
-    Bench(bench::Args),
     /// Manage local single-node Kubernetes clusters.
     Cluster(cluster::Args),
     /// Build Holdfast, load or push its images and install the chart.
@@ -37,46 +23,43 @@ enum Command {
     DeploySelftest,
     /// Build the release files: images, chart, plugin and checksums.
     Dist(dist::Args),
-    /// Build the documentation site.
-    Docs,
-    /// Demonstrate mass-deletion protection and backup quota on a real cluster.
-    Demo(demo::Args),
-    /// Rehearse disaster recovery, a migration or faults on clusters of its own.
-    #[command(subcommand)]
-    Drill(drill::Drill),
-    /// Generate the CRDs, the chart's README and the reference pages.
-    Generate(generate::Args),
-    /// Run mutation testing on the deletion rules (about an hour).
-    Mutants(mutants::Args),
     /// Run lints and tests.
     Test(test::Args),
 }
 
 fn main() -> ExitCode {
-    let outcome = match Cli::parse().command {
-        Command::Bench(args) => bench::run(&args),
+    let args: Vec<OsString> = std::env::args_os().skip(1).collect();
+    if is_for_devtools(&args) {
+        return exit_code(exec_devtools(&args));
+    }
+    exit_code(match Command::parse() {
         Command::Cluster(args) => cluster::run(args),
         Command::Deploy(args) => deploy::run(&args),
         Command::DeploySelftest => paths::workspace().and_then(|workspace| deploy::selftest::run(&workspace)),
         Command::Dist(args) => dist::run(&args),
-        Command::Docs => paths::workspace().and_then(|workspace| docs::run(&workspace)),
-        Command::Demo(args) => demo::run(&args),
-        Command::Drill(drill) => drill::run(&drill),
-        Command::Generate(args) => generate::run(&args),
-        Command::Mutants(args) => mutants::run(&args),
         // Print no error after the summary line.
         Command::Test(args) => match test::run(&args) {
             Ok(code) => return code,
             Err(error) => Err(error),
         },
-    };
-    match outcome {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            progress::print_line(format!("error: {error:#}"));
-            ExitCode::FAILURE
-        }
-    }
+    })
+}
+
+/// Whether `args` run a command of devtools or ask for its help.
+fn is_for_devtools(args: &[OsString]) -> bool {
+    let command = args.iter().find(|arg| *arg != "help");
+    command.is_some_and(|command| DEVTOOLS_COMMANDS.iter().any(|(name, _)| command == name))
+}
+
+/// Replaces this process with Cargo, which shows the progress of the build and then runs devtools.
+fn exec_devtools(args: &[OsString]) -> Result<()> {
+    let error = cargo::command()
+        .args(["run", "--bin", cargo::DEVTOOLS, "--manifest-path"])
+        .arg(paths::workspace()?.join("Cargo.toml"))
+        .arg("--")
+        .args(args)
+        .exec();
+    Err(error).context("cannot start cargo")
 }
 
 #[cfg(test)]
@@ -86,15 +69,14 @@ mod tests {
 
     /// clap otherwise validates a subcommand's definition only when it is used.
     #[test]
-    fn every_command_can_be_parsed_and_has_help() {
-        let mut command = Cli::command();
-        command.build();
-        command.clone().debug_assert();
-        for name in [
-            "bench", "cluster", "demo", "deploy", "drill", "generate", "mutants", "test",
-        ] {
-            let asked = Cli::try_parse_from(["xtask", name, "--help"]).expect_err("help");
-            assert_eq!(asked.kind(), clap::error::ErrorKind::DisplayHelp, "{name}");
-        }
+    fn commands_are_valid() {
+        Command::command().debug_assert();
+    }
+
+    #[test]
+    fn only_the_command_name_selects_devtools() {
+        let passed_on = |line: &str| is_for_devtools(&Vec::from_iter(line.split(' ').map(OsString::from)));
+        assert!(passed_on("demo --help") && passed_on("help drill soak"));
+        assert!(!passed_on("test --only demo") && !passed_on("help") && !passed_on("--help"));
     }
 }

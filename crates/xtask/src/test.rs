@@ -2,9 +2,8 @@
 //!
 //! A failed stage does not stop independent stages. The last line of standard output is
 //! `N passed, N failed, N skipped`, and the exit code is 0 only if something ran and nothing failed.
-//! To add a stage, add an entry to [`stages::STAGES`].
+//! To add a stage, add an entry to `stages::STAGES`.
 
-mod chart;
 mod control_planes;
 mod interrupt;
 mod report;
@@ -17,15 +16,17 @@ use std::process::{Command, ExitCode};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
 use clap::builder::PossibleValuesParser;
 
-use self::report::{Outcome, Report};
+pub use self::report::Outcome;
+use self::report::Report;
 use self::runner::Runner;
+pub use self::stages::NO_KOPIA;
 use self::stages::{INSTALL, Needs, Phase, STAGES, Stage, Tier};
 use crate::cluster::preflight;
 use crate::progress::print_line;
-use crate::{checks, cluster, paths};
+use crate::{cargo, cluster, paths};
 
 /// Arguments of `cargo xtask test`.
 #[derive(Debug, Default, clap::Args)]
@@ -108,7 +109,7 @@ impl Args {
 }
 
 /// Name of the test cluster, distinct from the developer's default cluster.
-const CLUSTER: &str = "test";
+pub const CLUSTER: &str = "test";
 
 /// State shared by all stages.
 struct Context<'a> {
@@ -152,7 +153,7 @@ pub fn run(args: &Args) -> Result<ExitCode> {
     if stages.iter().any(|stage| stage.phase == Phase::ControlPlane) {
         clusters.extend(control_planes::minors(args).into_iter().map(control_planes::name));
     }
-    interrupt::watch(context.workspace.clone(), clusters.clone());
+    interrupt::watch(context.workspace.clone(), clusters.clone())?;
     context.run_all(&stages, Cleanup(&context.workspace, &clusters));
 
     let report = context.report();
@@ -231,9 +232,29 @@ impl Context<'_> {
     }
 
     fn cargo(&self) -> Command {
-        let mut command = checks::cargo();
+        let mut command = cargo::command();
         command.current_dir(&self.workspace);
         command
+    }
+
+    /// Runs a stage that `devtools stage` implements.
+    fn devtools(&self, stage: &str) -> Result<Outcome> {
+        let results = tempfile::NamedTempFile::new()?;
+        let mut command = Command::new(cargo::devtools(&self.workspace)?);
+        command.args(["stage", stage]).arg(results.path());
+        if let Some((kubeconfig, prefix)) = self.args.external() {
+            command
+                .arg("--kubeconfig")
+                .arg(kubeconfig)
+                .args(["--image-prefix", prefix]);
+        }
+        let status = command
+            .arg("--")
+            .args(&self.args.filter)
+            .status()
+            .context("cannot start devtools")?;
+        ensure!(status.success(), "devtools ended with {status}");
+        Ok(serde_json::from_slice(&std::fs::read(results.path())?)?)
     }
 
     fn log(&self, name: &str) -> PathBuf {

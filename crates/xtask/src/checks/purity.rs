@@ -1,4 +1,4 @@
-//! Checks that neither `holdfast-core` nor `holdfast-api` depends on a Kubernetes client or async runtime.
+//! Checks that `holdfast-core`, `holdfast-api` and xtask do not depend on a Kubernetes client or async runtime.
 //!
 //! `crates/core/clippy.toml` forbids clocks and I/O through the standard library.
 
@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-use super::cargo;
-use crate::sh;
+use crate::{cargo, sh};
 
 /// Forbidden dependencies of `holdfast-core`.
 const NOT_IN_CORE: &[&str] = &[
@@ -44,10 +43,15 @@ pub fn api_has_no_client(workspace: &Path) -> Result<()> {
     no_such_dependency(workspace, "holdfast-api", NOT_IN_API)
 }
 
+/// Fails if xtask depends on a crate that would delay every command.
+pub fn xtask_is_small(workspace: &Path) -> Result<()> {
+    no_such_dependency(workspace, "xtask", &[NOT_IN_CORE, &["holdfast-core"]].concat())
+}
+
 pub(super) fn no_such_dependency(workspace: &Path, package: &str, forbidden: &[&str]) -> Result<()> {
     let tree = sh::run(
         &format!("list the dependencies of {package}"),
-        cargo()
+        cargo::command()
             .args([
                 "tree",
                 "--package",

@@ -1,31 +1,27 @@
 //! Deletes the test clusters when the test run receives SIGINT or SIGTERM.
 
+use std::io::Read as _;
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
-use tokio::signal::unix::{SignalKind, signal};
+use anyhow::Result;
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::low_level::pipe;
 
 use super::Cleanup;
 use crate::progress::print_line;
 
 /// Handles the signals on a background thread.
-pub fn watch(workspace: PathBuf, clusters: Vec<String>) {
+pub fn watch(workspace: PathBuf, clusters: Vec<String>) -> Result<()> {
+    let (mut receiver, sender) = UnixStream::pair()?;
+    pipe::register(SIGINT, sender.try_clone()?)?;
+    pipe::register(SIGTERM, sender)?;
     std::thread::spawn(move || {
-        let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
-            return;
-        };
-        let received = runtime.block_on(async {
-            let mut interrupt = signal(SignalKind::interrupt())?;
-            let mut terminate = signal(SignalKind::terminate())?;
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
-            std::io::Result::Ok(())
-        });
-        if received.is_ok() {
+        if receiver.read_exact(&mut [0]).is_ok() {
             print_line("interrupted: cleaning up");
             drop(Cleanup(&workspace, &clusters));
             std::process::exit(130);
         }
     });
+    Ok(())
 }

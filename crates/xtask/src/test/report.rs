@@ -7,32 +7,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
+use serde::{Deserialize, Serialize};
 
 use crate::progress::seconds;
 
 /// Limits the summary to one screen. Each stage prints all its failures when it finishes.
 const MAX_FAILURES_SHOWN: usize = 10;
 
-/// How a test ended; failures and skips carry a reason.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// How a test ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Status {
+    /// The test ran and passed.
     Passed,
+    /// The test failed for this reason.
     Failed(String),
+    /// The test did not run for this reason.
     Skipped(String),
 }
 
 /// The result of one test or check.
-#[derive(Debug, Clone, PartialEq)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TestResult {
     /// Identifies the test across stages.
     pub name: String,
+    /// How the test ended.
     pub status: Status,
     /// Wall-clock time; 0 for checks, which are timed only as a stage.
     pub seconds: f64,
 }
 
 /// The results of one stage.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Outcome(pub Vec<TestResult>);
 
 impl Outcome {

@@ -6,7 +6,7 @@ use anyhow::Result;
 use holdfast_api::conditions;
 use holdfast_e2e::deletions::uids;
 use holdfast_e2e::jobs::Watch;
-use holdfast_e2e::tier::{SHORT_TIMERS, Timers};
+use holdfast_e2e::tier::{TIMER_VARIABLES, Timers};
 use holdfast_e2e::{Lab, Poll, Scenario, TIMEOUT, kill, until};
 use std::time::{Duration, Instant};
 
@@ -20,7 +20,7 @@ async fn delete_jobs_run_one_at_a_time_with_default_timers() -> Result<()> {
         return Ok(());
     };
     let changed = [(CAP, "1"), DELAY].map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
-    let default_timers = SHORT_TIMERS.map(|(name, _)| (name.to_owned(), None));
+    let default_timers = TIMER_VARIABLES.map(|name| (name.to_owned(), None));
     let changed = [&changed[..], &default_timers].concat();
     let before = kill::operator_environment(&lab, &changed).await?;
     let result = take_turns(&lab).await;

@@ -52,6 +52,12 @@ mod tests {
     use holdfast_api::names;
 
     #[test]
+    fn examples_of_this_checkout_are_accepted() {
+        let workspace = crate::paths::workspace().expect("a checkout");
+        assert!(examples_are_accepted(&workspace).expect("examples") >= 4);
+    }
+
+    #[test]
     fn unsupported_and_unknown_fields_are_reported() {
         let policy = |spec: Value| {
             validate(

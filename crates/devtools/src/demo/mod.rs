@@ -82,11 +82,6 @@ impl EngineName {
     }
 }
 
-/// Whether `KOPIA_BIN` is set.
-pub fn has_kopia() -> bool {
-    std::env::var_os("KOPIA_BIN").is_some_and(|program| !program.is_empty())
-}
-
 impl Args {
     /// Runs the whole demo on the local cluster `name`.
     pub fn local(name: &str) -> Self {
@@ -134,7 +129,7 @@ struct Target {
 pub fn run(args: &Args) -> Result<()> {
     let started = Instant::now();
     let workspace = paths::workspace()?;
-    if args.engine == EngineName::Kopia && !has_kopia() {
+    if args.engine == EngineName::Kopia && !deploy::has_kopia() {
         bail!("--engine Kopia requires KOPIA_BIN: set it to the path of a kopia binary");
     }
     objects::set_engine(args.engine.to_api());
@@ -181,7 +176,7 @@ fn set_up(workspace: &Path, args: &Args) -> Result<Target> {
             let step = Step::start("building Holdfast");
             deploy::build_binaries(workspace, &step, &BINARIES, &[])?;
             step.done("built");
-            crate::test::join(starting)
+            xtask::test::join(starting)
         })?;
         let images = deploy::build_images(workspace, "localhost")?;
         deploy::load(&running, &images)?;

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
 
 use crate::progress::{Step, print_line};
-use crate::{checks, paths, sh};
+use crate::{cargo, paths, sh};
 
 /// The release of cargo-mutants.
 const VERSION: &str = "27.1.0";
@@ -128,11 +128,11 @@ pub fn run(args: &Args) -> Result<()> {
 fn mutate(workspace: &Path, files: &[String]) -> Result<PathBuf> {
     let version = sh::run(
         "ask for cargo-mutants",
-        checks::cargo().args(["mutants", "--version"]),
+        cargo::command().args(["mutants", "--version"]),
     );
     if !version.is_ok_and(|output| output.trim().ends_with(VERSION)) {
         let step = Step::start("installing cargo-mutants");
-        let mut install = checks::cargo();
+        let mut install = cargo::command();
         install.args(["install", "cargo-mutants", "--locked", "--version", VERSION]);
         sh::run_streaming("install cargo-mutants", &mut install, |line| {
             step.note(line.trim())

@@ -71,6 +71,15 @@ impl Harness {
             .context("cargo built no binary")
     }
 
+    /// Like [`Self::binary`], for a program in `examples/`.
+    pub fn example(&self, name: &str) -> Result<PathBuf> {
+        if let Some(directory) = std::env::var_os("HOLDFAST_PREBUILT") {
+            return Ok(Path::new(&directory).join("examples").join(name));
+        }
+        let step = Step::start(format!("building {name}"));
+        Ok(cluster::cargo::build(&self.workspace, &step, "example", &[name], deploy::RELEASE)?.remove(0))
+    }
+
     /// Builds the operator and mover images from release binaries.
     pub fn images(&self) -> Result<deploy::Images> {
         deploy::build_images_as(&self.workspace, "localhost", deploy::RELEASE)

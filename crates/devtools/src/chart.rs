@@ -11,8 +11,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
+use xtask::test::Outcome;
 
-use super::report::Outcome;
 use crate::sh::{self, cmd};
 
 /// The required values.

@@ -48,7 +48,7 @@ pub fn run(harness: &Harness, limits: &Limits) -> Result<()> {
     if !harness.selected("wave") {
         return Ok(());
     }
-    let mut command = sh::cmd(harness.binary("bench_wave")?, SIZES.map(|n| n.to_string()));
+    let mut command = sh::cmd(harness.example("bench_wave")?, SIZES.map(|n| n.to_string()));
     let step = Step::start("measuring");
     let lines = sh::run("measure the wave", &mut command)?;
     step.done("measured");

@@ -8,7 +8,7 @@ use anyhow::Result;
 use crate::drill::Context;
 use crate::drill::site::Site;
 use crate::progress::Step;
-use crate::{checks, deploy, paths, sh};
+use crate::{cargo, deploy, paths, sh};
 
 const COMMIT: &str = "23422b1d6814846c958fc7e232ed3adf9bfa5b2a";
 /// Environment variable with a directory that contains that commit's operator and mover.
@@ -61,7 +61,7 @@ fn build(source: &Path) -> Result<PathBuf> {
         return Ok(cached);
     }
     let step = Step::start("building the earlier release");
-    let mut cargo = checks::cargo();
+    let mut cargo = cargo::command();
     cargo
         .args([
             "build",

@@ -19,37 +19,12 @@ use kube::Client;
 use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
 use kube::runtime::{WatchStreamExt as _, watcher};
 
-use super::NODE;
+use crate::cluster::NODE;
+use crate::cluster::addons::{CLASS_WAIT, PROVISIONER_NAME as NAME};
 
-/// The provisioner's name in StorageClasses.
-const NAME: &str = "holdfast.local/hostpath";
-/// The default StorageClass, with Immediate binding.
-const CLASS: &str = "holdfast-hostpath";
-/// The StorageClass with WaitForFirstConsumer binding.
-const CLASS_WAIT: &str = "holdfast-hostpath-wait";
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-
-/// The StorageClasses as a manifest.
-pub fn classes() -> String {
-    let class = |name: &str, default: bool, binding: &str| {
-        format!(
-            "---
-apiVersion: storage.k8s.io/v1
-kind: StorageClass
-metadata:
-  name: {name}
-  annotations:
-    storageclass.kubernetes.io/is-default-class: \"{default}\"
-provisioner: {NAME}
-reclaimPolicy: Delete
-volumeBindingMode: {binding}
-"
-        )
-    };
-    class(CLASS, true, "Immediate") + &class(CLASS_WAIT, false, "WaitForFirstConsumer")
-}
 
 enum Event {
     Claim(Box<PersistentVolumeClaim>),

@@ -1,0 +1,210 @@
+//! The stages of `cargo xtask test` that need kube or Holdfast's crates.
+//!
+//! xtask runs `devtools stage NAME FILE` and reads the stage's [`Outcome`] from the file.
+
+use std::path::PathBuf;
+
+use anyhow::{Result, bail};
+use xtask::test::{CLUSTER, NO_KOPIA, Outcome};
+
+use crate::demo::EngineName;
+use crate::drill::{self, Drill};
+use crate::{bench, chart, cluster, demo, deploy, docs, generate, image, paths, sh};
+
+/// Arguments of `devtools stage`. Those after `results` are the same as in `cargo xtask test`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    stage: String,
+    /// The JSON file to write.
+    results: PathBuf,
+    #[arg(long)]
+    kubeconfig: Option<PathBuf>,
+    #[arg(long)]
+    image_prefix: Option<String>,
+    filter: Vec<String>,
+}
+
+struct Context {
+    args: Args,
+    workspace: PathBuf,
+}
+
+/// Runs a stage and writes its results. A failed stage is a result, not an error.
+pub fn run(args: Args) -> Result<()> {
+    let context = &Context {
+        args,
+        workspace: paths::workspace()?,
+    };
+    let stage = context.args.stage.as_str();
+    let outcome = match stage {
+        "generated" => generated(context),
+        "chart" => helm_chart(context),
+        "publishing" => publishing(context),
+        "alerts" => alerts(context),
+        "demo" => demo(context),
+        "demo-kopia" => demo_kopia(context),
+        "disaster" => disaster(),
+        "migration" => migration(),
+        "corpus" => corpus(),
+        "faults" => faults(),
+        "soak" => soak(),
+        "bench" => bench(context),
+        _ => bail!("devtools has no stage {stage}"),
+    };
+    let outcome = outcome.unwrap_or_else(|error| Outcome::of(stage, Err(error)));
+    Ok(std::fs::write(
+        &context.args.results,
+        serde_json::to_vec(&outcome)?,
+    )?)
+}
+
+fn generated(context: &Context) -> Result<Outcome> {
+    Ok(Outcome::of(
+        "generate --check",
+        generate::check(&context.workspace).map(drop),
+    ))
+}
+
+fn helm_chart(context: &Context) -> Result<Outcome> {
+    let helm = if sh::available("micromamba") || sh::available("go") {
+        Some(cluster::helm(&context.workspace)?)
+    } else {
+        sh::which("helm")
+    };
+    Ok(match helm {
+        Some(helm) => chart::check(&context.workspace, helm),
+        None => Outcome::skip("chart", "no helm (install helm, micromamba or Go)"),
+    })
+}
+
+/// Builds the site, and checks the GitHub workflows and the licences of dependencies.
+fn publishing(context: &Context) -> Result<Outcome> {
+    if !sh::available("micromamba") && !sh::available("mdbook") {
+        return Ok(Outcome::skip("publishing", "no mdbook (install micromamba)"));
+    }
+    let mut outcome = Outcome::of("site", docs::run(&context.workspace));
+    for (tool, args) in [
+        (
+            "actionlint",
+            [".github/workflows/ci.yaml", ".github/workflows/release.yaml"],
+        ),
+        ("cargo-deny", ["check", "licenses"]),
+    ] {
+        let mut command = sh::cmd(cluster::tools::find(tool)?, args);
+        outcome.check(
+            tool,
+            sh::run(&format!("pass {tool}"), command.current_dir(&context.workspace)).map(drop),
+        );
+    }
+    Ok(outcome)
+}
+
+fn alerts(context: &Context) -> Result<Outcome> {
+    let logs = context.workspace.join("target/test");
+    // The chart stores bare lists of groups, and promtool looks for rules next to the test file.
+    let groups = std::fs::read_to_string(
+        context
+            .workspace
+            .join(generate::monitoring::ALERTS)
+            .join("backup.yaml"),
+    )?;
+    std::fs::write(logs.join("backup-rules.yaml"), format!("groups:\n{groups}"))?;
+    let tests = logs.join("alert-tests.yaml");
+    std::fs::copy(context.workspace.join("dev/alert-tests.yaml"), &tests)?;
+    let mut promtool = sh::cmd(cluster::prometheus()?.join("promtool"), ["test", "rules"]);
+    promtool.arg(tests);
+    Ok(Outcome::of(
+        "alerts",
+        sh::run("test the alert rules", &mut promtool).map(drop),
+    ))
+}
+
+fn demo(context: &Context) -> Result<Outcome> {
+    Ok(Outcome::of("demo", demo::run(&demo_args(context))))
+}
+
+/// Only the deletion part of the demo depends on the engine. Each snapshot costs two kopia processes, so use fewer.
+fn demo_kopia(context: &Context) -> Result<Outcome> {
+    if !deploy::has_kopia() {
+        return Ok(Outcome::skip("demo-kopia", NO_KOPIA));
+    }
+    let args = demo_args(context).deletion_only(EngineName::Kopia, 250);
+    Ok(Outcome::of("demo-kopia", demo::run(&args)))
+}
+
+fn demo_args(context: &Context) -> demo::Args {
+    match context
+        .args
+        .kubeconfig
+        .as_ref()
+        .zip(context.args.image_prefix.as_ref())
+    {
+        Some((kubeconfig, prefix)) => demo::Args::external(kubeconfig.clone(), prefix.clone()),
+        None => demo::Args::local(CLUSTER),
+    }
+}
+
+fn disaster() -> Result<Outcome> {
+    if image::postgres_installation().is_none() {
+        return Ok(Outcome::skip(
+            "disaster",
+            "no PostgreSQL (install the Debian package postgresql)",
+        ));
+    }
+    Ok(run_drill("disaster", &Drill::Disaster))
+}
+
+fn migration() -> Result<Outcome> {
+    Ok(run_drill("migration", &Drill::Migration))
+}
+
+fn corpus() -> Result<Outcome> {
+    if std::env::var_os(drill::CORPUS).is_none() {
+        return Ok(Outcome::skip(
+            "corpus",
+            "no Kopiur setups (HOLDFAST_CORPUS is not set)",
+        ));
+    }
+    Ok(run_drill("corpus", &Drill::Corpus { setups: Vec::new() }))
+}
+
+fn faults() -> Result<Outcome> {
+    let drill = Drill::Faults {
+        names: Vec::new(),
+        keep: false,
+    };
+    let Some(reason) = drill::upgrade_unavailable(&paths::workspace()?).filter(|_| deploy::has_kopia())
+    else {
+        return Ok(run_drill("faults", &drill));
+    };
+    let mut outcome = Outcome::skip("faults: upgrade", reason);
+    outcome.check("faults", drill::run(&drill));
+    Ok(outcome)
+}
+
+fn soak() -> Result<Outcome> {
+    let drill = Drill::Soak {
+        seed: 1,
+        minutes: drill::SOAK_MINUTES,
+        keep: false,
+    };
+    Ok(run_drill("soak", &drill))
+}
+
+fn run_drill(name: &str, drill: &Drill) -> Outcome {
+    if deploy::has_kopia() {
+        Outcome::of(name, drill::run(drill))
+    } else {
+        Outcome::skip(name, NO_KOPIA)
+    }
+}
+
+/// A goal that is out of reach is listed as skipped, so that the stage still detects regressions.
+fn bench(context: &Context) -> Result<Outcome> {
+    let mut outcome = Outcome::of("bench", Ok(()));
+    for miss in bench::check_for_regressions(&bench::Args::unrecorded(&context.args.filter))? {
+        let reason = "goal missed, as explained in docs/benchmarks.md";
+        outcome.0.extend(Outcome::skip(&miss, reason).0);
+    }
+    Ok(outcome)
+}

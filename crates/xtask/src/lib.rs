@@ -1,0 +1,49 @@
+//! The test runner and the deployment commands of `cargo xtask`.
+//!
+//! Every command waits for this crate to compile, so it depends neither on kube nor on Holdfast's crates. Commands
+//! that do are in `holdfast-devtools`.
+
+mod checks;
+pub mod deploy;
+pub mod dist;
+pub mod test;
+
+use std::process::ExitCode;
+
+use holdfast_devcluster::{self as cluster, cargo, image, paths, progress, sh};
+
+/// Name and summary of the commands that xtask passes on to devtools.
+pub const DEVTOOLS_COMMANDS: [(&str, &str); 6] = [
+    (
+        "bench",
+        "Run benchmarks and check them against dev/bench-limits.json",
+    ),
+    (
+        "demo",
+        "Demonstrate mass-deletion protection and backup quota on a real cluster",
+    ),
+    ("docs", "Build the documentation site"),
+    (
+        "drill",
+        "Rehearse disaster recovery, a migration or faults on clusters of its own",
+    ),
+    (
+        "generate",
+        "Generate the CRDs, the chart's README and the reference pages",
+    ),
+    (
+        "mutants",
+        "Run mutation testing on the deletion rules (about an hour)",
+    ),
+];
+
+/// Prints the error of a command, if any, and returns its exit code.
+pub fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            progress::print_line(format!("error: {error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
