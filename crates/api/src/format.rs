@@ -98,12 +98,16 @@ impl Parameters {
     /// The S3 retention mode and period, if `blobRetention` enables locks.
     #[must_use]
     pub fn object_lock(&self) -> Option<(&'static str, SignedDuration)> {
-        let retention = self.blob_retention.as_ref()?;
-        let (mode, lock) = match &retention.compliance {
+        let BlobRetention {
+            governance,
+            compliance,
+            disabled: _, // Excludes the other two.
+        } = self.blob_retention.as_ref()?;
+        let (mode, LockPeriod { period }) = match compliance {
             Some(lock) => ("COMPLIANCE", lock),
-            None => ("GOVERNANCE", retention.governance.as_ref()?),
+            None => ("GOVERNANCE", governance.as_ref()?),
         };
-        Some((mode, duration(&lock.period)?))
+        Some((mode, duration(period)?))
     }
 
     /// `epoch.minDuration`, if set and valid.

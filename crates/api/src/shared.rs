@@ -301,14 +301,22 @@ impl LabelSelector {
     /// Whether `labels` match. An empty selector matches everything, and an invalid selector nothing.
     #[must_use]
     pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
-        let requirement = |r: &LabelRequirement| meta::LabelSelectorRequirement {
-            key: r.key.clone(),
-            operator: r.operator.as_str().to_owned(),
-            values: Some(r.values.clone()),
+        let Self {
+            match_labels,
+            match_expressions,
+        } = self;
+        let requirement = |LabelRequirement {
+                               key,
+                               operator,
+                               values,
+                           }| meta::LabelSelectorRequirement {
+            key,
+            operator: operator.as_str().to_owned(),
+            values: Some(values),
         };
         let selector = meta::LabelSelector {
-            match_labels: Some(self.match_labels.clone()),
-            match_expressions: Some(self.match_expressions.iter().map(requirement).collect()),
+            match_labels: Some(match_labels.clone()),
+            match_expressions: Some(match_expressions.iter().cloned().map(requirement).collect()),
         };
         Selector::try_from(selector).is_ok_and(|selector| selector.matches(labels))
     }

@@ -8,7 +8,7 @@ use crate::CachedNamespace;
 use crate::foreign_writes::paused_until;
 use crate::keys::QueueKey;
 use crate::views::{JobView, RepositoryView, ScheduleView, SnapshotView};
-use holdfast_api::repository::{AcknowledgementRecord, DeletionProtectionStatus};
+use holdfast_api::repository::{AcknowledgementRecord, DeletionProtection, DeletionProtectionStatus};
 use holdfast_api::shared::{CascadePolicy, DeletionPolicy, NamespaceDeletePolicy, Origin, duration};
 use holdfast_api::{conditions, names};
 use holdfast_core::deletion::guard::{self, effective_cascade, effective_policy};
@@ -218,9 +218,14 @@ pub fn initial_future_acknowledgement(view: &RepositoryView) -> Option<String> {
 #[must_use]
 pub fn repository(view: &RepositoryView) -> RepositoryFacts {
     let protection = view.protection();
+    let DeletionProtection {
+        threshold,
+        sliding_window,
+        minimum_age: _, // Read by `protected_until`.
+    } = view.spec.deletion_protection.clone().unwrap_or_default();
     RepositoryFacts {
         key: view.key.clone(),
-        threshold: view.spec.deletion_protection.as_ref().and_then(|p| p.threshold),
+        threshold,
         on_namespace_delete: match view.spec.on_namespace_delete {
             NamespaceDeletePolicy::Orphan => OnNamespaceDelete::Orphan,
             NamespaceDeletePolicy::Delete => OnNamespaceDelete::Delete,
@@ -236,18 +241,17 @@ pub fn repository(view: &RepositoryView) -> RepositoryFacts {
             effective: a.effective,
             seen_at: a.seen_at,
         }),
-        sliding_window: view
-            .spec
-            .deletion_protection
-            .as_ref()
-            .and_then(|p| p.sliding_window.as_ref())
-            // An unparsable duration fails validation, which already blocks deletions.
-            .and_then(|window| {
-                Some(SlidingWindow {
-                    duration: duration(&window.duration)?,
-                    threshold: window.threshold,
-                })
-            }),
+        // An unparsable duration fails validation, which already blocks deletions.
+        sliding_window: sliding_window.and_then(|window| {
+            let holdfast_api::repository::SlidingWindow {
+                duration: length,
+                threshold,
+            } = window;
+            Some(SlidingWindow {
+                duration: duration(&length)?,
+                threshold,
+            })
+        }),
         rejected_acknowledgement: initial_future_acknowledgement(view).or(protection.invalid_acknowledgement),
         held_through: protection.held_through,
         backoff_until: protection

@@ -14,7 +14,8 @@ use crate::Cache;
 use crate::keys::{self, ObjectKey, RepositoryKey};
 use crate::retention::is_policy_managed;
 use crate::views::{RepositoryView, SnapshotView};
-use holdfast_api::policy::ResolvedIdentity;
+use holdfast_api::policy::{PolicyIdentity, ResolvedIdentity};
+use holdfast_api::repository::IdentityDefaults;
 use holdfast_api::shared::Identity;
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, names};
@@ -202,15 +203,20 @@ fn requested(
     view: Option<&RepositoryView>,
     shared: bool,
 ) -> Result<SourceIdentity, String> {
-    let own = policy.spec.identity.as_ref();
+    let PolicyIdentity { username, hostname } = policy.spec.identity.clone().unwrap_or_default();
     let own = Overrides {
-        username: own.and_then(|own| own.username.as_deref()),
-        hostname: own.and_then(|own| own.hostname.as_deref()),
+        username: username.as_deref(),
+        hostname: hostname.as_deref(),
     };
-    let configured = view.and_then(|view| view.spec.identity_defaults.as_ref());
+    let configured = view.and_then(|view| view.spec.identity_defaults.clone());
+    let IdentityDefaults {
+        username_expr,
+        hostname_expr,
+        cluster: _, // Read by `cluster`.
+    } = configured.unwrap_or_default();
     let defaults = Defaults {
-        username: configured.and_then(|configured| configured.username_expr.as_deref()),
-        hostname: configured.and_then(|configured| configured.hostname_expr.as_deref()),
+        username: username_expr.as_deref(),
+        hostname: hostname_expr.as_deref(),
     };
     let about = PolicyContext {
         namespace: &key.namespace,

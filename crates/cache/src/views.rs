@@ -122,7 +122,9 @@ impl ScheduleView {
     #[must_use]
     pub fn cascade(&self) -> CascadePolicy {
         let deletion = self.spec.deletion.as_ref();
-        deletion.map(|d| d.on_schedule_delete).unwrap_or_default()
+        deletion
+            .map(|&ScheduleDeletion { on_schedule_delete }| on_schedule_delete)
+            .unwrap_or_default()
     }
 }
 
@@ -361,29 +363,27 @@ impl RepositoryView {
             .iter()
             .map(ToString::to_string)
             .collect();
+        let holdfast_api::repository::ClusterRepositorySpec {
+            repository,
+            allowed_namespaces,
+            credential_projection,
+        } = object.spec;
         Self {
             key: RepositoryKey::ClusterRepository {
                 name: object.metadata.name.clone().unwrap_or_default(),
             },
             metadata: object.metadata,
-            identity_pattern: object
-                .spec
-                .repository
-                .identity_defaults
-                .as_ref()
-                .and_then(|defaults| {
-                    Pattern::new(
-                        defaults.username_expr.as_deref(),
-                        defaults.hostname_expr.as_deref()?,
-                        defaults.cluster.as_deref(),
-                    )
-                }),
-            spec: object.spec.repository,
-            allowed: Some(object.spec.allowed_namespaces),
-            allows_projection: object
-                .spec
-                .credential_projection
-                .is_some_and(|grant| grant.allowed),
+            identity_pattern: repository.identity_defaults.as_ref().and_then(|defaults| {
+                Pattern::new(
+                    defaults.username_expr.as_deref(),
+                    defaults.hostname_expr.as_deref()?,
+                    defaults.cluster.as_deref(),
+                )
+            }),
+            spec: repository,
+            allowed: Some(allowed_namespaces),
+            allows_projection: credential_projection
+                .is_some_and(|holdfast_api::repository::ProjectionGrant { allowed }| allowed),
             spec_errors,
             status: object.status.unwrap_or_default(),
         }
@@ -682,7 +682,8 @@ impl JobView {
 /// Whether `spec.allowedNamespaces` matches a namespace. Matches nothing unless exactly one field is set.
 #[must_use]
 pub fn allows(allowed: &AllowedNamespaces, name: &str, labels: &BTreeMap<String, String>) -> bool {
-    match (&allowed.list, &allowed.selector, allowed.all) {
+    let AllowedNamespaces { list, selector, all } = allowed;
+    match (list, selector, *all) {
         (Some(list), None, None) => list.iter().any(|n| n == name),
         (None, Some(selector), None) => selector.selects(labels),
         (None, None, Some(all)) => all,

@@ -94,12 +94,18 @@ pub fn probe(view: &RepositoryView) -> Probe {
     let Some(spec) = view.spec.health.as_ref().and_then(|h| h.probe.as_ref()) else {
         return default;
     };
-    let interval = spec.interval.as_deref().and_then(holdfast_api::shared::duration);
+    let holdfast_api::repository::Probe {
+        enabled,
+        interval,
+        failure_threshold,
+        on_failure,
+    } = spec;
+    let interval = interval.as_deref().and_then(holdfast_api::shared::duration);
     Probe {
-        enabled: spec.enabled,
+        enabled: *enabled,
         interval: interval.unwrap_or(default.interval),
-        threshold: spec.failure_threshold.unwrap_or(default.threshold),
-        degrades: match spec.on_failure {
+        threshold: failure_threshold.unwrap_or(default.threshold),
+        degrades: match on_failure {
             OnProbeFailure::Degrade | OnProbeFailure::Unknown => true,
             OnProbeFailure::Alert => false,
         },

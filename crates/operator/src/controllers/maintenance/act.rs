@@ -7,7 +7,7 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, Mover, Owner, job_name};
 use crate::runtime::queue::Next;
-use holdfast_api::maintenance::{ManualRun, TakeoverPolicy};
+use holdfast_api::maintenance::{MaintenanceSpec, ManualRun, TakeoverPolicy};
 use holdfast_api::{Maintenance, names};
 use holdfast_core::deletion::names::repository_label;
 use holdfast_core::maintenance::lease::{cluster_owner, kopiur_owner};
@@ -109,16 +109,28 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
     };
     let slot = choice.slot.strftime("%Y%m%d%H%M%S");
     let name = job_name(&format!("{}-{mode}-{slot}", maintenance.name_any()));
-    let (spec, ownership) = (&maintenance.spec, maintenance.spec.ownership.as_ref());
-    let owner = ownership.and_then(|o| o.owner.clone());
+    let MaintenanceSpec {
+        ownership,
+        failure_policy,
+        mover: settings,
+        repository: _,            // Read by `observe`.
+        schedule: _,              // Read by `observe`.
+        credential_projection: _, // Unsupported.
+    } = &maintenance.spec;
+    let holdfast_api::maintenance::Ownership {
+        owner,
+        owner_aliases,
+        takeover_policy,
+    } = ownership.clone().unwrap_or_default();
+    let aliases = owner.iter().cloned().chain(owner_aliases).collect();
     let ownership = Ownership {
         owner: owner.unwrap_or_else(|| cluster_owner(&ctx.cluster)),
-        predecessors: predecessors(maintenance, repository),
-        take_over: ownership.is_some_and(|o| o.takeover_policy == TakeoverPolicy::Force),
+        predecessors: predecessors(aliases, repository),
+        take_over: takeover_policy == TakeoverPolicy::Force,
     };
     let operation = Operation::Maintain { effort, ownership };
     let mut mover = Mover::new(ctx, repository, Owner::of(maintenance), name, operation);
-    mover.configure(spec.mover.as_ref(), spec.failure_policy.as_ref(), deadline);
+    mover.configure(settings.as_ref(), failure_policy.as_ref(), deadline);
     let label = repository_label(&repository.key);
     mover.labels.insert(names::MAINTENANCE_REPO_LABEL.into(), label);
     mover.annotate(names::MAINTAINS, repository.unique_id().unwrap_or_default());
@@ -133,7 +145,7 @@ fn mover(ctx: &Context, maintenance: &Maintenance, repository: &RepositoryView, 
 
 /// The owners that need no forced takeover: replaced clusters, aliases, and the names under which Kopiur maintained
 /// this repository object. Holdfast starts no maintenance while Kopiur is running in this cluster.
-fn predecessors(maintenance: &Maintenance, repository: &RepositoryView) -> Vec<String> {
+fn predecessors(aliases: Vec<String>, repository: &RepositoryView) -> Vec<String> {
     let defaults = repository.spec.identity_defaults.as_ref();
     let mut generated = vec!["kopiur"];
     generated.extend(defaults.and_then(|defaults| defaults.cluster.as_deref()));
@@ -141,11 +153,7 @@ fn predecessors(maintenance: &Maintenance, repository: &RepositoryView) -> Vec<S
         repository.key.namespace().unwrap_or("clusterrepository"),
         repository.key.name(),
     ]);
-    let ownership = maintenance.spec.ownership.clone().unwrap_or_default();
-    let known = [generated.join("/")]
-        .into_iter()
-        .chain(ownership.owner)
-        .chain(ownership.owner_aliases);
+    let known = [generated.join("/")].into_iter().chain(aliases);
     let mut owners: Vec<String> = known.flat_map(|name| [kopiur_owner(&name), name]).collect();
     owners.extend(repository.replaced_clusters().iter().map(|id| cluster_owner(id)));
     owners

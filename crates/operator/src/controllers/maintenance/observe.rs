@@ -5,7 +5,9 @@ use crate::cache::views::RepositoryView;
 use crate::context::{Context, Error};
 use crate::jobs::{self, MoverJob, Owner};
 use crate::repository::{access, lock};
-use holdfast_api::maintenance::{CronSpec, FULL_CRON, Maintenance, QUICK_CRON, RunStatus};
+use holdfast_api::maintenance::{
+    CronSpec, FULL_CRON, Maintenance, MaintenanceSchedule, QUICK_CRON, RunStatus,
+};
 use holdfast_api::repository::Engine;
 use holdfast_api::{conditions, names, shared, validate};
 use holdfast_core::maintenance::{DeletionQueue, Effort, Facts, Reason, Repository, Request, Track};
@@ -167,22 +169,31 @@ async fn queue(ctx: &Context, repository: &RepositoryView, now: Timestamp) -> Re
 
 /// The cron spec and time zone of a maintenance mode.
 fn cron_spec(view: &Maintenance, effort: Effort) -> (CronSpec, Option<String>) {
-    let schedule = view.spec.schedule.clone().unwrap_or_default();
+    let MaintenanceSchedule {
+        quick,
+        full,
+        timezone,
+    } = view.spec.schedule.clone().unwrap_or_default();
     let (own, default) = match effort {
-        Effort::Quick => (schedule.quick, QUICK_CRON),
-        Effort::Full => (schedule.full, FULL_CRON),
+        Effort::Quick => (quick, QUICK_CRON),
+        Effort::Full => (full, FULL_CRON),
     };
     let own = own.unwrap_or_else(|| CronSpec {
         cron: default.to_owned(),
         jitter: None,
         timezone: None,
     });
-    (own, schedule.timezone)
+    (own, timezone)
 }
 
 /// The value of `status.<mode>.scheduledWith`.
 pub fn scheduled_with(view: &Maintenance, effort: Effort) -> String {
-    let (CronSpec { cron, jitter, .. }, timezone) = cron_spec(view, effort);
+    let (spec, timezone) = cron_spec(view, effort);
+    let CronSpec {
+        cron,
+        jitter,
+        timezone: _, // Unsupported.
+    } = spec;
     let jitter = jitter.map(|j| format!(" jitter {j}")).unwrap_or_default();
     format!("{cron}{jitter} {}", timezone.as_deref().unwrap_or("UTC"))
 }

@@ -10,6 +10,7 @@ use crate::context::{Context, Error};
 use crate::repository::prune;
 use crate::runtime::queue::Next;
 use crate::runtime::read;
+use holdfast_api::policy::PolicyDeletion;
 use holdfast_api::shared::CascadePolicy;
 use holdfast_api::{Snapshot, SnapshotPolicy, names};
 use k8s_openapi::api::core::v1::Namespace;
@@ -71,7 +72,8 @@ where
 }
 
 async fn delete_child(ctx: &Context, policy: &SnapshotPolicy, child: &SnapshotView) -> Result<(), Error> {
-    match policy.spec.deletion.as_ref().map(|d| d.on_policy_delete) {
+    let deletion = policy.spec.deletion.as_ref();
+    match deletion.map(|&PolicyDeletion { on_policy_delete }| on_policy_delete) {
         None | Some(CascadePolicy::Retain | CascadePolicy::Unknown) => {
             prune::delete(ctx, child, "policy-cascade", None).await?
         }

@@ -4,6 +4,7 @@ use super::delete_extra;
 use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::jobs::MoverJob;
+use holdfast_api::verification::VerificationSchedule;
 use holdfast_api::{RepositoryReplication, names, shared};
 use holdfast_core::replication::{Facts, Job};
 use holdfast_core::schedule::{ScheduleError, Timetable};
@@ -45,16 +46,15 @@ fn timetable(
     replication: &RepositoryReplication,
     source: &RepositoryView,
 ) -> Result<Timetable, ScheduleError> {
-    let (schedule, defaults) = (
-        replication.spec.schedule.clone(),
-        source.spec.schedule_defaults.clone().unwrap_or_default(),
-    );
-    let jitter = schedule.jitter.or(defaults.jitter);
-    let (timezone, uid) = (
-        schedule.timezone.or(defaults.timezone),
-        replication.uid().unwrap_or_default(),
-    );
-    shared::timetable(&schedule.cron, timezone.as_deref(), jitter.as_deref(), &uid)
+    let VerificationSchedule {
+        cron,
+        jitter,
+        timezone,
+    } = replication.spec.schedule.clone();
+    let defaults = source.spec.schedule_defaults.clone().unwrap_or_default();
+    let (jitter, timezone) = (jitter.or(defaults.jitter), timezone.or(defaults.timezone));
+    let uid = replication.uid().unwrap_or_default();
+    shared::timetable(&cron, timezone.as_deref(), jitter.as_deref(), &uid)
 }
 
 pub fn generation(replication: &RepositoryReplication) -> String {

@@ -10,9 +10,9 @@ use crate::jobs::{self, Mover, MoverJob, Owner, UNEXPECTED_RESULT, short_hash};
 use crate::repository::scan::{self, ScanRequest};
 use crate::repository::{access, verification};
 use crate::runtime::queue::Next;
-use holdfast_api::format::Parameters;
+use holdfast_api::format::{Ecc, Epoch, Parameters};
 use holdfast_api::names;
-use holdfast_api::repository::{ConnectionStatus, RepositoryPhase, StorageStats};
+use holdfast_api::repository::{ConnectionStatus, Create, RepositoryPhase, StorageStats};
 use holdfast_core::health as core_health;
 use holdfast_protocol::outcome::OperationResult;
 use holdfast_protocol::work::{KopiaFormat, Operation};
@@ -94,25 +94,40 @@ async fn connect(ctx: &Context, facts: &Facts, create: bool, now: Timestamp) -> 
 
 /// The format settings of a kopia repository, if the spec sets any.
 fn kopia_format(view: &RepositoryView) -> Option<KopiaFormat> {
-    let create = view.spec.create.clone().unwrap_or_default();
-    let epoch = view
-        .spec
-        .parameters
-        .as_ref()
-        .and_then(Parameters::epoch_min_duration);
-    let epochs = view.spec.parameters.as_ref().and_then(|p| p.epoch.as_ref());
+    let Create {
+        enabled: _, // Decides whether to create the repository, not how.
+        encryption,
+        splitter,
+        hash,
+        ecc,
+    } = view.spec.create.clone().unwrap_or_default();
+    let parameters = view.spec.parameters.as_ref();
+    let min_duration = parameters.and_then(Parameters::epoch_min_duration);
+    let Epoch {
+        min_duration: _,      // Parsed above.
+        refresh_frequency: _, // Unsupported.
+        advance_on_count,
+        advance_on_size_mib,
+        checkpoint_frequency,
+        delete_parallelism,
+    } = parameters.and_then(|p| p.epoch.clone()).unwrap_or_default();
     let format = KopiaFormat {
-        encryption: create.encryption,
-        splitter: create.splitter,
-        hash: create.hash,
+        encryption,
+        splitter,
+        hash,
         blob_retention: object_lock::retention(view),
         extend_locks_seconds: None,
-        ecc: create.ecc.map(|ecc| (ecc.algorithm, ecc.overhead_percent)),
-        epoch_min_seconds: epoch.and_then(|epoch| u64::try_from(epoch.as_secs()).ok()),
-        advance_on_count: epochs.and_then(|epochs| epochs.advance_on_count),
-        advance_on_size_mib: epochs.and_then(|epochs| epochs.advance_on_size_mib),
-        checkpoint_frequency: epochs.and_then(|epochs| epochs.checkpoint_frequency),
-        delete_parallelism: epochs.and_then(|epochs| epochs.delete_parallelism),
+        ecc: ecc.map(
+            |Ecc {
+                 algorithm,
+                 overhead_percent,
+             }| (algorithm, overhead_percent),
+        ),
+        epoch_min_seconds: min_duration.and_then(|duration| u64::try_from(duration.as_secs()).ok()),
+        advance_on_count,
+        advance_on_size_mib,
+        checkpoint_frequency,
+        delete_parallelism,
     };
     (format != KopiaFormat::default()).then_some(format)
 }

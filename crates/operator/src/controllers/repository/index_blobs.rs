@@ -4,18 +4,17 @@ use crate::cache::views::RepositoryView;
 use crate::context::Context;
 use crate::runtime::condition_set::ConditionSet;
 use holdfast_api::conditions::{self, INDEX_BLOB_HEALTH};
-use holdfast_api::repository::RepositoryStatus;
+use holdfast_api::repository::{Health, RepositoryStatus};
 use jiff::Timestamp;
 
 const DEFAULT_THRESHOLD: u32 = 1_000;
 const TOO_MANY: &str = "TooManyIndexBlobs";
 
 pub fn set_condition(status: &mut RepositoryStatus, view: &RepositoryView, now: Timestamp) {
-    let configured = view
-        .spec
-        .health
-        .as_ref()
-        .and_then(|health| health.index_blob_warn_threshold);
+    let Health {
+        index_blob_warn_threshold: configured,
+        probe: _, // Read by `access::probe`.
+    } = view.spec.health.clone().unwrap_or_default();
     let threshold = u64::from(configured.unwrap_or(DEFAULT_THRESHOLD));
     let count = status
         .storage_stats

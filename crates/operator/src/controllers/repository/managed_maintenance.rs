@@ -12,8 +12,9 @@ use crate::runtime::diff;
 use crate::runtime::write::WriteError;
 use holdfast_api::maintenance::{
     CronSpec, FULL_CRON, Maintenance, MaintenanceSchedule, MaintenanceSpec, Ownership, QUICK_CRON,
+    RepositoryMaintenance,
 };
-use holdfast_api::repository::Engine;
+use holdfast_api::repository::{Engine, ScheduleDefaults};
 use holdfast_api::shared::RepositoryRef;
 use holdfast_api::{conditions, names};
 use holdfast_core::maintenance::managed::{self, Facts, ManagedAction, ManagedState, Reason};
@@ -211,26 +212,41 @@ fn other(ctx: &Context, view: &RepositoryView, own: Option<&Maintenance>) -> Opt
 }
 
 fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
-    let spec = view.spec.maintenance.as_ref();
-    let defaults = view.spec.schedule_defaults.clone().unwrap_or_default();
-    let schedule = spec.and_then(|s| s.schedule.clone()).unwrap_or_default();
+    let (schedule, takeover_policy, failure_policy, mover) = match view.spec.maintenance.clone() {
+        Some(RepositoryMaintenance {
+            schedule,
+            takeover_policy,
+            failure_policy,
+            mover,
+            // These decide whether and where the object exists.
+            enabled: _,
+            namespace: _,
+        }) => (
+            schedule.unwrap_or_default(),
+            takeover_policy,
+            failure_policy,
+            mover,
+        ),
+        None => Default::default(),
+    };
+    let ScheduleDefaults { timezone, jitter } = view.spec.schedule_defaults.clone().unwrap_or_default();
     let with_jitter = |own: Option<CronSpec>, cron: &str| {
         let own = own.or_else(|| {
-            defaults.jitter.as_ref().map(|_| CronSpec {
+            jitter.as_ref().map(|_| CronSpec {
                 cron: cron.to_owned(),
                 jitter: None,
                 timezone: None,
             })
         })?;
         Some(CronSpec {
-            jitter: own.jitter.or_else(|| defaults.jitter.clone()),
+            jitter: own.jitter.or_else(|| jitter.clone()),
             ..own
         })
     };
     let schedule = MaintenanceSchedule {
         quick: with_jitter(schedule.quick, QUICK_CRON),
         full: with_jitter(schedule.full, FULL_CRON),
-        timezone: schedule.timezone.or(defaults.timezone),
+        timezone: schedule.timezone.or(timezone),
     };
     let reference = keys::reference_to(&view.key);
     MaintenanceSpec {
@@ -239,15 +255,13 @@ fn desired_spec(view: &RepositoryView) -> MaintenanceSpec {
             ..reference
         },
         schedule: (schedule != MaintenanceSchedule::default()).then_some(schedule),
-        ownership: spec
-            .and_then(|s| s.takeover_policy)
-            .map(|takeover_policy| Ownership {
-                owner: None,
-                owner_aliases: Vec::new(),
-                takeover_policy,
-            }),
-        failure_policy: spec.and_then(|s| s.failure_policy.clone()),
-        mover: spec.and_then(|s| s.mover.clone()),
+        ownership: takeover_policy.map(|takeover_policy| Ownership {
+            owner: None,
+            owner_aliases: Vec::new(),
+            takeover_policy,
+        }),
+        failure_policy,
+        mover,
         credential_projection: None,
     }
 }

@@ -7,7 +7,7 @@ use crate::cache::naming::scheduled_name;
 use crate::cache::targets::{self, Target};
 use crate::cache::views::SnapshotView;
 use crate::context::Context;
-use holdfast_api::schedule::{ConcurrencyPolicy, ScheduleTimes, Slot};
+use holdfast_api::schedule::{ConcurrencyPolicy, ScheduleTimes, Slot, SnapshotScheduleSpec};
 use holdfast_api::snapshot::SnapshotPhase;
 use holdfast_api::{SnapshotPolicy, SnapshotSchedule};
 use holdfast_core::schedule::{Concurrency, Runs, ScheduleFacts, Timetable};
@@ -51,7 +51,16 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         .creation_timestamp
         .as_ref()
         .map_or(Timestamp::UNIX_EPOCH, |t| t.0);
-    let times = &schedule.spec.schedule;
+    let times @ ScheduleTimes {
+        suspend,
+        run_on_create,
+        starting_deadline_seconds,
+        concurrency_policy,
+        // These form the timetable.
+        cron: _,
+        jitter: _,
+        timezone: _,
+    } = &schedule.spec.schedule;
     let status = schedule.status.clone().unwrap_or_default();
     let next = status.next_schedule.as_ref();
     let slot = next.map_or(created_at, |s| s.at);
@@ -69,10 +78,10 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
         |member: &ScheduledPolicy| count(&member.children, &scheduled_name(&schedule, &member.target, slot));
     let facts = ScheduleFacts {
         created_at,
-        suspend: times.suspend,
-        run_on_create: times.run_on_create,
-        starting_deadline: times.starting_deadline_seconds.map(SignedDuration::from_secs),
-        concurrency: match times.concurrency_policy {
+        suspend: *suspend,
+        run_on_create: *run_on_create,
+        starting_deadline: starting_deadline_seconds.map(SignedDuration::from_secs),
+        concurrency: match concurrency_policy {
             ConcurrencyPolicy::Forbid => Concurrency::Forbid,
             ConcurrencyPolicy::Allow => Concurrency::Allow,
             ConcurrencyPolicy::Replace => Concurrency::Replace,
@@ -96,8 +105,14 @@ pub fn observe(ctx: &Context, key: &ObjectKey, schedule: Arc<SnapshotSchedule>) 
 
 /// The policies that a schedule names or selects and that are not being deleted.
 fn policies(ctx: &Context, key: &ObjectKey, schedule: &SnapshotSchedule) -> Vec<Arc<SnapshotPolicy>> {
-    let spec = &schedule.spec;
-    let mut policies = match (&spec.policy_ref, &spec.policy_selector) {
+    let SnapshotScheduleSpec {
+        policy_ref,
+        policy_selector,
+        schedule: _,                  // Read by `observe`.
+        failed_jobs_history_limit: _, // Read by `act`.
+        deletion: _,                  // Read by `act`.
+    } = &schedule.spec;
+    let mut policies = match (policy_ref, policy_selector) {
         // Invalid: cross-namespace reference.
         (Some(named), None) if named.namespace.as_ref().is_some_and(|n| *n != key.namespace) => Vec::new(),
         (Some(named), None) => {

@@ -12,7 +12,7 @@ use crate::runtime::read::find;
 use crate::runtime::write::{Namespaced, WriteError};
 use holdfast_api::conditions::secret_forbidden;
 use holdfast_api::names;
-use holdfast_api::server::{LoginSecretRef, Server, ServerStatus};
+use holdfast_api::server::{GeneratedLogin, LoginSecretRef, Server, ServerAuth, ServerService, ServerStatus};
 use holdfast_api::shared::LocalRef;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::Deployment;
@@ -62,9 +62,13 @@ impl<'a> Ui<'a> {
 
     /// Returns the Secret with the login, after generating it if necessary. An existing password is kept.
     pub async fn login(&self, server: &Server) -> Checked<Option<LoginSecretRef>> {
-        let auth = server.auth.clone().unwrap_or_default();
-        if auth.secret_ref.is_some() || auth.insecure.is_some() {
-            return Ok(auth.secret_ref);
+        let ServerAuth {
+            generate,
+            secret_ref,
+            insecure,
+        } = server.auth.clone().unwrap_or_default();
+        if secret_ref.is_some() || insecure.is_some() {
+            return Ok(secret_ref);
         }
         let name = self.secret_name();
         let existing = match find::<Secret>(&self.ctx.api(self.namespace), &name).await {
@@ -77,9 +81,8 @@ impl<'a> Ui<'a> {
         let password = existing
             .and_then(|secret| secret.data?.remove("password"))
             .map_or_else(random_password, Ok)?;
-        let username = auth
-            .generate
-            .and_then(|login| login.username)
+        let username = generate
+            .and_then(|GeneratedLogin { username }| username)
             .unwrap_or_else(|| "kopia".to_owned());
         let hash = short_hash(&username);
         let data = json!({ "username": ByteString(username.into_bytes()), "password": password });
@@ -92,11 +95,15 @@ impl<'a> Ui<'a> {
     }
 
     pub async fn apply_service(&self, server: &Server) -> Checked<()> {
-        let settings = server.service.clone().unwrap_or_default();
+        let ServerService {
+            type_,
+            annotations,
+            port: _, // Has a default: see `port`.
+        } = server.service.clone().unwrap_or_default();
         let service = json!({
-            "metadata": { "annotations": settings.annotations },
+            "metadata": { "annotations": annotations },
             "spec": {
-                "type": settings.type_.as_deref().unwrap_or("ClusterIP"),
+                "type": type_.as_deref().unwrap_or("ClusterIP"),
                 "selector": self.labels(),
                 "ports": [{ "name": "http", "port": port(server), "targetPort": PORT }],
             },

@@ -19,6 +19,7 @@ use holdfast_api::conditions::{
 use holdfast_api::policy::SnapshotPolicySpec;
 use holdfast_api::shared::{Identity, Origin};
 use holdfast_api::snapshot::{JobStatus, Resolved, ResolvedSource, RunFailure, SnapshotPhase};
+use holdfast_api::source_options::{Compression, ErrorHandling, Files, Upload};
 use holdfast_api::{names, source_options};
 use holdfast_core::reasons::BackupReason as Reason;
 use holdfast_protocol::work::{BackupItem, BackupOptions, Operation};
@@ -333,19 +334,38 @@ async fn monitor(ctx: &Context, view: &SnapshotView, job: &MoverJob, now: Timest
 }
 
 fn backup_options(policy: &SnapshotPolicySpec) -> BackupOptions {
-    let compression = policy.compression.clone().unwrap_or_default();
-    let errors = policy.error_handling.clone().unwrap_or_default();
-    let never = compression.never_compress.iter();
+    let Compression {
+        compressor,
+        never_compress,
+    } = policy.compression.clone().unwrap_or_default();
+    let Files {
+        ignore_rules: _, // Has a default: see `ignore` below.
+        ignore_cache_dirs,
+        ignore_identical_snapshots: _, // Unsupported.
+    } = policy.files.clone().unwrap_or_default();
+    let ErrorHandling {
+        ignore_file_errors,
+        ignore_dir_errors,
+        ignore_unknown_types,
+        fail_fast: _, // Validation allows only `true`.
+    } = policy.error_handling.clone().unwrap_or_default();
+    let Upload {
+        force_hash_percent,
+        max_parallel_file_reads,
+        max_parallel_snapshots: _, // Unsupported.
+        limit_mb: _,               // Unsupported.
+    } = policy.upload.clone().unwrap_or_default();
     BackupOptions {
         ignore: Some(policy.ignore_rules()),
-        ignore_cache_dirs: policy.files.as_ref().and_then(|files| files.ignore_cache_dirs),
-        ignore_file_errors: errors.ignore_file_errors,
-        ignore_dir_errors: errors.ignore_dir_errors,
-        ignore_unknown_types: errors.ignore_unknown_types,
-        compressor: compression.compressor,
-        parallel_reads: policy.upload.as_ref().and_then(|u| u.max_parallel_file_reads),
-        force_hash_percent: policy.upload.as_ref().and_then(|u| u.force_hash_percent),
-        never_compress: never
+        ignore_cache_dirs,
+        ignore_file_errors,
+        ignore_dir_errors,
+        ignore_unknown_types,
+        compressor,
+        parallel_reads: max_parallel_file_reads,
+        force_hash_percent,
+        never_compress: never_compress
+            .iter()
             .map(|end| source_options::extension(end).to_owned())
             .collect(),
     }

@@ -71,6 +71,18 @@ pub fn configured<'a>(
     Ok(hooks)
 }
 
+fn commands(hooks: &[Hook]) -> Vec<WorkloadExec> {
+    let command = |hook: &Hook| {
+        let Hook {
+            workload_exec,
+            run_job: _,      // Unsupported.
+            http_request: _, // Unsupported.
+        } = hook;
+        workload_exec.clone()
+    };
+    hooks.iter().filter_map(command).collect()
+}
+
 /// Starts the `beforeSnapshot` hooks if necessary. Returns `None` once the source may be read.
 pub async fn before(
     ctx: &Context,
@@ -100,15 +112,18 @@ pub async fn before(
         jobs::check_capacity(ctx, mover).await??;
     }
     let view = &take_turn(ctx, view).await?;
-    let commands = |list: &[Hook]| Vec::from_iter(list.iter().filter_map(|hook| hook.workload_exec.clone()));
-    let run = choose_pods(ctx, view, commands(&hooks.before_snapshot), &[]).await?;
+    let Hooks {
+        before_snapshot,
+        after_snapshot,
+    } = hooks;
+    let run = choose_pods(ctx, view, commands(before_snapshot), &[]).await?;
     let state = HooksStatus {
         pre_attempts: previous.pre_attempts.saturating_add(1),
         pods: run
             .iter()
             .filter_map(|(_, pod)| pod.as_ref().map(Pod::name_any))
             .collect(),
-        after_snapshot: commands(&hooks.after_snapshot),
+        after_snapshot: commands(after_snapshot),
         ..HooksStatus::default()
     };
     let id = run_id(view, &state);

@@ -41,10 +41,12 @@ fn timetable(ctx: &Context, target: &Target, schedule: VerificationSchedule) -> 
     let defaults = repository
         .and_then(|r| r.spec.schedule_defaults.clone())
         .unwrap_or_default();
-    let jitter = schedule.jitter.or(defaults.jitter);
-    let (timezone, uid) = (
-        schedule.timezone.or(defaults.timezone),
-        target.policy.uid().unwrap_or_default(),
-    );
-    shared::timetable(&schedule.cron, timezone.as_deref(), jitter.as_deref(), &uid).map_err(describe)
+    let VerificationSchedule {
+        cron,
+        jitter,
+        timezone,
+    } = schedule;
+    let (jitter, timezone) = (jitter.or(defaults.jitter), timezone.or(defaults.timezone));
+    let uid = target.policy.uid().unwrap_or_default();
+    shared::timetable(&cron, timezone.as_deref(), jitter.as_deref(), &uid).map_err(describe)
 }

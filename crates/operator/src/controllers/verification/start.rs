@@ -11,7 +11,7 @@ use crate::repository::access;
 use crate::runtime::read::find;
 use holdfast_api::mover::MoverSpec;
 use holdfast_api::snapshot::FailurePolicy;
-use holdfast_api::verification::Verification;
+use holdfast_api::verification::{DeepVerification, QuickVerification, Scratch, Verification};
 use holdfast_api::{SnapshotPolicy, names, validate};
 use holdfast_protocol::RESTORE_DIR;
 use holdfast_protocol::work::{Operation, VerifyTuning};
@@ -76,12 +76,20 @@ pub(super) async fn start(ctx: &Context, target: &Target, spec: &Verification, m
 }
 
 fn tuning(spec: &Verification) -> VerifyTuning {
-    let quick = spec.quick.clone().unwrap_or_default();
+    let QuickVerification {
+        parallel,
+        file_parallelism,
+        file_queue_length,
+        max_errors,
+        schedule: _, // Read by `observe`.
+        cron: _,     // Unsupported.
+        jitter: _,   // Unsupported.
+    } = spec.quick.clone().unwrap_or_default();
     VerifyTuning {
-        parallel: quick.parallel,
-        file_parallelism: quick.file_parallelism,
-        file_queue_length: quick.file_queue_length,
-        max_errors: quick.max_errors,
+        parallel,
+        file_parallelism,
+        file_queue_length,
+        max_errors,
         restore_parallel: spec.deep.as_ref().and_then(|deep| deep.parallel),
     }
 }
@@ -121,11 +129,19 @@ async fn scratch_volume(
     spec: &Verification,
     repository: &RepositoryView,
 ) -> Value {
-    let own = spec.deep.clone().unwrap_or_default();
-    let defaults = repository.mover_defaults().scratch.unwrap_or_default();
+    let DeepVerification {
+        capacity,
+        storage_class_name,
+        schedule: _, // Read by `observe`.
+        parallel: _, // Read by `tuning`.
+    } = spec.deep.clone().unwrap_or_default();
+    let Scratch {
+        capacity: default_capacity,
+        storage_class_name: default_class,
+    } = repository.mover_defaults().scratch.unwrap_or_default();
     match (
-        own.capacity.or(defaults.capacity),
-        own.storage_class_name.or(defaults.storage_class_name),
+        capacity.or(default_capacity),
+        storage_class_name.or(default_class),
     ) {
         (None, class) => {
             if class.is_some() {
